@@ -80,6 +80,7 @@ for group in "${groups[@]}"; do
       need docker.io has dockerd containerd
       # Newer Debian has the client in a package of its own; see resolve_names.
       need docker-cli has docker
+      need docker-registry has docker-registry
       need iptables has iptables
       need iproute2 has ip
       # What looks around in a container of a function.
@@ -105,6 +106,7 @@ for group in "${groups[@]}"; do
       ;;
     bench)
       need nginx-light has nginx
+      need crun has crun
       need wrk has wrk
       need openssl has openssl
       ;;

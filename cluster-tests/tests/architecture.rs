@@ -9,7 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 const GROUPS: [&[&str]; 9] = [
     &["protocol"],
     &["config"],
-    &["vault"],
+    &["vault", "images", "container"],
     &[
         "cluster",
         "providers",
@@ -48,7 +48,9 @@ const BESIDE: [(&str, &[&str]); 2] = [
 const BESIDES: [(&str, &str); 1] = [("hearth", "cli")];
 
 /// Third-party crates, and our crates that may depend on them.
-const OWNERS: [(&str, &[&str]); 12] = [
+const OWNERS: [(&str, &[&str]); 14] = [
+    ("oci-client", &["images"]),
+    ("seccompiler", &["container"]),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
     ("etcd-client", &["config", "queue"]),
@@ -130,6 +132,7 @@ fn only_node_enables_backend_features() {
     let metadata = metadata();
     let backends = [
         "docker",
+        "native",
         "process",
         "http",
         "jetstream",

@@ -6,6 +6,7 @@ mod auth;
 mod aws;
 mod cloud;
 mod cluster;
+mod containers;
 mod destinations;
 mod docker;
 mod error;
@@ -40,6 +41,7 @@ pub use auth::{AuthMode, AuthSettings, SignUp};
 pub use aws::AwsSettings;
 pub use cloud::CloudSettings;
 pub use cluster::{ClusterSettings, SECRETS_MAX};
+pub use containers::{ContainerRuntime, ContainersSettings};
 pub use destinations::DestinationsSettings;
 pub use docker::{DockerSettings, RegistrySettings};
 pub use error::{Error, Origin};
@@ -91,7 +93,9 @@ section! {
         pub quotas: QuotasSettings = QuotasSettings::default(),
         /// Instances of functions.
         pub executor: ExecutorSettings = ExecutorSettings::default(),
-        /// Functions of type `container`.
+        /// The runtime of functions of type `container`.
+        pub containers: ContainersSettings = ContainersSettings::default(),
+        /// The container engine. The settings of the firewall, the process limit, images and registries also apply to the native runtime.
         pub docker: DockerSettings = DockerSettings::default(),
         /// Functions of type `process`.
         pub process: ProcessSettings = ProcessSettings::default(),

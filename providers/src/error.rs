@@ -135,6 +135,14 @@ pub enum Error {
 const THROTTLE_PAUSE_MS: u64 = 1_000;
 
 impl Error {
+    /// An instance cannot be reached or controlled.
+    pub(crate) fn unreachable(why: impl ToString) -> Self {
+        Self::Unreachable {
+            why: why.to_string(),
+            retry_after_ms: None,
+        }
+    }
+
     /// The message without the end of the function's output, for the function's logs, which have that output.
     pub fn without_output(&self) -> String {
         match self {

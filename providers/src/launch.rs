@@ -95,6 +95,29 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// When the provider does not answer; the caller tries again.
     async fn stop(&self, id: &InstanceId) -> Result<(), Error>;
 
+    /// Freezes an idle instance: its processes get no processor time until [`Launch::thaw`]. [`Launch::stop`] and
+    /// [`Launch::adopt`] thaw an instance themselves.
+    ///
+    /// # Errors
+    /// When it cannot be frozen; it keeps running then.
+    async fn freeze(&self, _id: &InstanceId) -> Result<(), Error> {
+        Err(Error::unreachable("instances of this type cannot be frozen"))
+    }
+
+    /// Lets a frozen instance run again. Succeeds if it is not frozen.
+    ///
+    /// # Errors
+    /// When it may still be frozen; the caller stops it.
+    async fn thaw(&self, _id: &InstanceId) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Has the kernel take back as much memory of a frozen instance as it can. Returns the bytes that the instance still uses;
+    /// `None` if its memory cannot be reclaimed.
+    async fn reclaim_memory(&self, _id: &InstanceId) -> Option<u64> {
+        None
+    }
+
     /// Lists all instances of this cluster and node, whatever their generation and state.
     ///
     /// # Errors

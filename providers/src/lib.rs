@@ -20,6 +20,8 @@ pub mod gcloud;
 pub mod http;
 mod http1;
 mod launch;
+#[cfg(feature = "native")]
+pub mod native;
 #[cfg(feature = "openwhisk")]
 pub mod openwhisk;
 pub mod output;

@@ -24,6 +24,9 @@ section! {
         pub pack_until: f64 = 0.7,
         /// Memory for functions without `scaling.idleSeconds`, as a multiple of what their instances would use if each stopped after 10 minutes without an invocation. `hearth simulate` shows what other values would change.
         pub memory_share: f64 = 1.0,
+        /// Idle time after which an instance of a function with `scaling.freeze` is frozen.
+        #[serde(with = "humantime_serde")]
+        pub freeze_after: Duration = Duration::from_secs(2),
         /// Pause after a failed start of an instance, before the function's next start. It doubles up to 30 s.
         #[serde(with = "humantime_serde")]
         pub start_backoff: Duration = Duration::from_secs(1),
@@ -41,7 +44,7 @@ section! {
 
 impl ExecutorSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("executor", self: memory_max, instances_max, starts_max, waiters_max, start_backoff, stop_grace, sweep_interval,
+        above_zero!("executor", self: memory_max, instances_max, starts_max, waiters_max, freeze_after, start_backoff, stop_grace, sweep_interval,
             reconcile_interval);
         require(
             (0.01..=100.0).contains(&self.memory_share),

@@ -143,6 +143,7 @@ impl Settings {
         self.cluster.check()?;
         self.limits.check()?;
         self.executor.check()?;
+        self.containers.check()?;
         self.docker.check()?;
         self.lambda.check()?;
         self.http.check()?;

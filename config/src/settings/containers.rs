@@ -1,0 +1,78 @@
+//! `[containers]`: the runtime that runs functions of type `container`, and what it prepares ahead of a start.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+use super::Error;
+use super::error::require;
+use super::field::{Kind, Setting, section};
+
+section! {
+    /// The runtime of functions of type `container`.
+    pub struct ContainersSettings {
+        /// What runs containers: `native` is the node itself, `engine` is Docker or Podman. `auto` takes the native runtime if the node has the rights for it and neither `docker.host` nor `docker.network` is set, otherwise the engine.
+        pub runtime: ContainerRuntime = ContainerRuntime::Auto,
+        /// Number of network sandboxes that the node prepares for future instances, for each network in use. 0 prepares none.
+        pub spare_sandboxes: usize = 4,
+        /// Maximum number of containers that the native runtime creates ahead for functions that started an instance within the last minute. Their program has not started. 0 creates none.
+        pub spare_containers_max: usize = 8,
+        /// IPv4 addresses from which the native runtime takes a free /22 subnet for each of its networks. Functions cannot reach other machines in these subnets.
+        pub address_pool: String = "10.213.0.0/16".into(),
+        /// Registries that the native runtime calls without TLS, such as `["registry.internal:5000"]`. Registries on loopback need no entry.
+        pub insecure_registries: Vec<String> = Vec::new(),
+    }
+}
+
+/// What runs containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ContainerRuntime {
+    /// The native runtime where it can be used, otherwise the engine.
+    Auto,
+    /// Docker or Podman.
+    Engine,
+    /// The node itself.
+    Native,
+}
+
+impl Setting for ContainerRuntime {
+    const KIND: Kind = Kind::Choice(&["auto", "engine", "native"]);
+}
+
+/// Spares take addresses from a subnet of 1,021, which instances need too.
+const SPARES_MAX: usize = 128;
+
+impl ContainersSettings {
+    /// The first address and the prefix length of `address_pool`; `None` if it is invalid.
+    pub fn parse_address_pool(&self) -> Option<(Ipv4Addr, u8)> {
+        let (address, prefix_len) = self.address_pool.split_once('/')?;
+        let (address, prefix_len): (Ipv4Addr, u8) =
+            (address.parse().ok()?, prefix_len.parse().ok()?);
+        let is_valid = (8..=22).contains(&prefix_len) && address.to_bits() << prefix_len == 0;
+        is_valid.then_some((address, prefix_len))
+    }
+
+    pub(super) fn check(&self) -> Result<(), Error> {
+        for (key, count) in [
+            ("containers.spare_sandboxes", self.spare_sandboxes),
+            ("containers.spare_containers_max", self.spare_containers_max),
+        ] {
+            require(count <= SPARES_MAX, key, count, "a number from 0 to 128")?;
+        }
+        for registry in &self.insecure_registries {
+            require(
+                !registry.is_empty() && !registry.contains(['/', ' ']),
+                "containers.insecure_registries",
+                format!("{registry:?}"),
+                "HOST or HOST:PORT",
+            )?;
+        }
+        require(
+            self.parse_address_pool().is_some(),
+            "containers.address_pool",
+            format!("{:?}", self.address_pool),
+            "the first address of an IPv4 network and a prefix length from 8 to 22, such as 10.213.0.0/16",
+        )
+    }
+}

@@ -1,0 +1,1 @@
+//! Functions of type `container`, without an engine.

@@ -1,1 +1,25 @@
-//! .
+//! Runs a program in a Linux container: namespaces, cgroups, overlayfs and seccomp. Knows neither functions nor registries.
+//!
+//! A start has three steps, of which the first two can be done ahead: [`Runtime::prepare`], [`Sandbox::mount`] and
+//! [`Sandbox::start`]. All functions block.
+
+mod cgroup;
+mod channel;
+mod container;
+mod error;
+pub mod init;
+mod network;
+mod runtime;
+mod sandbox;
+pub mod seccomp;
+mod spec;
+mod wait;
+
+pub use cgroup::Cgroup;
+pub use container::{Container, Exit, Output};
+pub use error::Error;
+pub use network::resolver::resolv_conf;
+pub use network::{Bridge, Subnet};
+pub use runtime::Runtime;
+pub use sandbox::{Sandbox, Started};
+pub use spec::{Limits, Program, WritablePaths};

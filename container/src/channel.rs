@@ -1,0 +1,89 @@
+//! The messages between the node and the init process of a container.
+//!
+//! The node writes [`Prepare`], the layers of the image, and [`Start`] to the standard input of the init process, which answers each
+//! with a [`Reply`] on its standard output. After the last reply, both pipes belong to the program. Both sides are the same binary.
+
+use std::io::{self, ErrorKind};
+use std::os::fd::BorrowedFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rustix::event::PollFlags;
+use rustix::io::Errno;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::seccomp::Filter;
+use crate::{Cgroup, Program, wait};
+
+/// What a container needs whatever its image is.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Prepare {
+    pub(crate) dir: PathBuf,
+    pub(crate) cgroup: Cgroup,
+    pub(crate) hostname: String,
+    /// The contents of `/etc/hosts` and `/etc/resolv.conf`.
+    pub(crate) hosts: String,
+    pub(crate) resolv_conf: String,
+    pub(crate) allowed_calls: Filter,
+}
+
+/// What a container runs.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Start {
+    pub(crate) program: Program,
+    /// The program's capabilities, as bits.
+    pub(crate) capabilities: u64,
+    pub(crate) refused_calls: Filter,
+}
+
+/// Success, or the message of an error.
+pub(crate) type Reply = Result<(), String>;
+
+/// How long the node waits for a step that takes milliseconds. The init process has blocking pipes, and waits as long as the node runs.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+pub(crate) fn send(pipe: BorrowedFd<'_>, message: &impl Serialize) -> io::Result<()> {
+    let body = rmp_serde::to_vec(message).map_err(io::Error::other)?;
+    let frame = [&body.len().to_ne_bytes()[..], &body].concat();
+    transfer(pipe, PollFlags::OUT, frame.len(), |done| {
+        rustix::io::write(pipe, &frame[done..])
+    })
+}
+
+/// Reads one message, and no byte after it.
+pub(crate) fn receive<T: DeserializeOwned>(pipe: BorrowedFd<'_>) -> io::Result<T> {
+    let fill = |buffer: &mut [u8]| {
+        transfer(pipe, PollFlags::IN, buffer.len(), |done| {
+            rustix::io::read(pipe, &mut buffer[done..])
+        })
+    };
+    let mut length = [0; size_of::<usize>()];
+    fill(&mut length)?;
+    let length = usize::from_ne_bytes(length);
+    if length > MESSAGE_BYTES_MAX {
+        return Err(ErrorKind::InvalidData.into());
+    }
+    let mut body = vec![0; length];
+    fill(&mut body)?;
+    rmp_serde::from_slice(&body).map_err(io::Error::other)
+}
+
+fn transfer(
+    pipe: BorrowedFd<'_>,
+    ready: PollFlags,
+    length: usize,
+    mut step: impl FnMut(usize) -> Result<usize, Errno>,
+) -> io::Result<()> {
+    let mut done = 0;
+    while done < length {
+        match step(done) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Ok(count) => done += count,
+            Err(Errno::AGAIN | Errno::INTR) => wait::for_event(pipe, ready, TIMEOUT)?,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,165 @@
+//! The first process of a container. It builds the container around itself in the steps that the node requests, drops its
+//! privileges, starts the program, forwards signals to it and reaps orphans. When it exits, the kernel kills all other processes,
+//! and frees the container's mounts and namespaces.
+
+mod command;
+mod kernel_mounts;
+mod mount;
+mod privileges;
+mod root;
+mod user;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::{AsFd, RawFd};
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{SigSet, Signal, kill};
+use rustix::fs::Mode;
+use rustix::process::{WaitOptions, getpid, setsid, umask, wait};
+use rustix::thread::{CapabilitySet, CpuSet, sched_setaffinity};
+use serde::de::DeserializeOwned;
+
+use self::kernel_mounts::KernelMounts;
+pub(crate) use self::mount::open_read_only;
+pub(crate) use self::privileges::parse_capabilities;
+use self::user::User;
+use crate::Error;
+use crate::channel::{self, Prepare, Reply, Start};
+use crate::container::EXIT_FILE;
+use crate::error::Context;
+
+/// The exit codes of shells for a program that cannot be run, and for one that is missing.
+const EXIT_CANNOT_RUN: u8 = 126;
+const EXIT_NOT_FOUND: u8 = 127;
+
+/// Runs the init process. The caller must have one thread and no open files that it still needs.
+pub fn main() -> ExitCode {
+    if !getpid().is_init() {
+        let _ = writeln!(io::stderr(), "hearth: only a node can start this command");
+        return ExitCode::FAILURE;
+    }
+    serve().map_or(ExitCode::FAILURE, ExitCode::from)
+}
+
+/// Returns the program's exit code; `None` if a step failed, or the node closed the pipe before the start.
+fn serve() -> Option<u8> {
+    let mut prepared = handle(prepare)?;
+    handle(|layers: Vec<PathBuf>| root::enter(&layers))?;
+    let (command, reads_stdin) = handle(|start: Start| {
+        let command = confine(&start, prepared.mounts, &prepared.hostname)?;
+        Ok((command, start.program.reads_stdin))
+    })?;
+    let code = run(command, reads_stdin);
+    // For a node that adopted the container: only the parent of a process can read its exit code.
+    let _ = write!(prepared.exit_file, "{code}");
+    Some(code)
+}
+
+fn handle<R: DeserializeOwned, T>(step: impl FnOnce(R) -> Result<T, Error>) -> Option<T> {
+    let outcome = step(channel::receive(io::stdin().as_fd()).ok()?);
+    let reply: Reply = outcome.as_ref().map(drop).map_err(Error::to_string);
+    channel::send(io::stdout().as_fd(), &reply).ok()?;
+    outcome.ok()
+}
+
+struct Prepared {
+    mounts: KernelMounts,
+    hostname: String,
+    exit_file: File,
+    /// Readers of the output pipes. Without them, a write would kill the program while no node runs.
+    _readers: [File; 2],
+}
+
+fn prepare(request: Prepare) -> Result<Prepared, Error> {
+    detach_from_node().context("detaching from the node")?;
+    request.cgroup.join().context("joining the cgroup")?;
+    let namespaces =
+        CloneFlags::CLONE_NEWCGROUP | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
+    unshare(namespaces).context("creating namespaces")?;
+    mount::enter_namespace()?;
+    rustix::system::sethostname(request.hostname.as_bytes()).context("setting the host name")?;
+    std::env::set_current_dir(&request.dir).context("entering the container's directory")?;
+    root::create_writable_layer(&request).context("creating the writable layer")?;
+    let reader = |fd: RawFd| File::open(format!("/proc/self/fd/{fd}")).context("opening a pipe");
+    let prepared = Prepared {
+        mounts: KernelMounts::prepare(&request.cgroup)?,
+        hostname: request.hostname,
+        exit_file: File::create(EXIT_FILE).context("creating the file for the exit code")?,
+        _readers: [reader(1)?, reader(2)?],
+    };
+    request.allowed_calls.load()?;
+    Ok(prepared)
+}
+
+/// Resets what a process inherits: open files, terminal, umask, processor affinity, protection from the OOM killer.
+fn detach_from_node() -> io::Result<()> {
+    let number = |entry: io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse().ok();
+    let open: Vec<RawFd> = fs::read_dir("/proc/self/fd")?.filter_map(number).collect();
+    for fd in open.into_iter().filter(|fd| *fd > 2) {
+        // The descriptor of the listing is closed already.
+        let _ = nix::unistd::close(fd);
+    }
+    setsid()?;
+    umask(Mode::from_raw_mode(0o022));
+    rustix::thread::set_name(c"hearth-init")?;
+    let mut all = CpuSet::new();
+    (0..CpuSet::MAX_CPU).for_each(|cpu| all.set(cpu));
+    sched_setaffinity(None, &all)?;
+    // Only lowering the score can fail, and a higher one does no harm.
+    let _ = fs::write("/proc/self/oom_score_adj", "0");
+    Ok(())
+}
+
+/// Completes the file system and drops privileges.
+fn confine(start: &Start, mounts: KernelMounts, hostname: &str) -> Result<Command, Error> {
+    let program = &start.program;
+    // The image chooses these paths and their symbolic links, so they are used while /proc, /sys and /dev are still missing.
+    let user = User::look_up(&program.user)?;
+    root::complete(program)?;
+    mounts.attach()?;
+    let capabilities = CapabilitySet::from_bits_retain(start.capabilities);
+    privileges::drop_to(&user, capabilities).context("dropping privileges")?;
+    start.refused_calls.load()?;
+    command::build(program, &user, hostname)
+}
+
+fn run(mut command: Command, reads_stdin: bool) -> u8 {
+    let outcome = command::spawn(&mut command, reads_stdin).and_then(|child| supervise(child.id()));
+    outcome.unwrap_or_else(|error| {
+        let _ = writeln!(
+            io::stderr(),
+            "{}",
+            command::describe_failure(&command, &error)
+        );
+        match error.kind() {
+            ErrorKind::NotFound => EXIT_NOT_FOUND,
+            _ => EXIT_CANNOT_RUN,
+        }
+    })
+}
+
+/// Forwards signals and reaps processes until the program exits. Returns its exit code, or 128 plus its signal.
+fn supervise(program: u32) -> io::Result<u8> {
+    let program = nix::unistd::Pid::from_raw(program.cast_signed());
+    // Blocked only now, because the program would inherit the mask.
+    let signals: SigSet = Signal::iterator().collect();
+    signals.thread_block()?;
+    loop {
+        while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
+            if pid.as_raw_pid() == program.as_raw() {
+                let signal = status.terminating_signal().map(|signal| 128 + signal);
+                let code = signal.or_else(|| status.exit_status());
+                return Ok(code
+                    .and_then(|code| code.try_into().ok())
+                    .unwrap_or(u8::MAX));
+            }
+        }
+        match signals.wait()? {
+            Signal::SIGCHLD => {}
+            signal => kill(program, signal)?,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Finds the program of a container, and completes its environment.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+
+use super::user::User;
+use crate::{Error, Program};
+
+const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+pub(super) fn build(program: &Program, user: &User, hostname: &str) -> Result<Command, Error> {
+    let Some((name, arguments)) = program.args.split_first() else {
+        return Err(Error::Invalid(
+            "the image has no entry point and no command: set provider.command, or ENTRYPOINT or CMD in the image".into(),
+        ));
+    };
+    let mut env = BTreeMap::from([
+        ("PATH", PATH_DEFAULT),
+        ("HOME", &user.home),
+        ("HOSTNAME", hostname),
+    ]);
+    env.extend(program.env.iter().filter_map(|entry| entry.split_once('=')));
+    let mut command = Command::new(find(name, env["PATH"])?);
+    command.arg0(name).args(arguments).env_clear().envs(env);
+    Ok(command)
+}
+
+fn find(name: &str, search_path: &str) -> Result<PathBuf, Error> {
+    let missing = |place: &str| {
+        Error::Invalid(format!(
+            "the program {name:?} was not found in {place}: correct provider.entrypoint, provider.command or the image"
+        ))
+    };
+    if name.contains('/') {
+        return match Path::new(name).try_exists() {
+            Ok(false) => Err(missing("the image")),
+            _ => Ok(name.into()),
+        };
+    }
+    let mut paths = search_path
+        .split(':')
+        .map(|dir| Path::new(".").join(dir).join(name));
+    paths
+        .find(|path| path.is_file() && access(path, Access::EXEC_OK).is_ok())
+        .ok_or_else(|| missing(&format!("the image's PATH, {search_path}")))
+}
+
+/// Explains why a program that exists cannot be run.
+pub(super) fn describe_failure(command: &Command, error: &io::Error) -> String {
+    let advice = match Errno::from_io_error(error) {
+        Some(Errno::NOENT) => {
+            "; the image lacks its interpreter or dynamic loader, or its first line ends in CRLF"
+        }
+        Some(Errno::NOEXEC) => "; it was built for another processor architecture",
+        Some(Errno::ACCESS) => "; make it executable for the user of the image",
+        _ => "",
+    };
+    format!(
+        "cannot run {}: {error}{advice}",
+        command.get_program().display()
+    )
+}
+
+/// Starts the program. Like `execvp`, and so like Docker, this gives a script without a `#!` line to the shell.
+pub(super) fn spawn(command: &mut Command, reads_stdin: bool) -> io::Result<Child> {
+    let spawn = |command: &mut Command| {
+        let stdin = if reads_stdin {
+            Stdio::inherit()
+        } else {
+            Stdio::null()
+        };
+        command.stdin(stdin).process_group(0).spawn()
+    };
+    match spawn(command) {
+        Err(error)
+            if Errno::from_io_error(&error) == Some(Errno::NOEXEC) && !is_binary(command) =>
+        {
+            let env = command
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?)));
+            let mut shell = Command::new("/bin/sh");
+            shell.arg(command.get_program()).args(command.get_args());
+            spawn(shell.env_clear().envs(env))
+        }
+        outcome => outcome,
+    }
+}
+
+fn is_binary(command: &Command) -> bool {
+    let mut magic = [0; 4];
+    let read = File::open(command.get_program()).and_then(|mut file| file.read_exact(&mut magic));
+    read.is_ok() && magic == *b"\x7fELF"
+}

@@ -1,0 +1,123 @@
+//! The root file system of a container: the layers of its image below a writable one.
+
+use std::env::set_current_dir;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, UnmountFlags, mount_bind, unmount};
+
+use super::kernel_mounts::MOUNT_POINTS;
+use super::mount::{self, DATA, READ_ONLY_DATA};
+use crate::channel::Prepare;
+use crate::error::Context;
+use crate::{Error, Program, WritablePaths};
+
+/// Directories in that of the container: the mount point of its root, its writable layer, and the scratch space of overlayfs.
+pub(super) const ROOT: &str = "root";
+const UPPER: &str = "upper";
+const WORK: &str = "work";
+
+/// Creates the writable layer in the working directory. Its entries hide those of the image, symbolic links included.
+pub(super) fn create_writable_layer(request: &Prepare) -> io::Result<()> {
+    [ROOT, UPPER, WORK].iter().try_for_each(fs::create_dir)?;
+    let upper = Path::new(UPPER);
+    for name in MOUNT_POINTS.into_iter().chain(["etc"]) {
+        fs::create_dir(upper.join(name))?;
+    }
+    fs::write(
+        upper.join("etc/hostname"),
+        format!("{}\n", request.hostname),
+    )?;
+    fs::write(upper.join("etc/hosts"), &request.hosts)?;
+    fs::write(upper.join("etc/resolv.conf"), &request.resolv_conf)?;
+    symlink("/proc/mounts", upper.join("etc/mtab"))
+}
+
+/// Mounts the layers, lowest first, and makes them the root. The machine's files are out of reach afterwards.
+pub(super) fn enter(layers: &[PathBuf]) -> Result<(), Error> {
+    if let Err(error) = mount_overlay(layers) {
+        return match Errno::from_io_error(&error) {
+            Some(Errno::INVAL | Errno::NODEV) => Err(Error::Unsupported(format!(
+                "overlayfs cannot be mounted in node.data_dir ({error}): it needs Linux 5.10 or later, and a file system \
+                 such as ext4, XFS or Btrfs, not NFS or another overlay"
+            ))),
+            _ => Err(error).context("mounting the layers of the image"),
+        };
+    }
+    set_current_dir(ROOT).context("entering the root")?;
+    // This stacks the old root on the new one, which then needs no directory for it: see pivot_root(2).
+    rustix::process::pivot_root(".", ".").context("changing the root")?;
+    unmount(".", UnmountFlags::DETACH).context("detaching the machine's root")?;
+    set_current_dir("/").context("entering the root")
+}
+
+fn mount_overlay(layers: &[PathBuf]) -> io::Result<()> {
+    // overlayfs takes the highest layer first, and refuses one that is repeated.
+    let mut lower = Vec::new();
+    for (index, layer) in layers.iter().enumerate().rev() {
+        if !layers[index + 1..].contains(layer) {
+            lower.push(File::open(layer)?);
+        }
+    }
+    // Options must fit 4 KiB, and paths may contain their separators. Descriptors are short and plain.
+    let path = |layer: &File| format!("/proc/self/fd/{}", layer.as_raw_fd());
+    let paths = lower.iter().map(path).collect::<Vec<_>>().join(":");
+    // Without `volatile`, the end of each container would flush the whole disk.
+    let options = format!("lowerdir={paths},upperdir={UPPER},workdir={WORK},index=off,volatile");
+    mount::file_system("overlay", ROOT, MountFlags::NODEV, &options)
+}
+
+/// Adds what depends on the program.
+pub(super) fn complete(program: &Program) -> Result<(), Error> {
+    let dir = Path::new("/").join(&program.working_dir);
+    if let Some(writable) = &program.read_only_root {
+        mount_writable(writable).context("mounting /tmp and the volumes of the image")?;
+    }
+    fs::create_dir_all(&dir).context(format_args!(
+        "creating the working directory {}",
+        dir.display()
+    ))?;
+    if !program.secret_files.is_empty() {
+        mount_secrets(program).context(format_args!("writing {}", program.secrets_dir))?;
+    }
+    if program.read_only_root.is_some() {
+        mount::set_flags("/", MountFlags::RDONLY | MountFlags::NODEV)
+            .context("making the root read-only")?;
+    }
+    set_current_dir(&dir).context("entering the working directory")
+}
+
+fn mount_writable(writable: &WritablePaths) -> io::Result<()> {
+    // Programs may run from there, because libraries unpack native code to it.
+    let options = format!("mode=1777,size={}", writable.tmp_bytes);
+    mount::file_system(
+        "tmpfs",
+        "/tmp",
+        MountFlags::NODEV | MountFlags::NOSUID,
+        &options,
+    )?;
+    for volume in &writable.volumes {
+        fs::create_dir_all(volume)?;
+        if fs::canonicalize(volume)? != Path::new("/") {
+            mount_bind(volume, volume)?;
+        }
+    }
+    Ok(())
+}
+
+fn mount_secrets(program: &Program) -> io::Result<()> {
+    let dir = &program.secrets_dir;
+    mount::file_system("tmpfs", dir, DATA, "mode=755")?;
+    for (name, content) in &program.secret_files {
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true).mode(0o444);
+        options
+            .open(Path::new(dir).join(name))?
+            .write_all(content)?;
+    }
+    mount::set_flags(dir, READ_ONLY_DATA)
+}

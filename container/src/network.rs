@@ -1,0 +1,173 @@
+//! The bridges of containers, and the network namespace of each.
+
+mod netlink;
+pub(crate) mod resolver;
+mod subnet;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use nix::sched::{CloneFlags, setns, unshare};
+
+use self::netlink::Netlink;
+pub use self::subnet::Subnet;
+use crate::error::{Context, if_exists};
+use crate::{Error, wait};
+
+/// A bridge on which containers reach the machine, but not each other. The nodes of a machine may share it, and it outlives them.
+#[derive(Debug)]
+pub struct Bridge {
+    name: String,
+    subnet: Subnet,
+    /// Addresses are taken in turn, so that one is used again as late as possible.
+    next: AtomicU32,
+}
+
+const OWN_NAMESPACE: &str = "/proc/thread-self/ns/net";
+const INTERFACE: &str = "eth0";
+/// A bridge has at most 1,023 ports.
+const PREFIX_LEN: u8 = 22;
+/// The addresses of a subnet without the first, the gateway and the last.
+const ADDRESSES: u32 = (1 << (32 - PREFIX_LEN)) - 3;
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Bridge {
+    /// Finds the bridge of this name, or creates it with a subnet from the pool.
+    ///
+    /// # Errors
+    /// When that is not permitted, or the pool has no free subnet.
+    pub fn open(name: &str, pool: Subnet) -> Result<Self, Error> {
+        // All nodes that share the routes lock the same file, so no two choose the same subnet.
+        let lock = File::open(OWN_NAMESPACE).context("opening the network namespace")?;
+        wait::until(LOCK_TIMEOUT, || Ok(lock.try_lock().is_ok()))
+            .context("waiting for another node that creates a bridge")?;
+        let existing = subnet::of_interface(&routes()?, name);
+        let bridge = Self {
+            name: name.to_owned(),
+            subnet: Self::choose_subnet(name, pool)?,
+            next: AtomicU32::new(rand::random()),
+        };
+        if existing.is_none() {
+            bridge
+                .create()
+                .context(format_args!("creating the bridge {name}"))?;
+        }
+        Ok(bridge)
+    }
+
+    /// The subnet that the bridge of this name has or would get.
+    ///
+    /// # Errors
+    /// When the pool has no free subnet.
+    pub fn choose_subnet(name: &str, pool: Subnet) -> Result<Subnet, Error> {
+        let routes = routes()?;
+        subnet::of_interface(&routes, name).or_else(|| subnet::first_free(&routes, pool)).ok_or_else(|| {
+            Error::Unsupported(format!(
+                "containers.address_pool is {pool}, expected a network with a /{PREFIX_LEN} subnet that no route of this machine uses"
+            ))
+        })
+    }
+
+    /// The name of its interface.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Its addresses.
+    pub fn subnet(&self) -> Subnet {
+        self.subnet
+    }
+
+    /// The machine's own address on it.
+    pub fn gateway(&self) -> Ipv4Addr {
+        self.subnet.nth(1)
+    }
+
+    /// Whether its interface still exists.
+    pub fn exists(&self) -> bool {
+        nix::net::if_::if_nametoindex(self.name()).is_ok()
+    }
+
+    fn create(&self) -> io::Result<()> {
+        let machine = Netlink::open()?;
+        if !self.exists() {
+            machine.add_bridge(&self.name)?;
+        }
+        disable_ipv6(&self.name)?;
+        machine.set_address(&self.name, self.gateway(), PREFIX_LEN)
+    }
+
+    /// Adds a port that leads into a namespace, and returns its address. The port is named after the address, so the kernel
+    /// gives each address out once, and takes it back with the namespace.
+    fn add_port(&self, namespace: &File) -> io::Result<Ipv4Addr> {
+        let machine = Netlink::open()?;
+        for _ in 0..ADDRESSES {
+            let address = self
+                .subnet
+                .nth(2 + self.next.fetch_add(1, Ordering::Relaxed) % ADDRESSES);
+            // Network managers leave interfaces alone whose names begin with `veth`.
+            let port = format!("vethh{:08x}", address.to_bits());
+            match machine.add_veth(&port, &self.name, INTERFACE, namespace.as_fd()) {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
+                outcome => outcome?,
+            }
+            disable_ipv6(&port)?;
+            machine.set_up_port(&port, address)?;
+            machine.add_neighbor(&self.name, address)?;
+            return Ok(address);
+        }
+        Err(io::Error::other(format!(
+            "all {ADDRESSES} addresses are in use"
+        )))
+    }
+
+    /// Connects the namespace of the calling thread.
+    fn connect(&self, machine: &File, inside: &Netlink) -> io::Result<Ipv4Addr> {
+        let own = File::open(OWN_NAMESPACE)?;
+        setns(machine, CloneFlags::CLONE_NEWNET)?;
+        let address = self.add_port(&own)?;
+        setns(&own, CloneFlags::CLONE_NEWNET)?;
+        inside.set_address(INTERFACE, address, PREFIX_LEN)?;
+        inside.add_neighbor(INTERFACE, self.gateway())?;
+        inside.add_default_route(self.gateway())?;
+        Ok(address)
+    }
+}
+
+/// Moves the calling thread to a new network namespace, and returns its address on the bridge.
+pub(crate) fn enter_namespace(bridge: Option<&Bridge>) -> Result<Option<Ipv4Addr>, Error> {
+    let machine = File::open(OWN_NAMESPACE).context("opening the network namespace")?;
+    unshare(CloneFlags::CLONE_NEWNET).map_err(Error::namespaces)?;
+    let inside = configure_namespace().context("setting up the network namespace")?;
+    let connect = |bridge: &Bridge| {
+        let address = bridge.connect(&machine, &inside);
+        address.context(format_args!("connecting to the bridge {}", bridge.name))
+    };
+    bridge.map(connect).transpose()
+}
+
+fn routes() -> Result<String, Error> {
+    fs::read_to_string("/proc/thread-self/net/route").context("reading the machine's routes")
+}
+
+fn configure_namespace() -> io::Result<Netlink> {
+    // As in Docker, low ports and ping need no capability.
+    fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
+    fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647")?;
+    disable_ipv6("default")?;
+    let inside = Netlink::open()?;
+    inside.set_up("lo")?;
+    Ok(inside)
+}
+
+/// The firewall covers only IPv4, so link-local addresses would lead around it.
+fn disable_ipv6(interface: &str) -> io::Result<()> {
+    if_exists(fs::write(
+        format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6"),
+        "1",
+    ))
+}

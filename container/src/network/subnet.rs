@@ -1,0 +1,99 @@
+//! IPv4 subnets, and which of them the machine's routes use. `routes` is the text of `/proc/net/route`.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use super::PREFIX_LEN;
+
+/// An IPv4 network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Subnet {
+    /// Its first address.
+    pub first: Ipv4Addr,
+    /// The length of its prefix in bits.
+    pub prefix_len: u8,
+}
+
+/// Shorter prefixes are default routes, or the halves into which a VPN splits them.
+const ROUTE_PREFIX_LEN_MIN: u8 = 8;
+
+impl Subnet {
+    pub(super) fn nth(self, index: u32) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.first.to_bits() | index)
+    }
+
+    fn overlaps(self, other: Self) -> bool {
+        let common = (self.first.to_bits() ^ other.first.to_bits()).leading_zeros();
+        common >= self.prefix_len.min(other.prefix_len).into()
+    }
+}
+
+impl fmt::Display for Subnet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.first, self.prefix_len)
+    }
+}
+
+pub(super) fn of_interface(routes: &str, name: &str) -> Option<Subnet> {
+    let mut routes = routes.lines().filter_map(parse_route);
+    let (_, subnet) =
+        routes.find(|(interface, to)| *interface == name && to.prefix_len == PREFIX_LEN)?;
+    Some(subnet)
+}
+
+pub(super) fn first_free(routes: &str, pool: Subnet) -> Option<Subnet> {
+    let used: Vec<_> = routes.lines().filter_map(parse_route).collect();
+    let mut subnets = (0..1 << PREFIX_LEN.checked_sub(pool.prefix_len)?).map(|index| Subnet {
+        first: pool.nth(index << (32 - PREFIX_LEN)),
+        prefix_len: PREFIX_LEN,
+    });
+    subnets.find(|subnet| !used.iter().any(|(_, to)| to.overlaps(*subnet)))
+}
+
+fn parse_route(line: &str) -> Option<(&str, Subnet)> {
+    let fields: Vec<_> = line.split_whitespace().collect();
+    let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok();
+    let to = Subnet {
+        first: number(1)?.to_ne_bytes().into(),
+        prefix_len: number(7)?.count_ones().try_into().ok()?,
+    };
+    (to.prefix_len >= ROUTE_PREFIX_LEN_MIN).then_some((fields[0], to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The default route, 10.213.0.0/22, 10.213.5.0/24 and 172.16.0.0/12.
+    const ROUTES: &str = "Iface Destination Gateway Flags RefCnt Use Metric Mask
+eth0 00000000 0100A8C0 0003 0 0 0 00000000
+hth1 0000D50A 00000000 0001 0 0 0 00FCFFFF
+eth1 0005D50A 00000000 0001 0 0 0 00FFFFFF
+tun0 000010AC 00000000 0001 0 0 0 0000F0FF";
+
+    #[test]
+    fn free_subnet_overlaps_no_route() {
+        for (first, prefix_len, expected) in [
+            ([10, 213, 0, 0], 16, Some("10.213.8.0/22")),
+            ([10, 213, 0, 0], 21, None),
+            ([172, 20, 0, 0], 16, None),
+            ([10, 0, 0, 0], 22, Some("10.0.0.0/22")),
+        ] {
+            let pool = Subnet {
+                first: first.into(),
+                prefix_len,
+            };
+            let free = first_free(ROUTES, pool).map(|subnet| subnet.to_string());
+            assert_eq!(free.as_deref(), expected, "{pool}");
+        }
+    }
+
+    #[test]
+    fn bridge_keeps_its_subnet() {
+        assert_eq!(
+            of_interface(ROUTES, "hth1").unwrap().to_string(),
+            "10.213.0.0/22"
+        );
+        assert_eq!(of_interface(ROUTES, "hth2"), None);
+    }
+}

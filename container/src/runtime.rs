@@ -1,0 +1,213 @@
+//! Creates the containers of one node, and finds those that an earlier run of it left.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use nix::sched::{CloneFlags, unshare};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::thread::CapabilitySet;
+use serde::de::DeserializeOwned;
+
+use crate::channel::Prepare;
+use crate::container::Resources;
+use crate::error::Context;
+use crate::network::{self, resolver};
+use crate::seccomp::Profile;
+use crate::{Bridge, Cgroup, Container, Error, Output, Sandbox, Started, init};
+
+/// Creates the containers of one node.
+#[derive(Debug)]
+pub struct Runtime {
+    /// Has a directory for each container.
+    dir: PathBuf,
+    parent_cgroup: Cgroup,
+    /// The binary of init processes, on a read-only mount, so that no container can write to it through `/proc/self/exe`. It also
+    /// stays the same when an upgrade replaces the file.
+    init_binary: File,
+    init_argument: OsString,
+    profile: Arc<Profile>,
+}
+
+/// What building containers and unpacking images needs.
+const REQUIRED_CAPABILITIES: [&str; 13] = [
+    "SYS_ADMIN",
+    "NET_ADMIN",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "MKNOD",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_PTRACE",
+];
+/// The hexadecimal digits of an id, and how many of them are the host name.
+const ID_LEN: usize = 32;
+const HOSTNAME_LEN: usize = 12;
+
+impl Runtime {
+    /// Opens the directory of a node's containers. `init_binary` must call [`init::main`] when it gets `init_argument`.
+    ///
+    /// # Errors
+    /// When this process lacks the rights, or the machine lacks cgroups.
+    pub fn open(dir: &Path, init_binary: &Path, init_argument: &str) -> Result<Self, Error> {
+        check_rights()?;
+        let init_binary = on_own_thread(|| init::open_read_only(init_binary))?;
+        let parent_cgroup = Cgroup::create_parent().context("creating a cgroup")?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        Ok(Self {
+            dir: created
+                .and_then(|()| dir.canonicalize())
+                .context(format_args!("creating {}", dir.display()))?,
+            parent_cgroup,
+            init_binary,
+            init_argument: init_argument.into(),
+            profile: Arc::new(Profile::compile()?),
+        })
+    }
+
+    /// Returns the saved containers of an earlier run that still run, and removes all others. To be called before any is prepared.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub fn recover<L: DeserializeOwned>(&self) -> Result<Vec<(Container, Output, L)>, Error> {
+        let entries = fs::read_dir(&self.dir).context("listing containers")?;
+        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        let ids =
+            names.filter(|name| name.len() == ID_LEN && u128::from_str_radix(name, 16).is_ok());
+        Ok(ids
+            .filter_map(|id| Container::recover(self.resources(id)))
+            .collect())
+    }
+
+    /// Builds a container from an empty image and removes it.
+    ///
+    /// # Errors
+    /// What keeps containers from running on this machine.
+    pub fn check(&self) -> Result<(), Error> {
+        let sandbox = self.prepare(None)?;
+        let layer = sandbox.container().resources.dir.join("empty");
+        fs::create_dir(&layer).context("creating a layer")?;
+        sandbox.mount(&[layer])
+    }
+
+    /// Does all that does not depend on the image, which is most of the work of a start. Without a bridge, the container has only
+    /// its loopback interface.
+    ///
+    /// # Errors
+    /// When the machine refuses a step.
+    pub fn prepare(&self, bridge: Option<&Bridge>) -> Result<Sandbox, Error> {
+        let resources = self.resources(format!("{:0ID_LEN$x}", rand::random::<u128>()));
+        fs::create_dir(&resources.dir).context("creating the container's directory")?;
+        resources.cgroup.create().context("creating a cgroup")?;
+        let handles = on_own_thread(|| {
+            let address = network::enter_namespace(bridge)?;
+            unshare(CloneFlags::CLONE_NEWPID).map_err(Error::namespaces)?;
+            let mut handles = self
+                .spawn_init(resources)
+                .context("starting the init process")?;
+            handles.container.address = address;
+            Ok(handles)
+        })?;
+        let sandbox = Sandbox {
+            handles,
+            profile: Arc::clone(&self.profile),
+        };
+        let container = sandbox.container();
+        let hostname = &container.id()[..HOSTNAME_LEN];
+        sandbox.request(&Prepare {
+            dir: container.resources.dir.clone(),
+            cgroup: container.cgroup().clone(),
+            hostname: hostname.to_owned(),
+            hosts: resolver::hosts(hostname, container.address),
+            resolv_conf: resolver::resolv_conf().unwrap_or_default(),
+            allowed_calls: self.profile.allowed.clone(),
+        })?;
+        Ok(sandbox)
+    }
+
+    /// The process inherits the namespaces of the calling thread, so nothing has to run between `fork` and `exec`.
+    fn spawn_init(&self, resources: Resources) -> io::Result<Started> {
+        let (stdin, stdout, stderr) = (io::pipe()?, io::pipe()?, io::pipe()?);
+        let non_blocking = |fd: OwnedFd| rustix::io::ioctl_fionbio(&fd, true).map(|()| fd);
+        let output = Output {
+            stdout: non_blocking(stdout.0.into())?,
+            stderr: non_blocking(stderr.0.into())?,
+        };
+        let requests = non_blocking(stdin.1.into())?;
+        let mut child = Command::new(format!("/proc/self/fd/{}", self.init_binary.as_raw_fd()))
+            .arg0("hearth")
+            .args([self.init_argument.as_os_str(), resources.id.as_ref()])
+            .env_clear()
+            .stdin(stdin.0)
+            .stdout(stdout.1)
+            .stderr(stderr.1)
+            .spawn()?;
+        let pid = Pid::from_child(&child);
+        let pidfd = pidfd_open(pid, PidfdFlags::empty()).inspect_err(|_| {
+            let _ = child.kill().and_then(|()| child.wait());
+        })?;
+        let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
+        Ok(Started {
+            container: Container {
+                pid,
+                pidfd,
+                address: None,
+                resources,
+            },
+            stdin: requests,
+            output,
+            socket_diagnostics: socket_with(
+                family,
+                SocketType::DGRAM,
+                SocketFlags::CLOEXEC,
+                protocol,
+            )
+            .ok(),
+        })
+    }
+
+    fn resources(&self, id: String) -> Resources {
+        Resources {
+            dir: self.dir.join(&id),
+            cgroup: self.parent_cgroup.child(&id),
+            id,
+        }
+    }
+}
+
+/// Runs a function that changes the namespaces of its thread.
+pub(crate) fn on_own_thread<T: Send>(
+    work: impl FnOnce() -> Result<T, Error> + Send,
+) -> Result<T, Error> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, work);
+        let outcome = thread.context("starting a thread")?.join();
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+fn check_rights() -> Result<(), Error> {
+    let own = rustix::thread::capabilities(None).context("reading the node's capabilities")?;
+    let has =
+        |name: &str| CapabilitySet::from_name(name).is_some_and(|it| own.effective.contains(it));
+    let lack = match REQUIRED_CAPABILITIES.into_iter().find(|name| !has(name)) {
+        _ if !rustix::process::geteuid().is_root() => "does not run as root".to_owned(),
+        Some(name) => format!("lacks CAP_{name}"),
+        None => return Ok(()),
+    };
+    Err(Error::Unsupported(format!(
+        "the node {lack}, so it has no right to create the namespaces and mounts of containers"
+    )))
+}

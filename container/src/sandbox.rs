@@ -1,0 +1,103 @@
+//! A container whose program has not started.
+
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nix::sched::{CloneFlags, setns};
+use serde::Serialize;
+
+use crate::channel::{self, Reply, Start};
+use crate::error::Context;
+use crate::init::parse_capabilities;
+use crate::runtime::on_own_thread;
+use crate::seccomp::Profile;
+use crate::{Container, Error, Limits, Output, Program};
+
+/// A container whose init process waits for [`Sandbox::mount`] and then for [`Sandbox::start`]. It exits if the node does.
+#[derive(Debug)]
+pub struct Sandbox {
+    pub(crate) handles: Started,
+    pub(crate) profile: Arc<Profile>,
+}
+
+/// A container whose program runs.
+#[derive(Debug)]
+pub struct Started {
+    /// The container.
+    pub container: Container,
+    /// The non-blocking pipe to its standard input.
+    pub stdin: OwnedFd,
+    /// Its output.
+    pub output: Output,
+    /// A sock_diag(7) socket of its network namespace, which shows whether it has accepted a connection.
+    pub socket_diagnostics: Option<OwnedFd>,
+}
+
+/// So many fit the options of a mount. Docker builds at most 127.
+const LAYERS_MAX: usize = 200;
+
+impl Sandbox {
+    /// Its container.
+    pub fn container(&self) -> &Container {
+        &self.handles.container
+    }
+
+    /// Listens at a free port of the container's loopback interface, which no other container can reach.
+    ///
+    /// # Errors
+    /// When the container has exited.
+    pub fn listen(&self) -> Result<TcpListener, Error> {
+        on_own_thread(|| {
+            setns(self.container(), CloneFlags::CLONE_NEWNET).context("entering the container")?;
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("listening in the container")
+        })
+    }
+
+    /// Mounts the layers of an image, lowest first, as the root.
+    ///
+    /// # Errors
+    /// When overlayfs cannot be used, or the disk is full.
+    pub fn mount(&self, layers: &[PathBuf]) -> Result<(), Error> {
+        if !(1..=LAYERS_MAX).contains(&layers.len()) {
+            return Err(Error::Invalid(format!(
+                "the image has {} layers, expected 1 to {LAYERS_MAX}",
+                layers.len()
+            )));
+        }
+        self.request(&layers)
+    }
+
+    /// Starts the program.
+    ///
+    /// # Errors
+    /// When the image lacks the program or its user.
+    pub fn start(self, program: Program, limits: Limits) -> Result<Started, Error> {
+        let capabilities = parse_capabilities(&program.capabilities)?;
+        self.container()
+            .cgroup()
+            .set_limits(limits)
+            .context("setting limits")?;
+        self.request(&Start {
+            program,
+            capabilities: capabilities.bits(),
+            refused_calls: self.profile.refused(capabilities)?,
+        })?;
+        Ok(self.handles)
+    }
+
+    pub(crate) fn request(&self, request: &impl Serialize) -> Result<(), Error> {
+        let reply: io::Result<Reply> = channel::send(self.handles.stdin.as_fd(), request)
+            .and_then(|()| channel::receive(self.handles.output.stdout.as_fd()));
+        if reply.is_err() && self.container().cgroup().has_oom_kill() {
+            return Err(Error::Invalid(
+                "out of memory before its program started: raise limits.memoryMb".into(),
+            ));
+        }
+        reply
+            .context("waiting for the container's init process")?
+            .map_err(Error::Init)
+    }
+}

@@ -1,0 +1,56 @@
+//! What a container runs, and within which limits.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The program of a container. `Debug` shows only its arguments, since the rest holds secrets.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Program {
+    /// Its name or path, and its arguments.
+    pub args: Vec<String>,
+    /// `NAME=VALUE`; the last one of a name counts. `PATH`, `HOME` and `HOSTNAME` have defaults.
+    pub env: Vec<String>,
+    /// Created if it is missing; `/` if empty.
+    pub working_dir: String,
+    /// `USER` or `USER:GROUP`, as names or numbers; root if empty.
+    pub user: String,
+    /// The capabilities that it keeps, such as `NET_RAW`, or `ALL`.
+    pub capabilities: Vec<String>,
+    /// Whether it reads the container's standard input rather than `/dev/null`.
+    pub reads_stdin: bool,
+    /// Makes the root file system read-only.
+    pub read_only_root: Option<WritablePaths>,
+    /// The directory of `secret_files`, which is in memory and read-only.
+    pub secrets_dir: String,
+    /// Names and contents.
+    pub secret_files: Vec<(String, Vec<u8>)>,
+}
+
+/// What remains writable below a read-only root.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct WritablePaths {
+    /// The size of `/tmp`, which is in memory.
+    pub tmp_bytes: u64,
+    /// The directories that the image declares as volumes.
+    pub volumes: Vec<String>,
+}
+
+/// The limits of a container.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Memory, including files in memory. Swap adds nothing to it.
+    pub memory_bytes: u64,
+    /// Processors, also fractions of one.
+    pub cpus: f64,
+    /// Processes and threads.
+    pub pids_max: u64,
+}
+
+impl fmt::Debug for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Program")
+            .field("args", &self.args)
+            .finish_non_exhaustive()
+    }
+}

@@ -245,6 +245,7 @@ impl Backends<'_> {
         let container: Arc<dyn Launch> = Arc::new(providers::docker::Docker::connect(
             providers::docker::Setup {
                 settings: settings.docker.clone(),
+                containers: settings.containers.clone(),
                 stop_grace: settings.executor.stop_grace,
                 answer_limits,
                 cluster: settings.cluster.id.clone(),

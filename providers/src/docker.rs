@@ -5,88 +5,50 @@
 
 mod adopt;
 mod body;
-mod credentials;
+pub(crate) mod credentials;
 mod discovery;
-mod engine;
-mod firewall;
+pub(crate) mod engine;
 mod guard;
-mod image;
+pub(crate) mod image;
 mod lambda;
 mod launch;
+mod leftovers;
 mod logs;
 mod name;
 mod network;
 mod reach;
-mod registry;
+pub(crate) mod registry;
 mod run;
 mod watch;
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bollard::models::ContainerSummary;
-use bollard::query_parameters::{
-    ListContainersOptionsBuilder, RemoveContainerOptionsBuilder, StopContainerOptionsBuilder,
-};
-use config::settings::DockerSettings;
-use protocol::{Function, Generation, InstanceId, Invocation, NodeId, Phases, Reply};
+use bollard::query_parameters::StopContainerOptionsBuilder;
+use protocol::{Function, Generation, InstanceId, Invocation, Phases, Reply};
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use self::engine::{CallError, Engine};
-use self::firewall::{Firewall, FirewallRule};
 use self::image::Images;
 use self::name::labels;
 use self::network::Networks;
 use self::reach::EngineLocation;
-use crate::callers::{Callers, InstanceToken};
+use crate::callers::InstanceToken;
+use crate::containers::firewall::{Firewall, FirewallRule};
 use crate::contract::InstanceExit;
 use crate::output::InstanceLog;
-use crate::secrets::{SecretDir, SecretDirs};
+use crate::secrets::SecretDir;
 use crate::watchers::Watchers;
-use crate::{
-    AnswerLimits, Error, FoundInstance, Invoke, Lambda, Launch, LaunchSpec, Launched, Outputs,
-    ProviderEvent,
-};
+use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
 
 pub use self::engine::find_engine;
+pub use self::leftovers::remove_leftovers;
 pub use self::network::is_bridge;
-
-/// What [`Docker::connect`] needs.
-#[derive(Debug, Clone)]
-pub struct Setup {
-    /// The settings of the section `docker`.
-    pub settings: DockerSettings,
-    /// How long an instance gets between the signal to stop and the kill.
-    pub stop_grace: Duration,
-    /// The size limits and the idle timeout of answers.
-    pub answer_limits: AnswerLimits,
-    /// The id of the cluster.
-    pub cluster: String,
-    /// The id of this node.
-    pub node: NodeId,
-    /// The incarnation of this node.
-    pub generation: Generation,
-    /// The directory of the file that lists the images this node has pulled.
-    pub data_dir: PathBuf,
-    /// Where the output of functions goes.
-    pub outputs: Outputs,
-    /// Which instances may call the node.
-    pub callers: Callers,
-    /// Creates and removes the files of secrets.
-    pub secrets: SecretDirs,
-    /// The node's settings for functions of the `lambda` contract.
-    pub lambda: Lambda,
-    /// Runs its tasks.
-    pub tasks: TaskTracker,
-    /// Cancels its tasks.
-    pub stop: CancellationToken,
-}
+pub use crate::containers::Setup;
 
 /// Functions of type `container`. Clones share everything.
 #[derive(Debug, Clone)]
@@ -248,25 +210,7 @@ impl Docker {
     }
 
     async fn remove_by_force(&self, id_or_name: &str) -> Result<(), Error> {
-        let options = RemoveContainerOptionsBuilder::new()
-            .force(true)
-            .v(true)
-            .build();
-        let removed = self
-            .shared
-            .engine
-            .call("removing a container", |docker| async move {
-                docker.remove_container(id_or_name, Some(options)).await
-            })
-            .await;
-        match removed {
-            // 409: another removal of it is under way.
-            Ok(())
-            | Err(CallError::Answered {
-                status: 404 | 409, ..
-            }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        leftovers::remove_by_force(&self.shared.engine, id_or_name).await
     }
 
     fn found_instance(&self, container: ContainerSummary) -> Option<FoundInstance> {
@@ -325,24 +269,7 @@ impl Launch for Docker {
         let setup = &self.shared.setup;
         let secrets = setup.secrets.names();
         let mut starting = self.shared.instances.starting().clone();
-        let filters = HashMap::from([(
-            "label",
-            vec![
-                format!("{}={}", labels::CLUSTER, setup.cluster),
-                format!("{}={}", labels::NODE, setup.node),
-            ],
-        )]);
-        let options = ListContainersOptionsBuilder::new()
-            .all(true)
-            .filters(&filters)
-            .build();
-        let containers = self
-            .shared
-            .engine
-            .call("listing containers", |docker| async move {
-                docker.list_containers(Some(options)).await
-            })
-            .await?;
+        let containers = leftovers::list(&self.shared.engine, setup).await?;
         starting.extend(self.shared.instances.starting().iter().cloned());
         let is_not_starting = |container: &ContainerSummary| {
             let names = container.names.iter().flatten();

@@ -8,6 +8,8 @@ pub mod azure;
 mod callers;
 #[cfg(feature = "http")]
 mod cloud;
+#[cfg(feature = "docker")]
+mod containers;
 mod contract;
 #[cfg(feature = "docker")]
 pub mod docker;

@@ -69,6 +69,11 @@ pub(crate) async fn wait_ready<E>(
     }
 }
 
+/// The microseconds that a phase of a start has taken so far.
+pub(crate) fn micros(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
+}
+
 /// Waits until a server has accepted the connection; false if it was reset before.
 async fn wait_accepted(
     stream: &TcpStream,

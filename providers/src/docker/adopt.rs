@@ -8,11 +8,12 @@ use protocol::function::{TOKEN_VARIABLE, URL_VARIABLE};
 use protocol::secret::Target;
 use protocol::{Function, SecretUse};
 
-use super::launch::{NotRunning, check_running, inspect, networks, port};
+use super::launch::{NotRunning, check_running, inspect, networks};
 use super::name::labels;
 use super::reach::{self, PortCheck, Route};
 use super::{Docker, logs};
 use crate::callers::InstanceToken;
+use crate::containers::port;
 use crate::contract::HttpInstance;
 use crate::output::RunningInvocations;
 use crate::secrets::SecretDir;

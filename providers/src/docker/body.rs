@@ -8,16 +8,14 @@ use bollard::models::{
     RestartPolicyNameEnum,
 };
 use protocol::Function;
-use protocol::function::{Contract, Provider, SECRETS_VARIABLE};
+use protocol::function::Contract;
 
-use super::launch::port;
 use super::{Docker, name, reach};
 use crate::callers::InstanceToken;
+use crate::containers::{SECRETS_DIR, environment, port, provider};
 use crate::secrets::SecretDir;
 use crate::{Error, LaunchSpec};
 
-/// Where a container finds the files of its secrets.
-const SECRETS_DIR: &str = "/run/secrets";
 /// Size of each of the two files in which the engine keeps the end of a container's output, for error messages.
 const LOG_FILE_SIZE: &str = "1m";
 
@@ -48,43 +46,14 @@ pub(super) fn body(
     parameters: ContainerParameters<'_>,
 ) -> Result<ContainerCreateBody, Error> {
     let function = &spec.function;
-    let Provider::Container(container) = &function.provider else {
-        return Err(Error::StartFailed {
-            why: format!(
-                "a function of type {} has no container",
-                function.type_name()
-            ),
-        });
-    };
+    let container = provider(function)?;
     let port = port(function);
-    let configured = container.env.iter();
-    let configured = configured.map(|(name, value)| (name.as_str(), value.as_str()));
-    let token_variables = parameters
-        .instance_token
-        .into_iter()
-        .flat_map(InstanceToken::variables);
-    let mut env: Vec<String> = configured
-        .chain(token_variables)
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect();
-    match contract {
-        Contract::Http | Contract::Stdio => env.push(format!("PORT={port}")),
-        Contract::Lambda => {
-            let variables = parameters.variables.iter();
-            env.extend(variables.map(|(name, value)| format!("{name}={value}")));
-        }
-    }
-    env.extend(
-        parameters
-            .secrets
-            .map(|_| format!("{SECRETS_VARIABLE}={SECRETS_DIR}")),
-    );
-    for (name, value) in &spec.secrets.env {
-        let value = std::str::from_utf8(value.expose()).map_err(|_| Error::StartFailed {
-            why: format!("the secret for variable {name} is not UTF-8, so it can only be a file"),
-        })?;
-        env.push(format!("{name}={value}"));
-    }
+    let env = environment(
+        spec,
+        contract,
+        parameters.instance_token,
+        &parameters.variables,
+    )?;
     let is_stdio = contract == Contract::Stdio;
     Ok(ContainerCreateBody {
         image: Some(parameters.image),

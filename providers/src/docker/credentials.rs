@@ -59,7 +59,7 @@ struct HelperAnswer {
 ///
 /// # Errors
 /// When the file cannot be read or a helper fails: without credentials the registry would deny an existing image.
-pub(super) async fn credentials(
+pub(crate) async fn credentials(
     settings: &DockerSettings,
     reference: &Reference<'_>,
 ) -> Result<Option<DockerCredentials>, Error> {

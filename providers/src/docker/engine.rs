@@ -13,7 +13,7 @@ use crate::Error;
 
 /// One engine.
 #[derive(Debug)]
-pub(super) struct Engine {
+pub(crate) struct Engine {
     /// The URL of the engine, as set. Without it, the engine is searched for until one is found.
     host: Option<String>,
     client: OnceLock<Client>,
@@ -35,7 +35,7 @@ struct Client {
 
 /// Whether the engine answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(crate) enum State {
     /// It was not probed yet.
     Unknown,
     /// It answers.
@@ -46,7 +46,7 @@ pub(super) enum State {
 
 /// Why a probe failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ProbeError {
+pub(crate) enum ProbeError {
     /// This machine has no engine that this user may use. The text lists where it was looked for.
     #[error("{0}")]
     NotFound(String),
@@ -60,7 +60,7 @@ pub(super) enum ProbeError {
 
 /// Why a call has no result.
 #[derive(Debug, Clone)]
-pub(super) enum CallError {
+pub(crate) enum CallError {
     /// The engine answered with an error.
     Answered {
         /// The HTTP status.
@@ -81,7 +81,7 @@ const CLIENT_TIMEOUT_SECONDS: u64 = 24 * 3600;
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Engine {
-    pub(super) fn new(settings: &DockerSettings) -> Self {
+    pub(crate) fn new(settings: &DockerSettings) -> Self {
         Self {
             host: settings.host.clone(),
             client: OnceLock::new(),
@@ -93,26 +93,26 @@ impl Engine {
         }
     }
 
-    pub(super) fn is_available(&self) -> bool {
+    pub(crate) fn is_available(&self) -> bool {
         *self.state.borrow() == State::Up
     }
 
     /// Whether a probe failed. A call made before the first probe waits for it.
-    pub(super) fn is_down(&self) -> bool {
+    pub(crate) fn is_down(&self) -> bool {
         *self.state.borrow() == State::Down
     }
 
-    pub(super) fn call_timeout(&self) -> Duration {
+    pub(crate) fn call_timeout(&self) -> Duration {
         self.call_timeout
     }
 
     /// The processors for a container: `wanted`, but no more than the engine's machine has.
-    pub(super) fn cpus(&self, wanted: f64) -> f64 {
+    pub(crate) fn cpus(&self, wanted: f64) -> f64 {
         self.cpus.get().map_or(wanted, |cpus| wanted.min(*cpus))
     }
 
     /// Waits until the engine answers.
-    pub(super) async fn wait_until_up(&self) {
+    pub(crate) async fn wait_until_up(&self) {
         // The sender lives in `self`, so the wait cannot fail.
         let _ = self
             .state
@@ -122,13 +122,13 @@ impl Engine {
     }
 
     /// Waits until a call gets no answer from the engine.
-    pub(super) async fn wait_for_failed_call(&self) {
+    pub(crate) async fn wait_for_failed_call(&self) {
         self.call_failed.notified().await;
     }
 
     /// Checks whether the engine answers, and also returns the state before. A success counts at once. The monitor decides about
     /// a failure, since a busy engine may answer late.
-    pub(super) async fn probe(&self, within: Duration) -> (State, Result<(), ProbeError>) {
+    pub(crate) async fn probe(&self, within: Duration) -> (State, Result<(), ProbeError>) {
         let before = *self.state.borrow();
         let outcome = match tokio::time::timeout(within, self.ping(before)).await {
             Ok(outcome) => outcome,
@@ -141,7 +141,7 @@ impl Engine {
     }
 
     /// Marks the engine as down until a probe succeeds.
-    pub(super) fn mark_down(&self) {
+    pub(crate) fn mark_down(&self) {
         self.state.send_replace(State::Down);
     }
 
@@ -167,7 +167,7 @@ impl Engine {
     }
 
     /// Makes a call within the default timeout.
-    pub(super) async fn call<'a, T, F>(
+    pub(crate) async fn call<'a, T, F>(
         &'a self,
         what: &'static str,
         make: impl FnOnce(&'a bollard::Docker) -> F,
@@ -179,7 +179,7 @@ impl Engine {
     }
 
     /// Makes a call within `timeout`, including the wait for a permit.
-    pub(super) async fn call_within<'a, T, F>(
+    pub(crate) async fn call_within<'a, T, F>(
         &'a self,
         timeout: Duration,
         what: &'static str,
@@ -217,7 +217,7 @@ impl Engine {
     ///
     /// # Errors
     /// When the engine does not answer now.
-    pub(super) async fn stream_client(&self) -> Result<&bollard::Docker, CallError> {
+    pub(crate) async fn stream_client(&self) -> Result<&bollard::Docker, CallError> {
         self.check().await?;
         Ok(self.client()?)
     }
@@ -241,13 +241,13 @@ impl Engine {
     }
 
     /// The URL of the engine; empty while none was set or found.
-    pub(super) fn host(&self) -> &str {
+    pub(crate) fn host(&self) -> &str {
         let found = self.client.get().map(|client| &client.engine.host);
         found.or(self.host.as_ref()).map_or("", String::as_str)
     }
 
     /// Why the node does not use the engine that Docker's client has selected.
-    pub(super) fn unusable_selection(&self) -> Option<&str> {
+    pub(crate) fn unusable_selection(&self) -> Option<&str> {
         self.client.get()?.engine.unusable.as_deref()
     }
 
@@ -274,7 +274,7 @@ impl Engine {
         Ok(&self.client.get_or_init(|| Client { engine, docker }).docker)
     }
 
-    pub(super) fn classify(&self, what: &'static str, error: bollard::errors::Error) -> CallError {
+    pub(crate) fn classify(&self, what: &'static str, error: bollard::errors::Error) -> CallError {
         match error {
             bollard::errors::Error::DockerResponseServerError {
                 status_code,

@@ -6,9 +6,9 @@ use std::time::Duration;
 use protocol::InstanceId;
 
 use super::Docker;
-use super::firewall::FirewallRule;
 use crate::Error;
 use crate::callers::InstanceToken;
+use crate::containers::firewall::FirewallRule;
 use crate::contract::InstanceExit;
 use crate::secrets::SecretDir;
 

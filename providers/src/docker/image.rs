@@ -23,6 +23,7 @@ use super::credentials::credentials;
 use super::engine::CallError;
 use super::registry::Reference;
 use crate::Error;
+use crate::containers::micros;
 
 /// The known images of the engine.
 #[derive(Debug)]
@@ -232,8 +233,4 @@ pub(super) async fn resolve_remote(docker: &Docker, image: &str) -> Result<Strin
         }
         Err(error) => Err(error.into()),
     }
-}
-
-pub(super) fn micros(since: Instant) -> u64 {
-    u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
 }

@@ -7,13 +7,12 @@ use protocol::{InstanceId, Phases};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::firewall::FirewallRule;
-use super::image::micros;
 use super::launch::{
-    ContainerNetwork, Created, NotRunning, address, check_running, inspect, start_failed,
-    wait_for_exit,
+    ContainerNetwork, Created, NotRunning, address, check_running, inspect, wait_for_exit,
 };
 use super::{Docker, logs};
+use crate::containers::firewall::FirewallRule;
+use crate::containers::{micros, start_failed};
 use crate::contract::InstanceExit;
 use crate::contract::exit::BROKEN_RUNTIME;
 use crate::contract::lambda::Server;

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use bollard::models::{ContainerInspectResponse, ContainerState, EndpointSettings};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, StartContainerOptions};
-use protocol::function::{Contract, Provider};
+use protocol::function::Contract;
 use protocol::{Function, InstanceId, Phases};
 use tokio::time::Instant;
 
 use super::body::{ContainerParameters, body};
 use super::engine::CallError;
 use super::guard::Guard;
-use super::image::{self, micros};
 use super::reach::{self, PortCheck, Route};
-use super::{Docker, lambda, logs, name};
+use super::{Docker, image, lambda, logs, name};
+use crate::containers::{PORT_DEFAULT, micros, port, start_failed, start_timeout_error};
 use crate::contract::exit::out_of_memory;
 use crate::contract::lambda::Server;
 use crate::contract::ready::{NotReady, wait_ready};
@@ -39,8 +39,6 @@ pub(super) struct Created {
     route: Option<Route>,
 }
 
-/// The port an instance listens on when its record names none.
-const PORT_DEFAULT: u16 = 8080;
 /// How often to check whether a container that is not ready yet still runs.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// How many times to create a container if its start fails because its network was removed or its port taken.
@@ -52,18 +50,6 @@ pub(super) async fn start(docker: &Docker, spec: LaunchSpec) -> Result<Launched,
     match tokio::time::timeout_at(until, start_until(docker, &spec, until, &mut phases)).await {
         Ok(outcome) => outcome,
         Err(_) => Err(start_timeout_error(&phases)),
-    }
-}
-
-/// Names the phase that took too long.
-pub(super) fn start_timeout_error(phases: &Phases) -> Error {
-    let what = match (phases.create, phases.start) {
-        (None, _) => "was not created",
-        (Some(_), None) => "was not started",
-        (Some(_), Some(_)) => "was not ready",
-    };
-    Error::StartFailed {
-        why: format!("it {what} in time"),
     }
 }
 
@@ -345,41 +331,6 @@ fn describe_end(state: &ContainerState, memory_bytes: i64) -> String {
     describe_exit(state.exit_code.unwrap_or(-1), oom.as_deref(), error)
 }
 
-/// Builds the error of a failed start. Names the sandbox setting that may be the cause.
-pub(super) fn start_failed(function: &Function, why: &str, tail: &str) -> Error {
-    let output = match tail.is_empty() {
-        true => String::new(),
-        false => format!("; the end of its output: {tail}"),
-    };
-    let mut hints = String::new();
-    let sandbox = function.sandbox();
-    let text = format!("{why}{output}").to_lowercase();
-    if text.contains("bind source path does not exist") {
-        hints.push_str(
-            "; the engine does not see secrets.dir of this node: both need it at the same path",
-        );
-    }
-    let hint = if sandbox.read_only_root && text.contains("read-only file system") {
-        Some("sandbox.readOnlyRoot forbids writing")
-    } else if text.contains("operation not permitted") || text.contains("permission denied") {
-        Some("all capabilities are dropped unless sandbox.capabilities lists them")
-    } else if !sandbox.network
-        && (text.contains("network is unreachable") || text.contains("name resolution"))
-    {
-        Some("sandbox.network is false")
-    } else {
-        None
-    };
-    if let Some(hint) = hint {
-        hints.push_str("; the sandbox may be the reason: ");
-        hints.push_str(hint);
-    }
-    Error::NotReady {
-        why: format!("{why}{output}{hints}"),
-        cause: format!("{why}{hints}"),
-    }
-}
-
 /// The network of a container.
 pub(super) struct ContainerNetwork {
     id: String,
@@ -432,13 +383,6 @@ async fn network(
         bridge: gateway.map(|gateway| (network.bridge, gateway)),
         route,
     })
-}
-
-pub(super) fn port(function: &Function) -> u16 {
-    match &function.provider {
-        Provider::Container(container) => container.port.unwrap_or(PORT_DEFAULT),
-        _ => PORT_DEFAULT,
-    }
 }
 
 pub(super) fn networks(

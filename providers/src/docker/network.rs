@@ -10,8 +10,8 @@ use protocol::InstanceKey;
 use tokio::sync::Mutex;
 
 use super::engine::{CallError, Engine};
-use super::firewall::Firewall;
 use super::name::labels;
+use crate::containers::firewall::Firewall;
 
 /// The networks of one cluster on one engine.
 #[derive(Debug)]

@@ -2,20 +2,20 @@
 
 /// A parsed image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Reference<'a> {
+pub(crate) struct Reference<'a> {
     /// Registry and path as given, without tag and digest.
-    pub(super) repository: &'a str,
+    pub(crate) repository: &'a str,
     /// The digest, `sha256:…`, if one is given.
-    pub(super) digest: Option<&'a str>,
+    pub(crate) digest: Option<&'a str>,
 }
 
 /// The registry of image names that have none.
-pub(super) const DEFAULT_REGISTRY: &str = "docker.io";
+pub(crate) const DEFAULT_REGISTRY: &str = "docker.io";
 /// Another name of it.
-pub(super) const DEFAULT_REGISTRY_INDEX: &str = "index.docker.io";
+pub(crate) const DEFAULT_REGISTRY_INDEX: &str = "index.docker.io";
 
 impl<'a> Reference<'a> {
-    pub(super) fn parse(text: &'a str) -> Self {
+    pub(crate) fn parse(text: &'a str) -> Self {
         let (name, digest) = match text.split_once('@') {
             Some((name, digest)) => (name, Some(digest)),
             None => (text, None),
@@ -29,7 +29,7 @@ impl<'a> Reference<'a> {
     }
 
     /// The registry's host, with its port if it has one.
-    pub(super) fn registry(&self) -> &'a str {
+    pub(crate) fn registry(&self) -> &'a str {
         match self.host() {
             None | Some(DEFAULT_REGISTRY_INDEX) => DEFAULT_REGISTRY,
             Some(host) => host,
@@ -37,7 +37,7 @@ impl<'a> Reference<'a> {
     }
 
     /// The full name, which is the same for all ways to write a repository.
-    pub(super) fn full_repository(&self) -> String {
+    pub(crate) fn full_repository(&self) -> String {
         let registry = self.registry();
         let path = self
             .host()

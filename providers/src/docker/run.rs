@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::Docker;
 use super::engine::CallError;
-use super::image::micros;
 use super::launch::{self, Created};
+use crate::containers::{micros, start_timeout_error};
 use crate::contract::exit::out_of_memory;
 use crate::contract::stdio;
 use crate::output::{RunningInvocations, Writer};
@@ -38,7 +38,7 @@ async fn run_container(
 ) -> Result<Reply, Error> {
     let start_until = Instant::from_std(spec.deadline.instant());
     let started = tokio::time::timeout_at(start_until, start(docker, spec, phases)).await;
-    let (created, attached) = started.map_err(|_| launch::start_timeout_error(phases))??;
+    let (created, attached) = started.map_err(|_| start_timeout_error(phases))??;
     let began = Instant::now();
     let until = (began + spec.function.limits().timeout)
         .min(Instant::from_std(invocation.deadline.instant()));

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::Process;
-use super::launch::{StartingInstance, micros, ready_until, wait};
+use super::launch::{StartingInstance, ready_until, wait};
 use crate::contract::InstanceExit;
 use crate::contract::lambda::Server;
+use crate::contract::ready::micros;
 use crate::{Error, LaunchSpec, Launched};
 
 /// Starts an instance, and waits until it asks for an invocation.

@@ -25,7 +25,7 @@ use super::guard::report::{KILLED, Report, TERMINATE};
 use super::{Process, RunningProcess};
 use crate::callers::InstanceToken;
 use crate::contract::exit::BROKEN_RUNTIME;
-use crate::contract::ready::{NotReady, wait_ready};
+use crate::contract::ready::{NotReady, micros, wait_ready};
 use crate::contract::stdio::describe_exit;
 use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::{InstanceLog, RunningInvocations, Stream, Writer, now_us};
@@ -525,8 +525,4 @@ fn free_port() -> Result<u16, Error> {
 
 fn is_taken(port: u16) -> bool {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err()
-}
-
-pub(super) fn micros(since: Instant) -> u64 {
-    u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
 }

@@ -8,7 +8,8 @@ use tokio::process::{ChildStderr, ChildStdout};
 use tokio::time::Instant;
 
 use super::Process;
-use super::launch::{self, Spawned, State, micros, wait};
+use super::launch::{self, Spawned, State, wait};
+use crate::contract::ready::micros;
 use crate::contract::stdio;
 use crate::output::{RunningInvocations, Writer};
 use crate::secrets::Readers;

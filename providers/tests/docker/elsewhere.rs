@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE;
 use config::settings::{
-    DockerSettings, LambdaSettings, LimitsSettings, LogsSettings, RegistrySettings, Secret,
+    ContainersSettings, DockerSettings, LambdaSettings, LimitsSettings, LogsSettings,
+    RegistrySettings, Secret,
 };
 use futures_util::StreamExt;
 use protocol::{Function, Generation, NodeId};
@@ -42,6 +43,10 @@ fn node(engine: &MockEngine, settings: DockerSettings) -> Node {
             host: Some(engine.host()),
             firewall: false,
             ..settings
+        },
+        containers: ContainersSettings {
+            spare_sandboxes: 0,
+            ..ContainersSettings::default()
         },
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits::new(&LimitsSettings::default()),

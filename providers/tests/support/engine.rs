@@ -10,7 +10,9 @@ use bollard::query_parameters::{
     RemoveContainerOptionsBuilder,
 };
 use bytes::Bytes;
-use config::settings::{DockerSettings, LambdaSettings, LimitsSettings, LogsSettings};
+use config::settings::{
+    ContainersSettings, DockerSettings, LambdaSettings, LimitsSettings, LogsSettings,
+};
 use futures_util::StreamExt;
 use protocol::{Generation, NodeId};
 use providers::docker::{Docker, Setup};
@@ -133,6 +135,10 @@ pub(crate) fn setup(
             host: Some(host.to_owned()),
             retry_interval: Duration::from_millis(100),
             ..DockerSettings::default()
+        },
+        containers: ContainersSettings {
+            spare_sandboxes: 0,
+            ..ContainersSettings::default()
         },
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits {

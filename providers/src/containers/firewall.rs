@@ -28,7 +28,7 @@ const CHAIN_PREFIX: &str = "HEARTH-";
 
 /// Blocks containers from the listeners on their machine. Clones share everything.
 #[derive(Debug, Clone)]
-pub(super) struct Firewall(Arc<Shared>);
+pub(crate) struct Firewall(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -48,7 +48,7 @@ struct Shared {
 
 /// A rule that opens one port to the containers of a network. Dropping this removes it.
 #[derive(Debug)]
-pub(super) struct FirewallRule {
+pub(crate) struct FirewallRule {
     firewall: Firewall,
     chain: String,
     port: u16,
@@ -76,7 +76,7 @@ enum Position {
 
 impl Firewall {
     /// Containers reach the node at `inner_port`; `node` is its id.
-    pub(super) fn new(
+    pub(crate) fn new(
         settings: &DockerSettings,
         inner_port: u16,
         node: &str,
@@ -96,7 +96,7 @@ impl Firewall {
     }
 
     /// Adds the rules of a network's bridge that are missing.
-    pub(super) async fn block_host_access(&self, bridge: &str, gateway: Option<IpAddr>) {
+    pub(crate) async fn block_host_access(&self, bridge: &str, gateway: Option<IpAddr>) {
         let Some(gateway @ IpAddr::V4(_)) = gateway.filter(|_| self.0.is_wanted) else {
             return;
         };
@@ -165,7 +165,7 @@ impl Firewall {
     ///
     /// # Errors
     /// The firewall's message. The port is not open then.
-    pub(super) async fn open_port(
+    pub(crate) async fn open_port(
         &self,
         bridge: &str,
         port: u16,

@@ -1,0 +1,161 @@
+//! What the runtimes of functions of type `container` share: the engine and the native runtime.
+
+pub(crate) mod firewall;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use config::settings::{ContainersSettings, DockerSettings};
+use protocol::function::{ContainerProvider, Contract, Provider, SECRETS_VARIABLE};
+use protocol::{Function, Generation, NodeId, Phases};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::callers::{Callers, InstanceToken};
+use crate::{AnswerLimits, Error, Lambda, LaunchSpec, Outputs, SecretDirs};
+
+pub(crate) use crate::contract::ready::micros;
+
+/// What a runtime of containers needs.
+#[derive(Debug, Clone)]
+pub struct Setup {
+    /// The settings of the section `docker`.
+    pub settings: DockerSettings,
+    /// The settings of the section `containers`.
+    pub containers: ContainersSettings,
+    /// How long an instance gets between the signal to stop and the kill.
+    pub stop_grace: Duration,
+    /// The size limits and the idle timeout of answers.
+    pub answer_limits: AnswerLimits,
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The id of this node.
+    pub node: NodeId,
+    /// The incarnation of this node.
+    pub generation: Generation,
+    /// The directory of the file that lists the images this node has pulled.
+    pub data_dir: PathBuf,
+    /// Where the output of functions goes.
+    pub outputs: Outputs,
+    /// Which instances may call the node.
+    pub callers: Callers,
+    /// Creates and removes the files of secrets.
+    pub secrets: SecretDirs,
+    /// The node's settings for functions of the `lambda` contract.
+    pub lambda: Lambda,
+    /// Runs its tasks.
+    pub tasks: TaskTracker,
+    /// Cancels its tasks.
+    pub stop: CancellationToken,
+}
+
+/// The port an instance listens on when its record names none.
+pub(crate) const PORT_DEFAULT: u16 = 8080;
+/// Where a container finds the files of its secrets.
+pub(crate) const SECRETS_DIR: &str = "/run/secrets";
+
+/// The part of a function's record that describes its container.
+///
+/// # Errors
+/// When the function is of another type.
+pub(crate) fn provider(function: &Function) -> Result<&ContainerProvider, Error> {
+    match &function.provider {
+        Provider::Container(container) => Ok(container),
+        _ => Err(Error::StartFailed {
+            why: format!(
+                "a function of type {} has no container",
+                function.type_name()
+            ),
+        }),
+    }
+}
+
+/// The port on which the instances of a function listen.
+pub(crate) fn port(function: &Function) -> u16 {
+    match &function.provider {
+        Provider::Container(container) => container.port.unwrap_or(PORT_DEFAULT),
+        _ => PORT_DEFAULT,
+    }
+}
+
+/// The variables that the node adds to those of the image, as `NAME=VALUE`. Of two with one name, the later counts.
+///
+/// # Errors
+/// When the function has no container, or the value of a secret variable is not UTF-8.
+pub(crate) fn environment(
+    spec: &LaunchSpec,
+    contract: Contract,
+    token: Option<&InstanceToken>,
+    lambda_variables: &[(&'static str, String)],
+) -> Result<Vec<String>, Error> {
+    let configured = provider(&spec.function)?.env.iter();
+    let mut env: Vec<String> = configured
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .chain(token.into_iter().flat_map(InstanceToken::variables))
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    match contract {
+        Contract::Http | Contract::Stdio => env.push(format!("PORT={}", port(&spec.function))),
+        Contract::Lambda => {
+            let variables = lambda_variables.iter();
+            env.extend(variables.map(|(name, value)| format!("{name}={value}")));
+        }
+    }
+    if !spec.secrets.files.is_empty() {
+        env.push(format!("{SECRETS_VARIABLE}={SECRETS_DIR}"));
+    }
+    for (name, value) in &spec.secrets.env {
+        let value = std::str::from_utf8(value.expose()).map_err(|_| Error::StartFailed {
+            why: format!("the secret for variable {name} is not UTF-8, so it can only be a file"),
+        })?;
+        env.push(format!("{name}={value}"));
+    }
+    Ok(env)
+}
+
+/// Names the phase that took too long.
+pub(crate) fn start_timeout_error(phases: &Phases) -> Error {
+    let what = match (phases.create, phases.start) {
+        (None, _) => "was not created",
+        (Some(_), None) => "was not started",
+        (Some(_), Some(_)) => "was not ready",
+    };
+    Error::StartFailed {
+        why: format!("it {what} in time"),
+    }
+}
+
+/// Builds the error of a failed start. Names the sandbox setting that may be the cause.
+pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error {
+    let output = match tail.is_empty() {
+        true => String::new(),
+        false => format!("; the end of its output: {tail}"),
+    };
+    let mut hints = String::new();
+    let sandbox = function.sandbox();
+    let text = format!("{why}{output}").to_lowercase();
+    if text.contains("bind source path does not exist") {
+        hints.push_str(
+            "; the engine does not see secrets.dir of this node: both need it at the same path",
+        );
+    }
+    let hint = if sandbox.read_only_root && text.contains("read-only file system") {
+        Some("sandbox.readOnlyRoot forbids writing")
+    } else if text.contains("operation not permitted") || text.contains("permission denied") {
+        Some("all capabilities are dropped unless sandbox.capabilities lists them")
+    } else if !sandbox.network
+        && (text.contains("network is unreachable") || text.contains("name resolution"))
+    {
+        Some("sandbox.network is false")
+    } else {
+        None
+    };
+    if let Some(hint) = hint {
+        hints.push_str("; the sandbox may be the reason: ");
+        hints.push_str(hint);
+    }
+    Error::NotReady {
+        why: format!("{why}{output}{hints}"),
+        cause: format!("{why}{hints}"),
+    }
+}

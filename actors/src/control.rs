@@ -6,6 +6,7 @@ use catalog::{Backup, Catalog, Quotas, Reader, Registry};
 
 use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
+use crate::scaling_report::ScalingReports;
 use crate::view::View;
 
 /// The services of a node that the HTTP edge uses; cheap to clone.
@@ -23,6 +24,8 @@ pub struct Control {
     pub backup: Backup,
     /// Reads the output of functions on every node.
     pub output: ClusterOutput,
+    /// Reports how functions are scaled on every node.
+    pub scaling: ScalingReports,
     /// Rate and concurrency limits; `None` for no limits.
     pub quotas: Option<Quotas>,
     /// Status and diagnostics.

@@ -24,6 +24,7 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 pub mod budget;
+mod history;
 pub mod journal;
 mod launchers;
 pub mod pool;
@@ -34,6 +35,7 @@ mod state;
 pub use budget::Budget;
 pub use journal::Journal;
 pub use launchers::{Kind, Launchers};
+pub(crate) use pool::THAW_TIMEOUT;
 pub use pool::{Checkout, Pool, WaitError};
 pub use runs::Runs;
 
@@ -43,7 +45,7 @@ use crate::router::RouteTable;
 use crate::secrets::SecretResolver;
 use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use pool_checks::PoolChecks;
-use state::{Action, Dependencies, InstancePlacement, State};
+use state::{Action, Dependencies, FreezerTask, InstancePlacement, State};
 
 /// The pools of every pooled function this node knows.
 #[derive(Debug, Default)]
@@ -100,6 +102,7 @@ pub(crate) enum Message {
         budget::Reservation,
     ),
     InstanceStopped(InstanceId),
+    MemoryReclaimed,
     InstancesListed(
         Kind,
         HashSet<InstanceId>,
@@ -245,8 +248,17 @@ impl Incarnation {
                 actions
             }
             Message::PoolChecksRequested(keys, _) => self.state.check_pools(keys, now, &placement),
-            Message::RoomFreed(_) => self.state.on_capacity_freed(now, &placement),
-            Message::SweepDue(_) => self.state.on_sweep(now, &placement),
+            Message::RoomFreed(_) | Message::MemoryReclaimed => {
+                self.state.on_capacity_freed(now, &placement)
+            }
+            Message::SweepDue(_) => {
+                let mut actions = self.state.on_sweep(now, &placement);
+                actions.extend(
+                    self.state
+                        .freeze_idle(now, |kind| self.args.launchers.can_run(kind)),
+                );
+                actions
+            }
             Message::ReconcileDue(_) => {
                 self.list_all();
                 Vec::new()
@@ -267,7 +279,12 @@ impl Incarnation {
                 self.state
                     .on_started(key, *result, reservation, now, &placement)
             }
-            Message::InstanceStopped(id) => self.state.on_stopped(&id),
+            Message::InstanceStopped(id) => {
+                let mut actions = self.state.on_stopped(&id);
+                // No more room is made while an instance stops.
+                actions.extend(self.state.on_capacity_freed(now, &placement));
+                actions
+            }
             Message::InstancesListed(kind, before, result) => {
                 self.is_listing.remove(&kind);
                 on_listed(&mut self.state, kind, &before, result, now, &placement)
@@ -332,7 +349,29 @@ impl Incarnation {
                 found,
                 registered,
             } => self.adopt(kind, found, &registered),
+            Action::Freezer { kind, task } => self.run_freezer(kind, task),
         }
+    }
+
+    /// The task outlives this incarnation, as its pool does: cancelling it would leave the instance in an unknown state.
+    fn run_freezer(&self, kind: Kind, task: FreezerTask) {
+        let Some(launch) = self.args.launchers.get(kind).cloned() else {
+            return;
+        };
+        let actor = self.mailbox.clone();
+        self.args.tracker.spawn(async move {
+            match task {
+                FreezerTask::Freeze(transition) => transition.freeze(&*launch).await,
+                FreezerTask::Reclaim(transition) => {
+                    transition.reclaim(&*launch).await;
+                    actor.cast(Message::MemoryReclaimed);
+                }
+                FreezerTask::Thaw(mut checkout, reason) => {
+                    let result = checkout.thaw(&*launch, THAW_TIMEOUT, reason).await;
+                    checkout.finish(result.is_ok());
+                }
+            }
+        });
     }
 
     fn start(

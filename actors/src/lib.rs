@@ -11,6 +11,7 @@ pub mod output;
 mod registry_cache;
 mod remotes;
 pub mod router;
+pub mod scaling_report;
 mod secrets;
 pub mod serving;
 pub mod supervisor;

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cluster::PeerHandler;
 use futures_util::stream::BoxStream;
+use protocol::api::NodeScaling;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{FunctionId, Space};
@@ -11,6 +12,7 @@ use protocol::{FunctionId, Space};
 use crate::images::Images;
 use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
+use crate::scaling_report::ScalingReports;
 
 /// Answers requests of peers.
 #[derive(Debug)]
@@ -18,14 +20,21 @@ pub struct Serving {
     invoker: Invoker,
     images: Images,
     output: ClusterOutput,
+    scaling: ScalingReports,
 }
 
 impl Serving {
-    pub(crate) fn new(invoker: Invoker, images: Images, output: ClusterOutput) -> Self {
+    pub(crate) fn new(
+        invoker: Invoker,
+        images: Images,
+        output: ClusterOutput,
+        scaling: ScalingReports,
+    ) -> Self {
         Self {
             invoker,
             images,
             output,
+            scaling,
         }
     }
 }
@@ -38,6 +47,10 @@ impl PeerHandler for Serving {
 
     async fn resolve_image(&self, image: &str) -> Option<String> {
         self.images.resolve_here(image).await
+    }
+
+    fn scaling(&self, space: &Space, function_id: &FunctionId) -> NodeScaling {
+        self.scaling.read_here(space, function_id)
     }
 
     async fn logs(

@@ -232,6 +232,7 @@ fn cluster_hint(hint: &cluster::Hint, names: &BTreeMap<InstanceKey, String>) -> 
         function: names.get(&hint.key).cloned(),
         free_slots: hint.free_slots,
         instances: hint.instances,
+        frozen: hint.frozen,
         instance_ids: Vec::new(),
     }
 }

@@ -34,6 +34,13 @@ impl Rules for Function {
         Ok(())
     }
 
+    fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
+        match previous.and_then(Previous::record) {
+            Some(previous) => self.inherit_freeze(previous),
+            None => self.default_freeze(),
+        }
+    }
+
     async fn check(
         &self,
         previous: Option<&Previous<Self>>,

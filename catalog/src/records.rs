@@ -15,6 +15,7 @@ impl Catalog {
     /// # Errors
     /// [`Error`]; nothing is stored then.
     pub async fn create<R: Rules>(&self, mut record: R) -> Result<Versioned<R>, Error> {
+        record.fill_defaults(None);
         let key = record.key();
         let permit = match record.is_exclusive() {
             true => self.exclusive_changes.acquire().await.ok(),
@@ -73,6 +74,9 @@ impl Catalog {
             if attempt == 0 && needs_prepare {
                 record.prepare(self).await?;
             }
+            // A copy, since the next attempt may find another previous record.
+            let mut record = record.clone();
+            record.fill_defaults(Some(&previous));
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&previous.entry));
             record.check(Some(&previous), &mut change, self).await?;

@@ -69,6 +69,9 @@ pub trait Rules: Guarded {
         async { Ok(()) }
     }
 
+    /// Fills in fields that the client left out, for a record that is created or that replaces a previous one.
+    fn fill_defaults(&mut self, _previous: Option<&Previous<Self>>) {}
+
     /// Checks a record that is created, or that replaces a previous one, and adds the preconditions of storing it.
     fn check(
         &self,

@@ -125,6 +125,7 @@ fn hints(cluster: &Cluster) -> String {
                 .map(|id| short_id(id))
                 .collect::<Vec<_>>()
                 .join(","),
+            hint.frozen.to_string(),
         ]
     };
     let rows: Vec<_> = cluster
@@ -143,6 +144,7 @@ fn hints(cluster: &Cluster) -> String {
             "FREE SLOTS",
             "INSTANCE KEY",
             "IDS",
+            "FROZEN",
         ],
         rows,
     )

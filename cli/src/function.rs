@@ -14,6 +14,7 @@ pub(crate) mod list;
 pub(crate) mod logs;
 mod record;
 mod register;
+mod scaling;
 
 /// Subcommands of `hearth function`.
 #[derive(Debug, Clone, Subcommand)]
@@ -36,6 +37,9 @@ pub enum FunctionCommand {
 
     /// Print the standard output and standard error of a function
     Logs(logs::LogsArgs),
+
+    /// Show the instances of a function, and why they were started, frozen or stopped
+    Scaling(FunctionArgs),
 }
 
 /// Arguments that name one function.
@@ -65,6 +69,7 @@ pub(crate) async fn run(
         FunctionCommand::Delete(args) => delete(options, args, console).await,
         FunctionCommand::Invoke(args) => invoke::run(options, args, console).await,
         FunctionCommand::Logs(args) => logs::run(options, args, console).await,
+        FunctionCommand::Scaling(args) => scaling::run(options, &args.id, console).await,
     }
 }
 

@@ -145,7 +145,12 @@ impl Existing {
         }
         let parse = |record: &[u8]| Function::parse(space.as_str(), None, record).ok();
         let existing = parse(existing.to_string().as_bytes());
-        existing.is_some() && existing == parse(record)
+        existing
+            .zip(parse(record))
+            .is_some_and(|(existing, mut record)| {
+                record.inherit_freeze(&existing);
+                existing == record
+            })
     }
 }
 

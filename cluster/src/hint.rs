@@ -11,6 +11,8 @@ pub struct Hint {
     pub free_slots: u32,
     /// Instances that are up or starting.
     pub instances: u32,
+    /// How many of the instances are frozen. Their slots count as free.
+    pub frozen: u32,
 }
 
 impl Hint {
@@ -20,6 +22,7 @@ impl Hint {
             key,
             free_slots: bucket(free_slots),
             instances,
+            frozen: 0,
         }
     }
 

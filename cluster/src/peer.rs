@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use protocol::api::NodeScaling;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure, FunctionId, NodeId, Space};
@@ -76,6 +77,18 @@ pub trait PeerClient: Send + Sync + fmt::Debug + 'static {
         deadline: Deadline,
     ) -> Result<Option<String>, Error>;
 
+    /// Asks the peer how it scales a function.
+    ///
+    /// # Errors
+    /// When no response came, or the peer's version does not know the request.
+    async fn scaling(
+        &self,
+        peer: &Peer,
+        space: &Space,
+        function_id: &FunctionId,
+        deadline: Deadline,
+    ) -> Result<NodeScaling, Error>;
+
     /// Reads the output of a function's instances on the peer, one JSON object per line; with `follow` until dropped.
     ///
     /// # Errors
@@ -97,6 +110,9 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
 
     /// Returns the digest that this node's engine has for an image reference.
     async fn resolve_image(&self, image: &str) -> Option<String>;
+
+    /// Reports how this node scales a function.
+    fn scaling(&self, space: &Space, function_id: &FunctionId) -> NodeScaling;
 
     /// Returns the output of a function's instances on this node.
     async fn logs(

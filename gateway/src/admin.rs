@@ -35,6 +35,7 @@ mod functions;
 mod meters;
 mod named;
 mod records;
+mod scaling;
 mod schedules;
 mod secrets;
 mod spaceless;
@@ -123,6 +124,7 @@ fn all_records() -> OpenApiRouter<Arc<Shared>> {
             functions::delete
         ))
         .routes(routes!(functions::logs))
+        .routes(routes!(scaling::read))
         .merge(records::routes::<Subscription>())
         .merge(records::routes::<EventTypeRecord>())
         .merge(records::routes::<CorsRecord>())

@@ -29,6 +29,9 @@ pub trait Node: events::Node {
         follow: bool,
     ) -> BoxStream<'static, std::io::Result<Bytes>>;
 
+    /// How each node scales a function.
+    async fn scaling(&self, space: &Space, id: &FunctionId) -> Vec<api::NodeScaling>;
+
     /// Whether a load balancer should send requests here. Runs for every response, so it must be cheap.
     fn readiness(&self) -> Readiness;
 
@@ -66,6 +69,10 @@ impl Node for actors::Control {
         follow: bool,
     ) -> BoxStream<'static, std::io::Result<Bytes>> {
         self.output.read(space, id, follow).await
+    }
+
+    async fn scaling(&self, space: &Space, id: &FunctionId) -> Vec<api::NodeScaling> {
+        self.scaling.read(space, id).await
     }
 
     fn readiness(&self) -> Readiness {

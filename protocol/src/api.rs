@@ -17,8 +17,12 @@ use crate::subscription::Subscription;
 use crate::version::{Alias, PublishedVersion, Target};
 
 mod owned;
+mod scaling;
 
 pub use owned::{FunctionCreated, FunctionDeleted, OwnedFunction, OwnedFunctionDetail};
+pub use scaling::{
+    FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,
+};
 
 /// An error of the events and config APIs, in Event Gateway's shape. Exactly one element is ever sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -395,6 +399,9 @@ pub struct ClusterHint {
     pub free_slots: u32,
     /// Running instances, as reported.
     pub instances: u32,
+    /// How many of the instances are frozen.
+    #[serde(default)]
+    pub frozen: u32,
     /// The ids of the instances; only for the answering node itself.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instance_ids: Vec<String>,

@@ -16,6 +16,7 @@ use crate::version::Version;
 mod aws;
 mod cloud;
 mod event_format;
+mod freeze;
 mod parse;
 mod schema;
 
@@ -197,6 +198,10 @@ pub struct ScalingSpec {
     /// invocation is likely.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_seconds: Option<u32>,
+    /// Whether idle instances are frozen until their next invocation; only for containers of the `http` and `lambda` contracts. A new
+    /// container function of the `lambda` contract gets `true`. An update without the field keeps the stored value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze: Option<bool>,
 }
 
 /// `delivery` as it was set.
@@ -275,6 +280,8 @@ pub struct Scaling {
     pub max: u32,
     /// Idle time after which an instance above `min` is stopped. Without it, the node decides by demand.
     pub idle: Option<Duration>,
+    /// Whether idle instances are frozen.
+    pub freeze: bool,
 }
 
 /// The effective sandbox of a function.
@@ -437,6 +444,7 @@ impl Function {
             min: spec.min.unwrap_or(0),
             max: spec.max.unwrap_or_else(|| spec.min.unwrap_or(0).max(10)),
             idle: spec.idle_seconds.map(u64::from).map(Duration::from_secs),
+            freeze: spec.freeze.unwrap_or(false),
         }
     }
 

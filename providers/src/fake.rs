@@ -41,10 +41,24 @@ struct Script {
     run_failures: VecDeque<Error>,
     streams: VecDeque<mpsc::UnboundedReceiver<Result<Bytes, Failure>>>,
     stop_failures: VecDeque<Error>,
+    freezer: FreezerScript,
     images: Arc<Vec<String>>,
     up: BTreeMap<InstanceId, RunningInstance>,
     watcher: Option<mpsc::Sender<ProviderEvent>>,
     counts: Counts,
+}
+
+/// How freezes, thaws and reclaims behave.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct FreezerScript {
+    /// How long each of them takes.
+    pub delay: Duration,
+    /// Whether freezes fail.
+    pub fails_freeze: bool,
+    /// Whether thaws fail.
+    pub fails_thaw: bool,
+    /// The bytes that an instance uses after a reclaim; `None` if nothing can be reclaimed.
+    pub resident_bytes: Option<u64>,
 }
 
 /// What happened so far.
@@ -58,6 +72,10 @@ pub struct Counts {
     pub starting_max: u32,
     /// Requested stops.
     pub stops: u32,
+    /// Requested freezes.
+    pub freezes: u32,
+    /// Requested thaws.
+    pub thaws: u32,
     /// Invocations that were sent, runs of the `stdio` contract included.
     pub invocations: u32,
     /// Invocations in flight now.
@@ -69,6 +87,7 @@ pub struct Counts {
 #[derive(Debug, Clone)]
 struct RunningInstance {
     found: FoundInstance,
+    is_frozen: bool,
     in_flight: u32,
     death: CancellationToken,
 }
@@ -85,6 +104,7 @@ impl FakeProvider {
             run_failures: VecDeque::new(),
             streams: VecDeque::new(),
             stop_failures: VecDeque::new(),
+            freezer: FreezerScript::default(),
             images: Arc::default(),
             up: BTreeMap::new(),
             watcher: None,
@@ -136,6 +156,18 @@ impl FakeProvider {
         self.script().stop_failures.push_back(error);
     }
 
+    /// Sets how later freezes, thaws and reclaims behave.
+    pub fn set_freezer(&self, freezer: FreezerScript) {
+        self.script().freezer = freezer;
+    }
+
+    /// The frozen instances.
+    pub fn frozen(&self) -> Vec<InstanceId> {
+        let script = self.script();
+        let frozen = script.up.iter().filter(|(_, up)| up.is_frozen);
+        frozen.map(|(id, _)| id.clone()).collect()
+    }
+
     /// Keeps invocations from answering, those in flight included.
     pub fn hold_runs(&self) {
         self.shared.held.send_replace(true);
@@ -157,6 +189,7 @@ impl FakeProvider {
             found.id.clone(),
             RunningInstance {
                 found,
+                is_frozen: false,
                 in_flight: 0,
                 death: CancellationToken::new(),
             },
@@ -193,6 +226,20 @@ impl FakeProvider {
     /// The running instances.
     pub fn up(&self) -> Vec<InstanceId> {
         self.script().up.keys().cloned().collect()
+    }
+
+    async fn set_frozen(&self, id: &InstanceId, is_frozen: bool) -> Result<(), Error> {
+        let freezer = self.script().freezer;
+        tokio::time::sleep(freezer.delay).await;
+        let fails = match is_frozen {
+            true => freezer.fails_freeze,
+            false => freezer.fails_thaw,
+        };
+        let mut script = self.script();
+        let up = script.up.get_mut(id).filter(|_| !fails);
+        let up = up.ok_or_else(|| Error::unreachable("the freezer failed"))?;
+        up.is_frozen = is_frozen;
+        Ok(())
     }
 
     fn notify_watcher(&self, event: ProviderEvent) {
@@ -321,6 +368,7 @@ impl Launch for FakeProvider {
             id.clone(),
             RunningInstance {
                 found,
+                is_frozen: false,
                 in_flight: 0,
                 death: death.clone(),
             },
@@ -367,6 +415,22 @@ impl Launch for FakeProvider {
             up.death.cancel();
         }
         Ok(())
+    }
+
+    async fn freeze(&self, id: &InstanceId) -> Result<(), Error> {
+        self.script().counts.freezes += 1;
+        self.set_frozen(id, true).await
+    }
+
+    async fn thaw(&self, id: &InstanceId) -> Result<(), Error> {
+        self.script().counts.thaws += 1;
+        self.set_frozen(id, false).await
+    }
+
+    async fn reclaim_memory(&self, _: &InstanceId) -> Option<u64> {
+        let freezer = self.script().freezer;
+        tokio::time::sleep(freezer.delay).await;
+        freezer.resident_bytes
     }
 
     async fn list(&self) -> Result<Vec<FoundInstance>, Error> {
@@ -493,6 +557,7 @@ impl Invoke for FakeInstance {
             biased;
             () = self.death.cancelled() => Err(Error::Interrupted { why: format!("{} died", self.id) }),
             outcome = tokio::time::timeout(timeout, self.provider.answer(invocation)) => match outcome {
+                Ok(_) if self.provider.frozen().contains(&self.id) => Err(timeout_error(timeout)),
                 Ok(outcome) => outcome,
                 Err(_) => Err(timeout_error(timeout)),
             },

@@ -101,7 +101,9 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// When it cannot be frozen; it keeps running then.
     async fn freeze(&self, _id: &InstanceId) -> Result<(), Error> {
-        Err(Error::unreachable("instances of this type cannot be frozen"))
+        Err(Error::unreachable(
+            "instances of this type cannot be frozen",
+        ))
     }
 
     /// Lets a frozen instance run again. Succeeds if it is not frozen.
@@ -169,6 +171,10 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Dropping the future, or a body that streams, closes the connection; the instance may go on running, so the caller treats
     /// it as suspect.
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error>;
+
+    /// Closes idle connections to the instance, before it is frozen. The keep-alive timer of a thawed server has expired, and would
+    /// close one just as the next request arrives on it.
+    fn close_idle_connections(&self) {}
 }
 
 /// A remote provider: it has no instances to start.

@@ -38,6 +38,23 @@ pub struct Decision {
     pub instances: u32,
     /// When to decide again, unless a call begins or ends before.
     pub until: Seconds,
+    /// Why the last of these instances is wanted.
+    pub reason: Reason,
+    /// When the next of regular calls is due.
+    pub next_call: Option<Seconds>,
+}
+
+/// Why a [`Decision`] wants its last instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reason {
+    /// It is busy, or there is none: no idle instance is worth its memory.
+    NoSpare,
+    /// Another call is likely enough.
+    LikelyCall,
+    /// A call at a regular time is due.
+    RegularCall,
+    /// The load usually rises further from its present level.
+    RisingLoad,
 }
 
 /// Keeps instances while another call is likely, and starts one ahead of an expected call.
@@ -47,10 +64,17 @@ pub fn decide(demand: &Demand, up: u32, cost: f64, now: Seconds) -> Decision {
     let mut decision = Decision {
         instances: demand.busy_instances(),
         until: now + REVIEW_INTERVAL,
+        reason: Reason::NoSpare,
+        next_call: None,
     };
     for (index, level) in demand.idle_levels() {
         let is_up = count_at(index) < up;
         let regular = (index == 0).then(|| regular_call(demand, now)).flatten();
+        let mut reason = Reason::LikelyCall;
+        if let Some(due) = &regular {
+            decision.next_call = Some(due.end - REGULAR_TOLERANCE);
+            reason = Reason::RegularCall;
+        }
         let kept_until = match regular {
             Some(due) if now >= due.start => Some(due.end),
             Some(due) => {
@@ -67,9 +91,10 @@ pub fn decide(demand: &Demand, up: u32, cost: f64, now: Seconds) -> Decision {
         let is_expected = is_next && demand.overflow_probability() >= OVERFLOW_PROBABILITY_MIN;
         match kept_until {
             Some(until) => decision.until = decision.until.min(until),
-            None if is_expected => {}
+            None if is_expected => reason = Reason::RisingLoad,
             None => break,
         }
+        decision.reason = reason;
         decision.instances = count_at(index + 1);
     }
     decision
@@ -104,9 +129,12 @@ pub fn decide_fixed(demand: &Demand, idle: Seconds, now: Seconds) -> Decision {
     let mut decision = Decision {
         instances: demand.busy_instances(),
         until: Seconds::INFINITY,
+        reason: Reason::NoSpare,
+        next_call: None,
     };
     for (index, level) in demand.idle_levels() {
         if now < level.idle_since + idle {
+            decision.reason = Reason::LikelyCall;
             decision.instances = count_at(index + 1);
             decision.until = decision.until.min(level.idle_since + idle);
         }
@@ -216,6 +244,11 @@ mod tests {
         let hourly = demand([0.0, 3600.0, 7200.0, 10_800.0]);
         let idle = decide(&hourly, 1, COST, 10_801.0);
         assert_eq!(idle.instances, 0);
+        assert_eq!(idle.next_call, Some(14_400.0));
+        assert_eq!(
+            decide(&hourly, 0, COST, 14_399.0).reason,
+            Reason::RegularCall
+        );
         assert!((14_390.0..14_400.0).contains(&decide(&hourly, 0, COST, 14_390.0).until));
         assert_eq!(instances(&hourly, 0, 14_399.0), 1);
         assert_eq!(instances(&hourly, 1, 18_000.0), 0, "the call did not come");
@@ -232,6 +265,10 @@ mod tests {
         }
         bursts.observe(50_000.0, 0.0, 1, 1);
         assert_eq!(instances(&bursts, 1, 50_000.0), 2);
+        assert_eq!(
+            decide(&bursts, 1, COST, 50_000.0).reason,
+            Reason::RisingLoad
+        );
         assert_eq!(instances(&demand([0.0, 1.0, 2.0]), 1, 3.0), 1);
     }
 

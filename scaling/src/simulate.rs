@@ -228,7 +228,9 @@ impl<'a> Simulation<'a> {
         function.demand.observe(self.now, 0.0, peak, busy);
         function.peak = function.busy;
         let up = count(function.instances.len());
-        let Decision { instances, until } = match self.policy {
+        let Decision {
+            instances, until, ..
+        } = match self.policy {
             Policy::Fixed { idle } => decide_fixed(&function.demand, idle, self.now),
             Policy::Adaptive { .. } => {
                 let cost = self.price.of_instance(memory_mb);

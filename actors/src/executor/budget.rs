@@ -1,6 +1,6 @@
 //! The node's memory and instance limits, from which each start and run reserves a share.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -33,6 +33,8 @@ pub struct Used {
 pub struct Reservation {
     shared: Arc<Shared>,
     memory_mb: u64,
+    /// The part of the instance's memory limit that was given back while it is frozen.
+    returned_mb: u64,
 }
 
 impl Budget {
@@ -51,11 +53,7 @@ impl Budget {
     /// Reserves a share for one instance; `None` when there is no room.
     pub fn reserve(&self, memory_mb: u32) -> Option<Reservation> {
         let memory_mb = u64::from(memory_mb);
-        let mut used = self
-            .shared
-            .used
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.shared.used();
         let fits = used.memory_mb + memory_mb <= self.shared.memory_max_mb
             && used.instances < self.shared.instances_max;
         fits.then(|| {
@@ -64,22 +62,20 @@ impl Budget {
             Reservation {
                 shared: Arc::clone(&self.shared),
                 memory_mb,
+                returned_mb: 0,
             }
         })
     }
 
     /// Reserves a share for an instance that already runs, even beyond the limit.
     pub fn adopt(&self, memory_mb: u32) -> Reservation {
-        let mut used = self
-            .shared
-            .used
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.shared.used();
         used.memory_mb += u64::from(memory_mb);
         used.instances += 1;
         Reservation {
             shared: Arc::clone(&self.shared),
             memory_mb: memory_mb.into(),
+            returned_mb: 0,
         }
     }
 
@@ -102,11 +98,7 @@ impl Budget {
 
     /// What is reserved now.
     pub fn used(&self) -> Used {
-        *self
-            .shared
-            .used
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        *self.shared.used()
     }
 
     /// Memory that instances may have in all, in MiB.
@@ -120,13 +112,53 @@ impl Budget {
     }
 }
 
+impl Shared {
+    fn used(&self) -> MutexGuard<'_, Used> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Reservation {
+    /// The memory that is reserved now, in MiB.
+    pub(crate) fn memory_mb(&self) -> u64 {
+        self.memory_mb
+    }
+
+    /// Whether less than the instance's limit is reserved.
+    pub(crate) fn is_shrunk(&self) -> bool {
+        self.returned_mb > 0
+    }
+
+    /// Gives back all memory above `memory_mb`. The instance must not run before [`Self::restore`] has succeeded.
+    pub(crate) fn shrink_to(&mut self, memory_mb: u64) {
+        let returned_mb = self.memory_mb.saturating_sub(memory_mb);
+        self.shared.used().memory_mb -= returned_mb;
+        self.memory_mb -= returned_mb;
+        self.returned_mb += returned_mb;
+        self.shared.freed.notify_waiters();
+    }
+
+    /// Whether [`Self::restore`] would succeed now.
+    pub(crate) fn can_restore(&self) -> bool {
+        !self.is_shrunk()
+            || self.shared.used().memory_mb + self.returned_mb <= self.shared.memory_max_mb
+    }
+
+    /// Reserves the instance's whole limit again; false when there is no room.
+    pub(crate) fn restore(&mut self) -> bool {
+        let mut used = self.shared.used();
+        if self.is_shrunk() && used.memory_mb + self.returned_mb > self.shared.memory_max_mb {
+            return false;
+        }
+        used.memory_mb += self.returned_mb;
+        self.memory_mb += std::mem::take(&mut self.returned_mb);
+        true
+    }
+}
+
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut used = self
-            .shared
-            .used
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.shared.used();
         used.memory_mb = used.memory_mb.saturating_sub(self.memory_mb);
         used.instances = used.instances.saturating_sub(1);
         drop(used);

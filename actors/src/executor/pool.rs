@@ -4,18 +4,26 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use protocol::api::ScalingForecast;
 use protocol::{Failure, InstanceId, InstanceKey, Phases};
 use providers::Invoke;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::budget::Reservation;
+use super::history::History;
 use super::journal::{Entry, Journal};
 use super::pool_checks::PoolChecks;
 
 mod checkout;
+mod freeze;
+mod status;
 
 pub use checkout::Checkout;
+use freeze::Frozen;
+pub(crate) use freeze::{FreezeState, THAW_TIMEOUT, Transition};
+pub(crate) use status::InstanceStatus;
+pub use status::PoolStatus;
 
 /// The slots of one instance key. Only the executor adds and removes instances; any invocation takes slots.
 #[derive(Debug)]
@@ -25,6 +33,7 @@ pub struct Pool {
     waiters_max: usize,
     pool_checks: PoolChecks,
     journal: Journal,
+    history: History,
     /// Whether a check by the executor is requested already, so that at most one request is pending.
     is_check_requested: AtomicBool,
     slots: Mutex<Slots>,
@@ -41,6 +50,8 @@ struct Slots {
     busy: u32,
     /// The most slots that invocations used and waited for since [`Pool::take_need`].
     needed: u32,
+    /// What the executor expected at its last decision.
+    forecast: Option<ScalingForecast>,
 }
 
 /// One instance, as the pool sees it.
@@ -55,6 +66,11 @@ struct PooledInstance {
     /// Slots that calls of an earlier generation may still hold, and until when.
     inherited: Option<(u32, Instant)>,
     reservation: Reservation,
+    /// Set from the decision to freeze it until it is known to run again.
+    frozen: Option<Frozen>,
+    freeze_failed_at: Option<Instant>,
+    /// Why it drains, unless a call failed on it or its pool was closed.
+    stop_reason: Option<&'static str>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,23 +110,6 @@ pub enum WaitError {
     Failed(Failure),
 }
 
-/// A pool at one moment.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PoolStatus {
-    /// Slots free now.
-    pub free_slots: u32,
-    /// Slots in use.
-    pub busy: u32,
-    /// Instances that take work.
-    pub open: u32,
-    /// Instances that are up.
-    pub up: u32,
-    /// Waiting invocations.
-    pub waiters: usize,
-    /// Whether the function was replaced or deleted.
-    pub is_closed: bool,
-}
-
 /// The instances that invocations need, or wait for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Need {
@@ -120,15 +119,6 @@ pub(crate) struct Need {
     pub(crate) peak: u32,
 }
 
-/// An instance at one moment, for the executor.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct InstanceStatus {
-    pub(crate) id: InstanceId,
-    pub(crate) busy: u32,
-    pub(crate) is_open: bool,
-    pub(crate) idle_since: Instant,
-}
-
 impl Pool {
     pub(crate) fn new(
         key: InstanceKey,
@@ -136,6 +126,7 @@ impl Pool {
         waiters_max: usize,
         pool_checks: PoolChecks,
         journal: Journal,
+        history: History,
     ) -> Arc<Self> {
         Arc::new(Self {
             key,
@@ -143,6 +134,7 @@ impl Pool {
             waiters_max,
             pool_checks,
             journal,
+            history,
             is_check_requested: AtomicBool::new(false),
             slots: Mutex::default(),
         })
@@ -158,7 +150,8 @@ impl Pool {
         self.concurrency
     }
 
-    /// Takes a free slot of the instance that has been up longest, so that younger ones fall idle and stop.
+    /// Takes a free slot of the instance that has been up longest, so that younger ones fall idle and stop. A frozen instance
+    /// is taken only when no running one has a free slot.
     pub fn try_checkout(self: &Arc<Self>) -> Option<Checkout> {
         let mut slots = self.lock();
         if slots.is_closed || !self.is_queue_empty(&mut slots) {
@@ -220,33 +213,6 @@ impl Pool {
         if !slots.has_open() {
             slots.start_failure = Some(failure);
         }
-    }
-
-    /// The pool at this moment.
-    pub fn status(&self) -> PoolStatus {
-        let slots = self.lock();
-        let now = Instant::now();
-        let mut status = PoolStatus {
-            waiters: slots
-                .waiters
-                .iter()
-                .filter(|waiter| !waiter.grant.is_closed())
-                .count(),
-            is_closed: slots.is_closed,
-            ..PoolStatus::default()
-        };
-        for instance in &slots.instances {
-            status.up += 1;
-            status.busy += instance.busy;
-            if instance.state == PooledInstanceState::Open {
-                status.open += 1;
-                status.free_slots += instance.free(self.concurrency, now);
-            }
-        }
-        if status.waiters > 0 || status.is_closed {
-            status.free_slots = 0;
-        }
-        status
     }
 
     /// How many instances invocations need, and needed at most since the last call of this.
@@ -318,19 +284,22 @@ impl Pool {
             idle_since: Instant::now(),
             inherited,
             reservation,
+            frozen: None,
+            freeze_failed_at: None,
+            stop_reason: None,
         });
         self.grant(&mut slots, start_phases.as_ref());
     }
 
     /// Drains an instance if nothing runs on it; true if it drains now.
-    pub(crate) fn drain_if_idle(&self, id: &InstanceId) -> bool {
+    pub(crate) fn drain_if_idle(&self, id: &InstanceId, reason: &'static str) -> bool {
         let mut slots = self.lock();
         let idle = |instance: &&mut PooledInstance| {
             instance.id == *id && instance.busy == 0 && instance.state == PooledInstanceState::Open
         };
         match slots.instances.iter_mut().find(idle) {
             Some(instance) => {
-                instance.state = PooledInstanceState::Draining;
+                instance.drain(reason);
                 true
             }
             None => false,
@@ -380,17 +349,6 @@ impl Pool {
         }
     }
 
-    /// The instances at this moment.
-    pub(crate) fn instances(&self) -> Vec<InstanceStatus> {
-        let instance_status = |instance: &PooledInstance| InstanceStatus {
-            id: instance.id.clone(),
-            busy: instance.busy,
-            is_open: instance.state == PooledInstanceState::Open,
-            idle_since: instance.idle_since,
-        };
-        self.lock().instances.iter().map(instance_status).collect()
-    }
-
     /// Gives free slots to waiting invocations. No event does this when slots held for an earlier generation expire.
     pub(crate) fn grant_waiters(self: &Arc<Self>) {
         let mut slots = self.lock();
@@ -433,25 +391,32 @@ impl Pool {
             .iter()
             .any(|instance| instance.inherited.is_some());
         let now = has_inherited.then(Instant::now);
-        let instance = slots.instances.iter_mut().find(|instance| {
+        let running = slots.instances.iter().position(|instance| {
             let free = match now {
                 Some(now) => instance.free(self.concurrency, now),
                 None => self.concurrency.saturating_sub(instance.busy),
             };
-            instance.state == PooledInstanceState::Open && free > 0
-        })?;
+            instance.state == PooledInstanceState::Open && free > 0 && instance.frozen.is_none()
+        });
+        let index = running.or_else(|| slots.claim_frozen(self.concurrency))?;
+        Some(self.take_at(slots, index))
+    }
+
+    fn take_at(self: &Arc<Self>, slots: &mut Slots, index: usize) -> Checkout {
+        let instance = &mut slots.instances[index];
         instance.busy += 1;
         let checkout = Checkout {
             pool: Arc::clone(self),
             id: instance.id.clone(),
             invoke: Arc::clone(&instance.invoke),
             entry: instance.entry.clone(),
+            thaw: instance.frozen.as_ref().map(Frozen::thaw),
             start_phases: None,
             has_payload: false,
             is_returned: false,
         };
         slots.busy += 1;
-        Some(checkout)
+        checkout
     }
 
     /// Gives free slots to waiting invocations, the oldest first; `start_phases` are those of the start that they waited for.
@@ -553,6 +518,11 @@ impl Slots {
 }
 
 impl PooledInstance {
+    fn drain(&mut self, reason: &'static str) {
+        self.state = PooledInstanceState::Draining;
+        self.stop_reason.get_or_insert(reason);
+    }
+
     fn free(&self, concurrency: u32, now: Instant) -> u32 {
         let inherited = self
             .inherited

@@ -1,6 +1,6 @@
 //! The executor's state and decisions, without a runtime: each `on_…` returns the actions to execute.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -11,6 +11,7 @@ use providers::{FoundInstance, Launched};
 use tokio::time::Instant;
 
 use super::budget::{Budget, Reservation};
+use super::history::{History, Step};
 use super::journal::Journal;
 use super::launchers::Kind;
 use super::pool::Pool;
@@ -19,10 +20,13 @@ use super::runs::Runs;
 use super::{PoolKind, Pools};
 
 mod demand;
+mod evict;
+mod freeze;
 mod known;
 mod scale;
 
 use demand::{MemoryUse, PoolDemand};
+pub(super) use freeze::FreezerTask;
 use known::KnownFunctions;
 
 /// An action for the actor to execute.
@@ -46,6 +50,8 @@ pub(super) enum Action {
         found: FoundInstance,
         registered: Arc<Registered>,
     },
+    /// Freeze or thaw an instance, or take memory back from it.
+    Freezer { kind: Kind, task: FreezerTask },
     /// Delete what is kept of a function that is gone.
     Forget { space: Space, id: FunctionId },
     /// Publish the pools.
@@ -76,6 +82,9 @@ pub(super) struct State {
     dependencies: Dependencies,
     known: KnownFunctions,
     entries: BTreeMap<InstanceKey, PoolEntry>,
+    histories: HashMap<(Space, FunctionId), History>,
+    /// Pools that wait for room, a start permit or the first listing.
+    blocked: BTreeSet<InstanceKey>,
     /// Instances that are being removed, and since when: neither adopted nor removed twice.
     stopping: HashMap<InstanceId, Instant>,
     adopting: HashMap<InstanceId, InstanceKey>,
@@ -116,11 +125,16 @@ impl State {
             let entry = PoolEntry::new(pool.clone(), Arc::clone(registered));
             (*key, entry)
         });
+        let histories = (published.pools.values()).filter_map(|(pool, registered)| {
+            Some((name_of(registered), pool.pool()?.history().clone()))
+        });
         Self {
             known: KnownFunctions::new(
                 (published.pools.values()).map(|(_, registered)| &**registered),
             ),
             entries: entries.collect(),
+            histories: histories.collect(),
+            blocked: BTreeSet::new(),
             dependencies,
             stopping: HashMap::new(),
             adopting: HashMap::new(),
@@ -198,6 +212,12 @@ impl State {
         for key in closed {
             actions.extend(self.stop_drained(key, now));
         }
+        self.histories.retain(|(space, id), history| {
+            if !self.known.contains(space, id) {
+                history.clear();
+            }
+            history.is_shared()
+        });
         for key in opened {
             actions.extend(self.scale(key, now, placement));
         }
@@ -238,13 +258,14 @@ impl State {
         actions
     }
 
-    /// Scales every pool after room or a start permit became free, starting with the one whose invocations wait longest.
+    /// Scales blocked pools after room or a start permit became free, starting with the one whose invocations wait longest.
     pub(super) fn on_capacity_freed(
         &mut self,
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        self.longest_waiting_first(self.entries.keys().copied().collect())
+        let blocked = std::mem::take(&mut self.blocked);
+        self.longest_waiting_first(blocked.into_iter().collect())
             .into_iter()
             .flat_map(|key| self.scale(key, now, placement))
             .collect()
@@ -303,6 +324,7 @@ impl State {
             }
             None => drop(reservation),
         }
+        self.blocked.insert(key);
         actions.extend(self.on_capacity_freed(now, placement));
         actions
     }
@@ -325,6 +347,9 @@ impl State {
                 } = &*entry.registered.function;
                 // A start that was under way when the function was deleted may have written output since.
                 if !known.contains(space, function_id) {
+                    if let Some(history) = self.histories.get(&name_of(&entry.registered)) {
+                        history.clear();
+                    }
                     actions.push(Action::Forget {
                         space: space.clone(),
                         id: function_id.clone(),
@@ -369,7 +394,13 @@ impl State {
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
         let removed = self.entries.iter_mut().find_map(|(key, entry)| {
-            let reservation = entry.pool.pool()?.remove(id)?;
+            let pool = entry.pool.pool()?;
+            let reservation = pool.remove(id)?;
+            pool.history().record(
+                Step::Stop,
+                Some(id),
+                "the instance died, or something else removed it",
+            );
             entry.lost_at = Some(now);
             Some((*key, reservation))
         });
@@ -523,6 +554,11 @@ impl State {
                 });
             let reservation = self.dependencies.budget.adopt(limits.memory_mb);
             pool.add(found.id.clone(), invoke, None, inherited, reservation);
+            pool.history().record(
+                Step::Adopt,
+                Some(&found.id),
+                "found running after a restart",
+            );
             pool.note_need(pool.status().up);
             return Vec::new();
         }
@@ -554,18 +590,20 @@ impl State {
         up + self.starting + self.adopting.len() + self.stopping.len()
     }
 
-    fn open(&self, registered: &Registered) -> PoolKind {
+    fn open(&mut self, registered: &Registered) -> PoolKind {
         let limits = registered.function.limits();
         let (key, waiters_max) = (registered.key, self.dependencies.settings.waiters_max);
         let pool_checks = self.dependencies.pool_checks.clone();
         if registered.function.is_pooled() {
             let journal = self.dependencies.journal.clone();
+            let history = self.histories.entry(name_of(registered)).or_default();
             PoolKind::Pool(Pool::new(
                 key,
                 limits.concurrency,
                 waiters_max,
                 pool_checks,
                 journal,
+                history.of_version(registered.function.version),
             ))
         } else {
             let (max, budget) = (
@@ -582,6 +620,11 @@ impl State {
             ))
         }
     }
+}
+
+fn name_of(registered: &Registered) -> (Space, FunctionId) {
+    let function = &registered.function;
+    (function.space.clone(), function.function_id.clone())
 }
 
 /// The record's function, for the provider.

@@ -7,6 +7,9 @@ use serde_json::json;
 
 use crate::fixtures::{TestNode, function, instance_id, until};
 
+mod freeze;
+mod memory;
+
 fn found(id: &str, function: &Function) -> FoundInstance {
     FoundInstance {
         id: instance_id(id),

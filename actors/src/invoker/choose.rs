@@ -138,6 +138,7 @@ fn remote(registered: &Registered, route: &PeerRoute) -> Remote {
         id: route.peer.id.clone(),
         free_slots: slots.as_ref().map_or(0, |slots| slots.free()),
         instances: slots.as_ref().map_or(0, |slots| slots.instances()),
+        is_frozen: route.is_frozen(registered.key),
         in_flight: route.health.in_flight(),
         start_capacity: StartCapacity {
             can_run: route.can_run(function),

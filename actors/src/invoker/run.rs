@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, transient_failure};
-use crate::executor::{Checkout, Kind, Pool, PoolKind, Runs, WaitError};
+use crate::executor::{Checkout, Kind, Pool, PoolKind, Runs, THAW_TIMEOUT, WaitError};
 use crate::function_log;
 
 impl Invoker {
@@ -60,6 +60,14 @@ impl Invoker {
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
+        // Boxed, so that the future of a warm call does not grow.
+        if checkout.is_frozen()
+            && let Err(failure) = Box::pin(self.thaw(&mut checkout, registered, attempt)).await
+        {
+            // Each frozen instance fails only once, so these retries end by themselves.
+            checkout.finish(false);
+            return AttemptOutcome::Retry(failure);
+        }
         let (span, trace) = self.span(
             || tracing::info_span!("run", otel.kind = "client", instance = %checkout.instance_id()),
             &invocation.trace,
@@ -115,6 +123,25 @@ impl Invoker {
                 }
             }
         }
+    }
+
+    /// Thaws the instance of a slot; the time counts as waiting for the slot.
+    async fn thaw(
+        &self,
+        checkout: &mut Checkout,
+        registered: &Registered,
+        attempt: &mut Attempt,
+    ) -> Result<(), Failure> {
+        let unreachable = |why| refusal(ErrorCode::Unreachable, Component::Provider, why);
+        let launch = self.parts.launchers.get(Kind::of(&registered.function));
+        let launch =
+            launch.ok_or_else(|| unreachable("this node has no provider for the type".into()))?;
+        // Leaves time to start a replacement.
+        let timeout = THAW_TIMEOUT.min(self.parts.start_timeout / 2);
+        let begun = Instant::now();
+        let result = checkout.thaw(&**launch, timeout, "a call arrived").await;
+        *attempt.phases.queue.get_or_insert(0) += micros(begun.elapsed());
+        result.map_err(unreachable)
     }
 
     /// Runs once, in an instance that takes only this invocation.

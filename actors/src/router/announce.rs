@@ -93,6 +93,7 @@ impl Announcer {
                 key: *key,
                 free_slots: pool.free_slots(),
                 instances: pool.instances(),
+                frozen: pool.pool().map_or(0, |pool| pool.status().frozen),
             };
             (hint.instances > 0).then_some(hint)
         };

@@ -24,6 +24,8 @@ pub struct Remote {
     pub free_slots: u32,
     /// Instances it is thought to have.
     pub instances: u32,
+    /// Whether all of them are frozen, so that a call has to thaw one.
+    pub is_frozen: bool,
     /// Calls from this node in flight there.
     pub in_flight: u32,
     /// Whether it could hold an instance.
@@ -127,8 +129,12 @@ fn pick_forwarded(local: &Local, request: &PickRequest) -> Choice {
 }
 
 /// Draws two peers with free slots at random, and returns the one with more free slots or, if equal, with fewer calls in flight.
+/// Peers with only frozen instances are drawn when no other has a free slot.
 fn two_choices(peers: &[Remote], dice: (u32, u32)) -> Option<&Remote> {
-    let free: Vec<&Remote> = peers.iter().filter(|peer| peer.free_slots > 0).collect();
+    let mut free: Vec<&Remote> = peers.iter().filter(|peer| peer.free_slots > 0).collect();
+    if free.iter().any(|peer| !peer.is_frozen) {
+        free.retain(|peer| !peer.is_frozen);
+    }
     let count = u32::try_from(free.len()).ok().filter(|count| *count > 0)?;
     let first = dice.0 % count;
     // The second draw is among the others, so that two peers are always compared where there are two.

@@ -31,15 +31,16 @@ fn local() -> impl Strategy<Value = Local> {
 }
 
 fn peers() -> impl Strategy<Value = Vec<Remote>> {
-    let peer = (0..3u32, 0..4u32, 0..9u32, start_capacity());
+    let peer = (0..3u32, 0..4u32, any::<bool>(), 0..9u32, start_capacity());
     prop::collection::vec(peer, 0..6).prop_map(|peers| {
         let named = peers.into_iter().enumerate();
         named
             .map(
-                |(index, (free_slots, instances, in_flight, start_capacity))| Remote {
+                |(index, (free_slots, instances, is_frozen, in_flight, start_capacity))| Remote {
                     id: format!("peer-{index}").parse().unwrap(),
                     free_slots,
                     instances,
+                    is_frozen,
                     in_flight,
                     start_capacity,
                 },
@@ -72,6 +73,15 @@ fn instances(local: &Local, peers: &[Remote]) -> u32 {
 }
 
 proptest! {
+    #[test]
+    fn running_peer_is_picked_before_frozen_one(local in local(), peers in peers(), request in request()) {
+        if let Choice::Peer(id) = pick(&local, &peers, &request) {
+            let has_running = peers.iter().any(|peer| peer.free_slots > 0 && !peer.is_frozen);
+            let picked = peers.iter().find(|peer| peer.id == id).unwrap();
+            prop_assert_eq!(picked.is_frozen, !has_running);
+        }
+    }
+
     #[test]
     fn free_local_slot_is_always_picked(mut local in local(), peers in peers(), request in request()) {
         local.free_slots = local.free_slots.max(1);
@@ -156,6 +166,7 @@ proptest! {
         let homes: std::collections::HashSet<NodeId> = (0..sites.len()).map(|own| {
             let local = Local { free_slots: 0, instances: 0, may_wait: true, start_capacity: start_capacity(sites[own]) };
             let peers: Vec<Remote> = (0..sites.len()).filter(|other| *other != own).map(|other| Remote {
+                is_frozen: false,
                 id: name(other), free_slots: 0, instances: 0, in_flight: 0, start_capacity: start_capacity(sites[other]),
             }).collect();
             match pick(&local, &peers, &request) {

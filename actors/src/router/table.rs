@@ -56,6 +56,8 @@ pub struct PeerRoute {
     /// What this node learned by calling it; kept from table to table.
     pub health: Arc<Health>,
     images: HashSet<String>,
+    /// The keys of which it gossips only frozen instances.
+    frozen: HashSet<InstanceKey>,
     /// The slots of the keys that it gossips or has reported in a reply.
     slots: RwLock<HashMap<InstanceKey, Arc<Slots>>>,
 }
@@ -181,6 +183,10 @@ impl PeerRoute {
                 |known| Arc::clone(&known.health),
             ),
             images: member.state.images.iter().cloned().collect(),
+            frozen: (member.state.hints.iter())
+                .filter(|hint| hint.frozen >= hint.instances)
+                .map(|hint| hint.key)
+                .collect(),
             slots: RwLock::new(slots),
             state: member.state.clone(),
         }
@@ -189,6 +195,14 @@ impl PeerRoute {
     /// Free slots of a key; `None` when the peer has not reported it.
     pub fn slots(&self, key: InstanceKey) -> Option<Arc<Slots>> {
         self.read_slots().get(&key).cloned()
+    }
+
+    /// Whether all its instances of a key are frozen. A recent call has thawed one, though gossip may not say so yet.
+    pub fn is_frozen(&self, key: InstanceKey) -> bool {
+        self.frozen.contains(&key)
+            && self
+                .slots(key)
+                .is_some_and(|slots| !slots.is_corrected_lately())
     }
 
     /// Notes that a call was sent to one of its slots.

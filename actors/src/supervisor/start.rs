@@ -30,6 +30,7 @@ use crate::registry_cache;
 use crate::remotes::Remotes;
 use crate::router::announce::{Announce, Announcer};
 use crate::router::{self, RouteTable};
+use crate::scaling_report::ScalingReports;
 use crate::secrets::SecretResolver;
 use crate::serving::Serving;
 use crate::view::{self, View};
@@ -242,7 +243,18 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         depths,
         handle: handle.clone(),
     });
-    let serving = Arc::new(Serving::new(invoker.clone(), images, output.clone()));
+    let scaling = ScalingReports {
+        node_name: Arc::clone(&node_name),
+        pools: pools.reader(),
+        routes: routes.reader(),
+        client: parts.client,
+    };
+    let serving = Arc::new(Serving::new(
+        invoker.clone(),
+        images,
+        output.clone(),
+        scaling.clone(),
+    ));
     let control = Control {
         node_name,
         invoker,
@@ -250,6 +262,7 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         catalog,
         backup,
         output,
+        scaling,
         quotas: parts.quotas,
         view,
     };

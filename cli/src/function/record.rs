@@ -65,6 +65,7 @@ fn from_options(
             min: args.min,
             max: args.max,
             idle_seconds: args.idle_seconds,
+            freeze: args.freeze,
         }),
         delivery: unless_default(DeliverySpec {
             idempotent: args.idempotent.then_some(true),

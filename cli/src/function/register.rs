@@ -67,7 +67,7 @@ pub struct RegisterArgs {
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "timeout_ms", "concurrency",
-        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "idempotent", "attempts", "max_age_seconds", "on_success", "on_failure", "read_only_root", "capability", "no_network", "event_format",
+        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "idempotent", "attempts", "max_age_seconds", "on_success", "on_failure", "read_only_root", "capability", "no_network", "event_format",
     ])]
     pub(super) file: Option<PathBuf>,
 
@@ -146,6 +146,10 @@ pub struct RegisterArgs {
     /// Seconds after which an idle instance is stopped [default: while no other invocation is likely]
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) idle_seconds: Option<u32>,
+
+    /// Freeze idle containers until their next invocation [default: true for the lambda contract; with --update: unchanged]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = SCALING)]
+    pub(super) freeze: Option<bool>,
 
     /// Mark the function as idempotent: an interrupted invocation is retried, and so may run twice
     #[arg(long, help_heading = SCALING)]

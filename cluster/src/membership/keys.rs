@@ -7,6 +7,7 @@
 //! | `status` | JSON: draining, engine, processes, ids of the cluster's secrets |
 //! | `load` | JSON: its load |
 //! | `hint:<instance key>` | `<free slots>/<instances>` |
+//! | `frozen:<instance key>` | frozen instances, if any; apart from the hint, which earlier versions could not read with it |
 //! | `img:<digest>` | empty |
 //!
 //! JSON groups are read with defaults, so that nodes of neighbouring versions understand each other. A malformed value is skipped
@@ -28,6 +29,7 @@ const ADDRESSES: &str = "addresses";
 const STATUS: &str = "status";
 const LOAD: &str = "load";
 const HINT: &str = "hint:";
+const FROZEN: &str = "frozen:";
 const IMAGE: &str = "img:";
 
 /// The most hints, and the most images, that are read from one peer: more than any node is configured to send.
@@ -124,6 +126,8 @@ pub(super) fn write(
         ),
     ]);
     let hints = state.hints.iter().take(bounds.hints_max);
+    let frozen = hints.clone().filter(|hint| hint.frozen > 0);
+    entries.extend(frozen.map(|hint| (format!("{FROZEN}{}", hint.key), hint.frozen.to_string())));
     entries.extend(hints.map(|hint| (format!("{HINT}{}", hint.key), hint.pack())));
     let images = state
         .images
@@ -140,10 +144,15 @@ pub(super) fn read<'a>(
 ) -> Option<(LocalState, Fingerprint)> {
     let (mut about, mut addresses, mut status, mut load) = (None, None, None, None);
     let (mut hints, mut images) = (Vec::new(), Vec::new());
+    let mut frozen = BTreeMap::new();
     for (key, value) in pairs {
         if let Some(instance_key) = key.strip_prefix(HINT) {
             if hints.len() < READ_MAX {
                 hints.extend(count_malformed("hint", read_hint(instance_key, value)));
+            }
+        } else if let Some(instance_key) = key.strip_prefix(FROZEN) {
+            if frozen.len() < READ_MAX {
+                frozen.extend(count_malformed("hint", read_frozen(instance_key, value)));
             }
         } else if let Some(digest) = key.strip_prefix(IMAGE) {
             if images.len() < READ_MAX {
@@ -161,6 +170,9 @@ pub(super) fn read<'a>(
                 _ => {} // from a later version
             }
         }
+    }
+    for hint in &mut hints {
+        hint.frozen = frozen.remove(&hint.key).unwrap_or(0).min(hint.instances);
     }
     let (about, fingerprint) = about?;
     let addresses = addresses?;
@@ -191,6 +203,10 @@ pub(super) fn read<'a>(
 fn read_hint(instance_key: &str, value: &str) -> Option<Hint> {
     let instance_key: InstanceKey = instance_key.parse().ok()?;
     Hint::unpack(instance_key, value)
+}
+
+fn read_frozen(instance_key: &str, value: &str) -> Option<(InstanceKey, u32)> {
+    Some((instance_key.parse().ok()?, value.parse().ok()?))
 }
 
 fn read_about(value: &str) -> Option<(About, Fingerprint)> {

@@ -41,6 +41,7 @@ pub fn member(name: &str, hints: &[(InstanceKey, u32, u32)]) -> Member {
         key: *key,
         free_slots: *free_slots,
         instances: *instances,
+        frozen: 0,
     };
     let peer = Peer {
         id: name.parse().expect("the name is a valid id"),

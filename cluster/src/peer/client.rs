@@ -17,6 +17,7 @@ use futures_util::stream::BoxStream;
 use http::{Request, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
+use protocol::api::NodeScaling;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::time::duration_ms;
@@ -187,6 +188,24 @@ impl PeerClient for HttpPeerClient {
         let call = self.call(peer, deadline, SMALL_BYTES_MAX, false, request);
         let (message, _) = call.await?;
         frame::read_resolved_image(peer, &message)
+    }
+
+    async fn scaling(
+        &self,
+        peer: &Peer,
+        space: &Space,
+        function_id: &FunctionId,
+        deadline: Deadline,
+    ) -> Result<NodeScaling, Error> {
+        let body = frame::Scaling {
+            space: space.clone(),
+            function_id: function_id.clone(),
+        };
+        let request = || frame::small_request(Operation::Scaling, &body);
+        let deadline = Instant::from_std(deadline.instant());
+        let call = self.call(peer, deadline, frame::SCALING_BYTES_MAX, false, request);
+        let (message, _) = call.await?;
+        frame::read_scaling(peer, &message)
     }
 
     async fn logs(

@@ -16,6 +16,7 @@ use http::header::{CONNECTION, HOST, TE, TRAILER};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
+use protocol::api::NodeScaling;
 use protocol::peer::{HEAD_BYTES_MAX, InvokeHead, PROTOCOL_VERSION, ReplyHead};
 use protocol::{Failure, FunctionId, Space};
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,9 @@ use super::{Error, Peer, TLS_NAME};
 
 /// The largest message without a payload, and the largest explanation of a refusal.
 pub(super) const SMALL_BYTES_MAX: usize = 64 * 1024;
+
+/// The largest report on scaling: room for the 10,000 instances that `scaling.max` allows.
+pub(super) const SCALING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The most bytes that a message adds to its payload.
 pub(super) const FRAME_BYTES_MAX: usize = HEAD_BYTES_MAX + 4;
@@ -42,6 +46,7 @@ pub(super) enum Operation {
     Probe,
     ResolveImage,
     Logs,
+    Scaling,
 }
 
 /// Why a peer did not call its handler.
@@ -83,8 +88,21 @@ pub(super) struct Logs {
     pub(super) follow: bool,
 }
 
+/// The request for a report on how a function is scaled.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Scaling {
+    pub(super) space: Space,
+    pub(super) function_id: FunctionId,
+}
+
 impl Operation {
-    const ALL: [Self; 4] = [Self::Invoke, Self::Probe, Self::ResolveImage, Self::Logs];
+    const ALL: [Self; 5] = [
+        Self::Invoke,
+        Self::Probe,
+        Self::ResolveImage,
+        Self::Logs,
+        Self::Scaling,
+    ];
 
     fn name(self) -> &'static str {
         match self {
@@ -92,11 +110,12 @@ impl Operation {
             Self::Probe => "probe",
             Self::ResolveImage => "resolve-image",
             Self::Logs => "logs",
+            Self::Scaling => "scaling",
         }
     }
 
     fn uri(self) -> Uri {
-        static URIS: LazyLock<[Uri; 4]> = LazyLock::new(|| {
+        static URIS: LazyLock<[Uri; 5]> = LazyLock::new(|| {
             Operation::ALL.map(|operation| {
                 let path = format!("/peer/v{PROTOCOL_VERSION}/{}", operation.name());
                 path.parse()
@@ -290,6 +309,14 @@ pub(super) fn read_resolved_image(peer: &Peer, message: &[u8]) -> Result<Option<
             why: error.to_string(),
         }),
     }
+}
+
+/// Decodes a report on scaling.
+pub(super) fn read_scaling(peer: &Peer, message: &[u8]) -> Result<NodeScaling, Error> {
+    rmp_serde::from_slice(message).map_err(|error| Error::Protocol {
+        peer: peer.name.clone(),
+        why: error.to_string(),
+    })
 }
 
 /// Decodes a request without a payload.

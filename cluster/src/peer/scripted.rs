@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use protocol::api::NodeScaling;
 use protocol::invocation::{Body, BodyStream};
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome};
 use protocol::{Deadline, Failure, FunctionId, NodeId, Phases, Space};
@@ -308,6 +309,22 @@ impl PeerClient for ScriptedPeer {
             .digests
             .get(&(peer.id.clone(), image.to_owned()))
             .cloned())
+    }
+
+    async fn scaling(
+        &self,
+        peer: &Peer,
+        _: &Space,
+        _: &FunctionId,
+        _: Deadline,
+    ) -> Result<NodeScaling, Error> {
+        if !self.is_known(&peer.id) {
+            return Err(refused(peer, false));
+        }
+        Ok(NodeScaling {
+            node: peer.name.clone(),
+            ..NodeScaling::default()
+        })
     }
 
     async fn logs(

@@ -128,6 +128,7 @@ impl Function {
         };
         function.check_ranges()?;
         function.check_lambda()?;
+        function.check_freeze()?;
         Ok((function, unknown))
     }
 

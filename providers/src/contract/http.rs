@@ -221,6 +221,10 @@ impl Shared {
 
 #[async_trait]
 impl Invoke for HttpInstance {
+    fn close_idle_connections(&self) {
+        self.shared.pool.clear();
+    }
+
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         let began = Instant::now();
         let limit = began + function.limits().timeout;

@@ -96,6 +96,11 @@ impl Pool {
         self.idle().retain(Connection::is_open);
     }
 
+    /// Closes all idle connections.
+    pub(crate) fn clear(&self) {
+        self.idle().clear();
+    }
+
     /// How many connections are idle.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {

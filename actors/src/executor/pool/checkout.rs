@@ -7,6 +7,7 @@ use protocol::{InstanceId, Phases};
 use providers::Invoke;
 
 use super::Pool;
+use super::freeze::Thaw;
 use crate::executor::journal::Entry;
 
 /// A slot in use. If it is dropped without [`Checkout::finish`] after the payload was handed over, its instance is recycled: the
@@ -16,6 +17,8 @@ pub struct Checkout {
     pub(super) id: InstanceId,
     pub(super) invoke: Arc<dyn Invoke>,
     pub(super) entry: Entry,
+    /// Set while the instance has to be thawed before it gets the payload.
+    pub(super) thaw: Option<Arc<Thaw>>,
     /// How long the start took, when the caller waited for it.
     pub(super) start_phases: Option<Phases>,
     pub(super) has_payload: bool,

@@ -18,6 +18,7 @@ fn pool(concurrency: u32, waiters_max: usize) -> Arc<Pool> {
         waiters_max,
         PoolChecks::default(),
         journal(),
+        History::default(),
     )
 }
 
@@ -115,7 +116,7 @@ impl Model {
                         .iter()
                         .any(|checkout| *checkout.instance_id() == id);
                     assert!(
-                        !(pool.drain_if_idle(&id) && is_busy),
+                        !(pool.drain_if_idle(&id, "idle") && is_busy),
                         "a busy instance drained as idle"
                     );
                 }
@@ -296,7 +297,7 @@ fn failed_start_beside_an_instance_is_forgotten() {
     let pool = pool(1, 1);
     add(&pool, "up", None);
     pool.note_start_failure(failure());
-    assert!(pool.drain_if_idle(&instance_id("up")));
+    assert!(pool.drain_if_idle(&instance_id("up"), "idle"));
     assert!(pool.remove(&instance_id("up")).is_some());
     assert_eq!(pool.start_failure(), None);
 }

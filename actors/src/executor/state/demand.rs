@@ -1,9 +1,13 @@
 //! Notes the demand for functions, and decides how many instances of those without `scaling.idleSeconds` stay or start ahead.
 
+use std::time::{Duration, SystemTime};
+
 use protocol::InstanceKey;
+use protocol::api::ScalingForecast;
+use protocol::time::unix_ms;
 use scaling::Seconds;
 use scaling::demand::Demand;
-use scaling::policy::{Decision, call_rate, decide};
+use scaling::policy::{Decision, Reason, call_rate, decide};
 use scaling::price::Price;
 use tokio::time::Instant;
 
@@ -70,6 +74,17 @@ impl PoolDemand {
         self.decision.map(|decision| decision.instances)
     }
 
+    /// Why that number of instances is wanted.
+    pub(super) fn reason(&self) -> &'static str {
+        match self.decision.map(|decision| decision.reason) {
+            Some(Reason::LikelyCall) => "another call is likely",
+            Some(Reason::RegularCall) => "a regular call is expected",
+            Some(Reason::RisingLoad) => "the load usually rises further",
+            Some(Reason::NoSpare) if self.instances() > Some(0) => "current calls need them",
+            Some(Reason::NoSpare) | None => "no call is expected soon",
+        }
+    }
+
     /// How many invocations a second are expected for the instance that is the first to stop, of `up` instances.
     pub(super) fn call_rate(&self, up: u32, memory_use: &MemoryUse) -> f64 {
         call_rate(&self.demand, up, memory_use.swept_at)
@@ -105,6 +120,17 @@ impl State {
             let decision = decide(&planned.demand, up, cost, now);
             planned.ahead = decision.instances.saturating_sub(up.max(need.now));
             planned.decision = Some(decision);
+            let wall_ms = |due: Seconds| {
+                unix_ms(
+                    SystemTime::now() + Duration::try_from_secs_f64(due - now).unwrap_or_default(),
+                )
+            };
+            pool.set_forecast(ScalingForecast {
+                version: function.version,
+                instances: decision.instances,
+                reason: planned.reason().into(),
+                next_call_at_ms: decision.next_call.map(wall_ms),
+            });
         }
         planned.need = need;
         if function.scaling().idle.is_some() {

@@ -1,4 +1,4 @@
-//! Scales pools: stops surplus instances, starts missing ones, and makes room for them.
+//! Scales pools: stops surplus instances and starts missing ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,16 +10,11 @@ use protocol::{Component, Effect, ErrorCode, Failure, InstanceKey};
 use tokio::time::Instant;
 
 use super::demand::PoolDemand;
-use super::{Action, InstancePlacement, PoolEntry, State};
+use super::{Action, InstancePlacement, PoolEntry, State, name_of};
 use crate::executor::PoolKind;
+use crate::executor::history::Step;
 use crate::executor::launchers::Kind;
 use crate::executor::pool::Pool;
-
-/// How long to wait for the room of an instance that is being removed before another one is removed too.
-pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A function that uses the memory of this node divided by this number stops no instances of others.
-const OWN_SHARE: u64 = 2;
 
 /// The longest pause between failing starts of one function.
 const START_BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -34,13 +29,23 @@ impl State {
         let Some(pool) = entry.pool.pool().cloned() else {
             return Vec::new();
         };
+        let usual_reason = match (self.is_draining, entry.is_current) {
+            (true, _) => "the node shuts down",
+            (false, false) => "the function was replaced or deleted",
+            (false, true) => "a call on the instance failed or was cancelled",
+        };
         let mut actions = Vec::new();
         for instance in pool
             .instances()
             .into_iter()
             .filter(|instance| !instance.is_open && instance.busy == 0)
+            // A freeze that ends after the stop has begun would keep the instance from exiting.
+            .filter(|instance| !instance.freeze.is_in_transition())
         {
             if let Some(reservation) = pool.remove(&instance.id) {
+                let reason = instance.stop_reason.unwrap_or(usual_reason);
+                pool.history()
+                    .record(Step::Stop, Some(&instance.id), reason);
                 actions.push(self.stop(kind, instance.id, Some(reservation), now));
             }
         }
@@ -61,7 +66,7 @@ impl State {
             return Vec::new();
         };
         let scaling = entry.registered.function.scaling();
-        let mut kept = if placement.is_home(&entry.registered) {
+        let mut kept = if scaling.min > 0 && placement.is_home(&entry.registered) {
             scaling.min
         } else {
             0
@@ -69,7 +74,9 @@ impl State {
         if scaling.idle.is_none() {
             kept = kept.max(entry.demand.instances().unwrap_or(0));
         }
-        let instances = pool.instances();
+        let mut instances = pool.instances();
+        // The last ones stop first.
+        instances.sort_by_key(|instance| (instance.freeze.is_frozen(), instance.is_reclaimed));
         let open = u32::try_from(instances.iter().filter(|instance| instance.is_open).count())
             .unwrap_or(u32::MAX);
         let mut surplus = open.saturating_sub(kept);
@@ -84,7 +91,12 @@ impl State {
                 .idle
                 .is_none_or(|idle| now.duration_since(instance.idle_since) >= idle);
             let is_due = excess > 0 || (surplus > 0 && is_idle_enough);
-            if is_due && pool.drain_if_idle(&instance.id) {
+            let reason = match (excess, scaling.idle) {
+                (1.., _) => "more instances than scaling.max",
+                (0, Some(_)) => "idle for scaling.idleSeconds",
+                (0, None) => "another call is not likely enough for the memory",
+            };
+            if is_due && pool.drain_if_idle(&instance.id, reason) {
                 surplus = surplus.saturating_sub(1);
                 excess = excess.saturating_sub(1);
             }
@@ -97,10 +109,7 @@ impl State {
         if opened.is_empty() {
             return;
         }
-        let id = |entry: &PoolEntry| {
-            let function = &entry.registered.function;
-            (function.space.clone(), function.function_id.clone())
-        };
+        let id = |entry: &PoolEntry| name_of(&entry.registered);
         let with_instances = self.entries.values().filter_map(|entry| {
             let pool = entry.pool.pool().filter(|pool| pool.status().open > 0)?;
             // Also what the next sweep would see, which this pool may need itself.
@@ -138,6 +147,7 @@ impl State {
                 .first_listing
                 .contains(&Kind::of(&entry.registered.function))
         {
+            self.blocked.insert(key);
             return actions;
         }
         let memory_mb = entry.registered.function.limits().memory_mb;
@@ -147,8 +157,17 @@ impl State {
             }
             return actions;
         };
+        if pool.status().reclaimed > 0 {
+            pool.grant_waiters();
+            let status = pool.status();
+            let slots_coming = coming.saturating_mul(pool.concurrency()) as usize;
+            if status.reclaimed > 0 && status.waiters > slots_coming {
+                // There is no room to thaw an instance, and a new one would need more.
+                return self.make_room(key, now);
+            }
+        }
         let pause = self.dependencies.settings.start_backoff;
-        let wanted = entry.wanted_starts(&pool, coming, now, pause, placement);
+        let (wanted, reason) = entry.wanted_starts(&pool, coming, now, pause, placement);
         if wanted > 0 && !self.dependencies.budget.could_fit(memory_mb) {
             // Stopping other instances cannot make enough room.
             let max_mb = self.dependencies.budget.memory_max_mb();
@@ -172,12 +191,14 @@ impl State {
                 break;
             }
             if self.starting >= self.dependencies.settings.starts_max {
+                self.blocked.insert(key);
                 break;
             }
             let Some(reservation) = self.dependencies.budget.reserve(memory_mb) else {
                 actions.extend(self.make_room(key, now));
                 break;
             };
+            pool.history().record(Step::Start, None, reason);
             entry.starting += 1;
             entry.starts_ahead = false;
             entry.demand.ahead = entry.demand.ahead.saturating_sub(1);
@@ -190,51 +211,6 @@ impl State {
             });
         }
         actions
-    }
-
-    /// Stops an idle instance of another function, above that function's `min`: the one with the fewest expected invocations for its
-    /// memory.
-    fn make_room(&mut self, for_key: InstanceKey, now: Instant) -> Vec<Action> {
-        let is_stopping = |since: &Instant| now.duration_since(*since) < STOP_TIMEOUT;
-        if self.stopping.values().any(is_stopping) || self.has_own_share(for_key) {
-            return Vec::new();
-        }
-        let least_valuable = |(key, entry): (&InstanceKey, &PoolEntry)| {
-            let pool = entry.pool.pool().filter(|_| *key != for_key)?;
-            let instances = pool.instances();
-            let function = &entry.registered.function;
-            if instances.len() <= function.scaling().min as usize {
-                return None;
-            }
-            let up = u32::try_from(instances.len()).unwrap_or(u32::MAX);
-            let oldest = instances
-                .into_iter()
-                .filter(|instance| instance.is_open && instance.busy == 0)
-                .min_by_key(|instance| instance.idle_since)?;
-            let rate = entry.demand.call_rate(up, &self.memory_use);
-            let value = rate / f64::from(function.limits().memory_mb);
-            Some((value, oldest.idle_since, *key, oldest.id))
-        };
-        let idle = self.entries.iter().filter_map(least_valuable);
-        let least = idle.min_by(|(value, since, ..), (other_value, other_since, ..)| {
-            value.total_cmp(other_value).then(since.cmp(other_since))
-        });
-        let Some((_, _, key, id)) = least else {
-            return Vec::new();
-        };
-        if let Some(pool) = self.entries.get(&key).and_then(|entry| entry.pool.pool()) {
-            pool.drain_if_idle(&id);
-        }
-        self.stop_drained(key, now)
-    }
-
-    /// Whether a function has so much memory that it may not take that of others, too.
-    fn has_own_share(&self, key: InstanceKey) -> bool {
-        let memory_mb = self.entries.get(&key).map_or(0, |entry| {
-            u64::from(entry.registered.function.limits().memory_mb)
-        });
-        let own = u64::from(self.instances_here(&key)) * memory_mb;
-        own >= self.dependencies.budget.memory_max_mb() / OWN_SHARE
     }
 }
 
@@ -263,6 +239,7 @@ impl PoolEntry {
         self.starting > 0 || matches!(&self.pool, PoolKind::Runs(runs) if runs.running() > 0)
     }
 
+    /// How many instances to start, and why.
     fn wanted_starts(
         &self,
         pool: &Arc<Pool>,
@@ -270,7 +247,7 @@ impl PoolEntry {
         now: Instant,
         pause: Duration,
         placement: &dyn InstancePlacement,
-    ) -> u32 {
+    ) -> (u32, &'static str) {
         let status = pool.status();
         let scaling = self.registered.function.scaling();
         let waiters = u32::try_from(status.waiters).unwrap_or(u32::MAX);
@@ -283,7 +260,7 @@ impl PoolEntry {
         let is_delayed = self
             .lost_at
             .is_some_and(|lost_at| now.duration_since(lost_at) < pause);
-        let for_min = match placement.is_home(&self.registered) && !is_delayed {
+        let for_min = match scaling.min > 0 && placement.is_home(&self.registered) && !is_delayed {
             true => scaling.min.saturating_sub(local).saturating_sub(on_peers),
             false => 0,
         };
@@ -296,7 +273,17 @@ impl PoolEntry {
         let for_demand = if on_peers == 0 { self.demand.ahead } else { 0 };
         let for_replacement = self.starts_ahead && local == 0 && on_peers < scaling.max;
         let ahead = for_demand.max(u32::from(for_replacement));
-        for_waiters.max(for_min).max(ahead).min(room)
+        let wanted = for_waiters.max(for_min).max(ahead);
+        let reason = if wanted == for_waiters {
+            "calls wait for a slot"
+        } else if wanted == for_min {
+            "fewer instances than scaling.min"
+        } else if for_replacement {
+            "the function changed while it had an instance"
+        } else {
+            self.demand.reason()
+        };
+        (wanted.min(room), reason)
     }
 
     pub(super) fn on_start_failed(&mut self, failure: Failure, now: Instant, backoff: Duration) {
@@ -309,7 +296,10 @@ impl PoolEntry {
         self.not_before = Some(now + pause);
         self.last_failure = Some(failure);
         if let Some(pool) = self.pool.pool() {
-            pool.note_start_failure(self.start_failure_with_retry(now));
+            let failure = self.start_failure_with_retry(now);
+            pool.history()
+                .record(Step::Fail, None, failure.message.clone());
+            pool.note_start_failure(failure);
             self.refuse_waiters(pool, now);
         }
     }

@@ -49,6 +49,16 @@ fn state_round_trips() {
 }
 
 #[test]
+fn frozen_instances_add_a_key_and_change_no_other() {
+    let mut frozen = state();
+    frozen.hints[0].frozen = 1;
+    let mut entries = write(&frozen, Fingerprint([7; 32]), ALL);
+    assert_eq!(reread(&entries).unwrap().0, frozen);
+    entries.remove(&format!("frozen:{}", key(1))).unwrap();
+    assert_eq!(entries, write(&state(), Fingerprint([7; 32]), ALL));
+}
+
+#[test]
 fn hints_and_images_are_bounded_to_the_first() {
     let mut state = state();
     state.hints = (0..10).map(|n| Hint::new(key(n), 1, 1)).collect();

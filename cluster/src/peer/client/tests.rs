@@ -99,6 +99,13 @@ impl PeerHandler for Scenario {
         (image == "hello").then(|| "sha256:5".to_owned())
     }
 
+    fn scaling(&self, space: &Space, id: &FunctionId) -> NodeScaling {
+        NodeScaling {
+            node: format!("node of {space}/{id}"),
+            ..NodeScaling::default()
+        }
+    }
+
     async fn logs(
         &self,
         _: &Space,
@@ -418,6 +425,15 @@ async fn images_are_resolved() {
             .unwrap(),
         None
     );
+}
+
+#[tokio::test]
+async fn scaling_is_reported() {
+    let pair = Pair::new();
+    let (space, id) = (Space::default_space(), "hello".parse().unwrap());
+    let deadline = Deadline::at((Instant::now() + BOUND).into_std());
+    let report = pair.client.scaling(&pair.peer, &space, &id, deadline).await;
+    assert_eq!(report.unwrap().node, "node of default/hello");
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use protocol::peer::InvokeHead;
 use super::Shared;
 use crate::peer::frame::{
     self, BodyError, FRAME_BYTES_MAX, Logs, Message, Operation, Refusal, ResolveImage,
-    ResolvedImage, SMALL_BYTES_MAX, discard_body, read_body, read_small,
+    ResolvedImage, SMALL_BYTES_MAX, Scaling, discard_body, read_body, read_small,
 };
 
 /// Answers one request. Dropped together with the handler's future when the caller disconnects.
@@ -47,6 +47,7 @@ async fn perform(
         Operation::Probe => Ok(frame::probe_response().map(AnswerBody::Message)),
         Operation::ResolveImage => resolve_image(shared, request).await,
         Operation::Logs => logs(shared, request).await,
+        Operation::Scaling => scaling(shared, request).await,
     }
 }
 
@@ -83,6 +84,15 @@ async fn resolve_image(
     let ResolveImage { image } = read_small(&read(request, SMALL_BYTES_MAX).await?)?;
     let digest = shared.handler.resolve_image(&image).await;
     Ok(frame::small_response(&ResolvedImage { digest }).map(AnswerBody::Message))
+}
+
+async fn scaling(
+    shared: &Shared,
+    request: &mut Request<Incoming>,
+) -> Result<Response<AnswerBody>, Refusal> {
+    let Scaling { space, function_id } = read_small(&read(request, SMALL_BYTES_MAX).await?)?;
+    let report = shared.handler.scaling(&space, &function_id);
+    Ok(frame::small_response(&report).map(AnswerBody::Message))
 }
 
 async fn logs(

@@ -224,6 +224,10 @@ impl Node for ScriptedNode {
         }
     }
 
+    async fn scaling(&self, _: &Space, _: &FunctionId) -> Vec<api::NodeScaling> {
+        Vec::new()
+    }
+
     fn readiness(&self) -> Readiness {
         match self.is_draining.load(Ordering::SeqCst) {
             true => Readiness::Draining,

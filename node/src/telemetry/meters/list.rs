@@ -7,6 +7,7 @@ const LISTENERS: &[&str] = &["functions", "events", "config", "inner"];
 const CLIENT_LISTENERS: &[&str] = &["functions", "events", "config"];
 /// Statuses that alerts use; the series of others appear with their first response.
 const STATUSES: &[&str] = &["200", "429", "500", "502", "503", "504"];
+const FREEZER_OPERATIONS: &[&str] = &["freeze", "thaw", "reclaim"];
 const DROPPED: &[&str] = &[
     "short",
     "version",
@@ -131,6 +132,20 @@ pub const METERS: &[Meter] = &[
         "hearth_instances_lost_total",
         &[],
         "instances that died, or were removed by something other than the node",
+    ),
+    Meter {
+        kind: Kind::Gauge,
+        ..counter("hearth_instances_frozen", &[], "frozen instances")
+    },
+    counter(
+        "hearth_freezer_operations_total",
+        &[("operation", FREEZER_OPERATIONS)],
+        "instances that were frozen, were thawed, or gave memory back",
+    ),
+    counter(
+        "hearth_freezer_failures_total",
+        &[("operation", FREEZER_OPERATIONS)],
+        "such operations that failed or timed out",
     ),
     Meter {
         kind: Kind::Gauge,

@@ -1,6 +1,6 @@
 //! Which idle instances stop to make room for others.
 
-use super::super::scale::STOP_TIMEOUT;
+use super::super::evict::STOP_TIMEOUT;
 use super::*;
 use crate::executor::WaitError;
 

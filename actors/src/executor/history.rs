@@ -1,0 +1,139 @@
+//! The last scaling decisions for a function on this node.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+use protocol::api::ScalingDecision;
+use protocol::time::unix_ms;
+use protocol::{InstanceId, Version};
+
+const ENTRIES_MAX: usize = 50;
+/// The error of a failed start includes output of the function.
+const REASON_CHARS_MAX: usize = 300;
+
+/// The decisions for one function. The pools of all its records and versions share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct History {
+    entries: Arc<Mutex<VecDeque<Entry>>>,
+    /// The version of the entries that this handle adds.
+    version: Option<Version>,
+}
+
+/// What was done with an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    Start,
+    Adopt,
+    Freeze,
+    Thaw,
+    Reclaim,
+    Stop,
+    Fail,
+}
+
+#[derive(Debug)]
+struct Entry {
+    at_ms: u64,
+    step: Step,
+    instance: Option<InstanceId>,
+    version: Option<Version>,
+    reason: Cow<'static, str>,
+}
+
+impl History {
+    /// A handle that adds entries for a version.
+    pub(crate) fn of_version(&self, version: Option<Version>) -> Self {
+        Self {
+            entries: Arc::clone(&self.entries),
+            version,
+        }
+    }
+
+    /// Adds an entry. Freezes and thaws are frequent, so they displace other entries from half of the history only.
+    pub(crate) fn record(
+        &self,
+        step: Step,
+        instance: Option<&InstanceId>,
+        reason: impl Into<Cow<'static, str>>,
+    ) {
+        let mut reason = reason.into();
+        if reason.len() > REASON_CHARS_MAX {
+            reason = reason.chars().take(REASON_CHARS_MAX).collect();
+        }
+        let mut entries = self.lock();
+        if entries.len() == ENTRIES_MAX {
+            let is_routine = |entry: &Entry| matches!(entry.step, Step::Freeze | Step::Thaw);
+            let routine = entries.iter().filter(|entry| is_routine(entry)).count();
+            let oldest = entries.iter().position(is_routine);
+            entries.remove(oldest.filter(|_| routine >= ENTRIES_MAX / 2).unwrap_or(0));
+        }
+        entries.push_back(Entry {
+            at_ms: unix_ms(SystemTime::now()),
+            step,
+            instance: instance.cloned(),
+            version: self.version,
+            reason,
+        });
+    }
+
+    /// The entries, oldest first.
+    pub(crate) fn decisions(&self) -> Vec<ScalingDecision> {
+        let decision = |entry: &Entry| ScalingDecision {
+            at_ms: entry.at_ms,
+            action: entry.step.as_str().into(),
+            instance: entry.instance.as_ref().map(ToString::to_string),
+            version: entry.version,
+            reason: entry.reason.to_string(),
+        };
+        self.lock().iter().map(decision).collect()
+    }
+
+    pub(crate) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    /// Whether there is another handle.
+    pub(crate) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.entries) > 1
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Step {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Adopt => "adopt",
+            Self::Freeze => "freeze",
+            Self::Thaw => "thaw",
+            Self::Reclaim => "reclaim",
+            Self::Stop => "stop",
+            Self::Fail => "fail",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_bounded_and_freezes_do_not_displace_all_else() {
+        let history = History::default();
+        for step in [Step::Fail, Step::Freeze] {
+            for _ in 0..3 * ENTRIES_MAX {
+                history.record(step, None, "ä".repeat(1000));
+            }
+        }
+        let decisions = history.decisions();
+        assert_eq!(decisions.len(), ENTRIES_MAX);
+        assert_eq!(decisions[0].reason.chars().count(), REASON_CHARS_MAX);
+        assert_eq!(decisions[ENTRIES_MAX / 2 - 1].action, "fail");
+        assert_eq!(decisions[ENTRIES_MAX / 2].action, "freeze");
+    }
+}

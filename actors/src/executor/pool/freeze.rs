@@ -1,0 +1,320 @@
+//! Frozen instances of a pool.
+//!
+//! An instance is marked under the pool's lock before the provider freezes it, and stays marked until a thaw has succeeded. A slot
+//! of a marked instance carries the duty to thaw it. So no payload reaches a frozen instance, whichever future is dropped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::InstanceId;
+use providers::Launch;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{Checkout, Pool, PooledInstance, PooledInstanceState, Slots};
+use crate::executor::history::Step;
+
+/// How long a thaw may take, with the wait for a transition, before the instance is replaced.
+pub(crate) const THAW_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a freeze or a reclaim may take before the instance is stopped.
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a failed freeze of an instance.
+const FREEZE_BACKOFF: Duration = Duration::from_secs(60);
+
+const MIB: u64 = 1024 * 1024;
+
+/// How far an instance is from running. Calls prefer the earlier states.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FreezeState {
+    Running,
+    /// A slot was taken, and no thaw has succeeded yet.
+    Thawing,
+    Frozen,
+    Freezing,
+    /// Frozen, and the kernel has taken back what memory it could, which may be none.
+    Reclaimed,
+    Reclaiming,
+}
+
+/// The mark of an instance that may not be running.
+#[derive(Debug)]
+pub(super) struct Frozen {
+    state: FreezeState,
+    /// Whether a slot was taken since it was marked.
+    is_claimed: bool,
+    thaw: Arc<Thaw>,
+}
+
+/// One thaw, shared by all calls that take a slot before it ends.
+#[derive(Debug, Default)]
+pub(super) struct Thaw {
+    /// Cancelled when the transition has ended: a thaw must not overtake it.
+    may_begin: CancellationToken,
+    result: OnceCell<Result<(), String>>,
+}
+
+/// A freeze or a reclaim that has been decided. If it is dropped before its end, the instance's state is unknown, so it is stopped.
+#[derive(Debug)]
+pub(crate) struct Transition {
+    pool: Arc<Pool>,
+    id: InstanceId,
+    thaw: Arc<Thaw>,
+    has_ended: bool,
+}
+
+impl FreezeState {
+    pub(crate) fn is_frozen(self) -> bool {
+        matches!(self, Self::Frozen | Self::Reclaimed | Self::Reclaiming)
+    }
+
+    pub(crate) fn is_in_transition(self) -> bool {
+        matches!(self, Self::Freezing | Self::Reclaiming)
+    }
+}
+
+impl Pool {
+    /// Marks up to `count_max` instances that have been idle for `idle_min`.
+    pub(crate) fn begin_freezes(
+        self: &Arc<Self>,
+        idle_min: Duration,
+        count_max: usize,
+        now: Instant,
+    ) -> Vec<Transition> {
+        let is_due = |instance: &&mut PooledInstance| {
+            instance.is_idle()
+                && instance.frozen.is_none()
+                && now.duration_since(instance.idle_since) >= idle_min
+                && instance
+                    .freeze_failed_at
+                    .is_none_or(|at| now.duration_since(at) >= FREEZE_BACKOFF)
+        };
+        let mut slots = self.lock();
+        let due = slots.instances.iter_mut().filter(is_due).take(count_max);
+        due.map(|instance| self.begin(instance, FreezeState::Freezing))
+            .collect()
+    }
+
+    /// Marks a frozen instance as giving its memory back; `None` if a call has taken it.
+    pub(crate) fn begin_reclaim(self: &Arc<Self>, id: &InstanceId) -> Option<Transition> {
+        let mut slots = self.lock();
+        let instance = slots.find(id)?;
+        (instance.freeze_state() == FreezeState::Frozen)
+            .then(|| self.begin(instance, FreezeState::Reclaiming))
+    }
+
+    /// Takes a slot of an idle instance that the executor should thaw: one whose caller left during the thaw, or any frozen one
+    /// unless they `may_stay_frozen`.
+    pub(crate) fn take_to_thaw(self: &Arc<Self>, may_stay_frozen: bool) -> Option<Checkout> {
+        let mut slots = self.lock();
+        let index = slots.instances.iter_mut().position(|instance| {
+            let is_due = !may_stay_frozen || instance.freeze_state() == FreezeState::Thawing;
+            is_due && instance.is_idle() && instance.claim()
+        })?;
+        Some(self.take_at(&mut slots, index))
+    }
+
+    fn begin(self: &Arc<Self>, instance: &mut PooledInstance, state: FreezeState) -> Transition {
+        let thaw = Arc::<Thaw>::default();
+        instance.frozen = Some(Frozen {
+            state,
+            is_claimed: false,
+            thaw: Arc::clone(&thaw),
+        });
+        Transition {
+            pool: Arc::clone(self),
+            id: instance.id.clone(),
+            thaw,
+            has_ended: false,
+        }
+    }
+
+    fn record_failure(&self, id: &InstanceId, operation: &'static str, why: &str) {
+        tracing::warn!(instance = %id, error = why, "{operation} failed");
+        metrics::counter!("hearth_freezer_failures_total", "operation" => operation).increment(1);
+        self.history
+            .record(Step::Fail, Some(id), format!("{operation} failed: {why}"));
+    }
+}
+
+impl Transition {
+    /// Freezes the instance.
+    pub(crate) async fn freeze(mut self, launch: &dyn Launch) {
+        let (pool, id) = (&self.pool, &self.id);
+        let invoke = pool.lock().find(id).map(|found| Arc::clone(&found.invoke));
+        if let Some(invoke) = invoke {
+            invoke.close_idle_connections();
+        }
+        match timeout(TRANSITION_TIMEOUT, launch.freeze(id)).await {
+            Ok(Ok(())) => {
+                metrics::counter!("hearth_freezer_operations_total", "operation" => "freeze")
+                    .increment(1);
+                pool.history
+                    .record(Step::Freeze, Some(id), "idle for executor.freeze_after");
+            }
+            Ok(Err(error)) => {
+                pool.record_failure(id, "freeze", &error.to_string());
+                if let Some(instance) = pool.lock().find(id) {
+                    instance.frozen = None;
+                    instance.freeze_failed_at = Some(Instant::now());
+                }
+                // It still runs. No thaw has begun, so the result is not set yet.
+                let _ = self.thaw.result.set(Ok(()));
+            }
+            Err(_) => return pool.record_failure(id, "freeze", "timed out"),
+        }
+        self.has_ended = true;
+    }
+
+    /// Takes memory back from the instance, and returns it to the budget.
+    pub(crate) async fn reclaim(mut self, launch: &dyn Launch) {
+        let (pool, id) = (&self.pool, &self.id);
+        let Ok(resident) = timeout(TRANSITION_TIMEOUT, launch.reclaim_memory(id)).await else {
+            return pool.record_failure(id, "reclaim", "timed out");
+        };
+        self.has_ended = true;
+        if let Some(bytes) = resident
+            && let Some(instance) = pool.lock().find(id)
+            && instance
+                .frozen
+                .as_ref()
+                .is_some_and(|frozen| !frozen.is_claimed)
+        {
+            let kept_mb = bytes.div_ceil(MIB).max(1);
+            instance.reservation.shrink_to(kept_mb);
+            metrics::counter!("hearth_freezer_operations_total", "operation" => "reclaim")
+                .increment(1);
+            let reason = format!("the node is short of memory; the instance keeps {kept_mb} MiB");
+            pool.history.record(Step::Reclaim, Some(id), reason);
+        }
+    }
+}
+
+impl Drop for Transition {
+    fn drop(&mut self) {
+        const UNKNOWN: &str = "a freeze or a reclaim of the instance did not end";
+        if let Some(instance) = self.pool.lock().find(&self.id) {
+            if let Some(frozen) = &mut instance.frozen {
+                frozen.state = match frozen.state {
+                    FreezeState::Reclaiming => FreezeState::Reclaimed,
+                    _ => FreezeState::Frozen,
+                };
+            }
+            if !self.has_ended {
+                instance.drain(UNKNOWN);
+            }
+        }
+        if !self.has_ended {
+            // No thaw has begun, so the result is not set yet.
+            let _ = self.thaw.result.set(Err(UNKNOWN.into()));
+        }
+        self.thaw.may_begin.cancel();
+        // An instance that drains is not stopped during a transition.
+        self.pool.request_check();
+    }
+}
+
+impl Checkout {
+    /// Whether [`Self::thaw`] must succeed before the instance gets a payload.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.thaw.is_some()
+    }
+
+    /// Lets the instance run again. If that fails, it takes no more work.
+    ///
+    /// # Cancel safety
+    /// Safe: the instance stays marked, so the next call or the executor's sweep thaws it.
+    pub(crate) async fn thaw(
+        &mut self,
+        launch: &dyn Launch,
+        limit: Duration,
+        reason: &'static str,
+    ) -> Result<(), String> {
+        let Some(thaw) = &self.thaw else {
+            return Ok(());
+        };
+        let (pool, id) = (&self.pool, &self.id);
+        let once = || async {
+            launch.thaw(id).await.map_err(|error| error.to_string())?;
+            metrics::counter!("hearth_freezer_operations_total", "operation" => "thaw")
+                .increment(1);
+            pool.history.record(Step::Thaw, Some(id), reason);
+            Ok(())
+        };
+        let thawed = async {
+            thaw.may_begin.cancelled().await;
+            thaw.result.get_or_init(once).await.clone()
+        };
+        let result = timeout(limit, thawed)
+            .await
+            .unwrap_or_else(|_| Err("timed out".into()));
+        if let Some(instance) = pool.lock().find(id) {
+            match result {
+                Ok(()) => instance.frozen = None,
+                Err(_) => instance.drain("the instance could not be thawed"),
+            }
+        }
+        if let Err(why) = result {
+            pool.record_failure(id, "thaw", &why);
+            return Err(format!("instance {id} could not be thawed: {why}"));
+        }
+        self.thaw = None;
+        Ok(())
+    }
+}
+
+impl Frozen {
+    pub(super) fn thaw(&self) -> Arc<Thaw> {
+        Arc::clone(&self.thaw)
+    }
+}
+
+impl Slots {
+    /// Claims the marked instance with a free slot that can run soonest, and returns its index.
+    pub(super) fn claim_frozen(&mut self, concurrency: u32) -> Option<usize> {
+        let usable = self
+            .instances
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, instance)| {
+                instance.frozen.is_some()
+                    && instance.state == PooledInstanceState::Open
+                    && instance.busy < concurrency
+                    && instance.reservation.can_restore()
+            });
+        let (index, instance) = usable.min_by_key(|(_, instance)| instance.freeze_state())?;
+        instance.claim().then_some(index)
+    }
+
+    fn find(&mut self, id: &InstanceId) -> Option<&mut PooledInstance> {
+        self.instances
+            .iter_mut()
+            .find(|instance| instance.id == *id)
+    }
+}
+
+impl PooledInstance {
+    pub(super) fn freeze_state(&self) -> FreezeState {
+        match &self.frozen {
+            None => FreezeState::Running,
+            Some(frozen) if frozen.is_claimed && !frozen.state.is_in_transition() => {
+                FreezeState::Thawing
+            }
+            Some(frozen) => frozen.state,
+        }
+    }
+
+    /// Reserves the whole memory of a marked instance, so that it may run; false if there is no room.
+    fn claim(&mut self) -> bool {
+        let Some(frozen) = &mut self.frozen else {
+            return false;
+        };
+        frozen.is_claimed = self.reservation.restore();
+        frozen.is_claimed
+    }
+
+    /// Whether no call runs on it, also none of an earlier generation.
+    fn is_idle(&self) -> bool {
+        self.state == PooledInstanceState::Open && self.busy == 0 && self.inherited.is_none()
+    }
+}

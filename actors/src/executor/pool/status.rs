@@ -1,0 +1,105 @@
+//! What a pool reports of itself and its instances.
+
+use protocol::InstanceId;
+use protocol::api::ScalingForecast;
+use tokio::time::Instant;
+
+use super::{FreezeState, Pool, PooledInstance, PooledInstanceState};
+use crate::executor::history::History;
+
+/// A pool at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PoolStatus {
+    /// Slots free now.
+    pub free_slots: u32,
+    /// Slots in use.
+    pub busy: u32,
+    /// Instances that take work.
+    pub open: u32,
+    /// Those of them that are frozen.
+    pub frozen: u32,
+    /// Those of them that have given memory back.
+    pub reclaimed: u32,
+    /// Instances that are up.
+    pub up: u32,
+    /// Waiting invocations.
+    pub waiters: usize,
+    /// Whether the function was replaced or deleted.
+    pub is_closed: bool,
+}
+
+/// An instance at one moment, for the executor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct InstanceStatus {
+    pub(crate) id: InstanceId,
+    pub(crate) busy: u32,
+    pub(crate) is_open: bool,
+    pub(crate) idle_since: Instant,
+    pub(crate) freeze: FreezeState,
+    /// Its share of the budget, and whether that is less than its limit.
+    pub(crate) memory_mb: u64,
+    pub(crate) is_reclaimed: bool,
+    pub(crate) stop_reason: Option<&'static str>,
+}
+
+impl Pool {
+    /// The pool at this moment.
+    pub fn status(&self) -> PoolStatus {
+        let slots = self.lock();
+        let now = Instant::now();
+        let mut status = PoolStatus {
+            waiters: slots
+                .waiters
+                .iter()
+                .filter(|waiter| !waiter.grant.is_closed())
+                .count(),
+            is_closed: slots.is_closed,
+            ..PoolStatus::default()
+        };
+        for instance in &slots.instances {
+            status.up += 1;
+            status.busy += instance.busy;
+            if instance.state == PooledInstanceState::Open {
+                status.open += 1;
+                status.frozen += u32::from(instance.freeze_state().is_frozen());
+                status.reclaimed += u32::from(instance.reservation.is_shrunk());
+                if instance.reservation.can_restore() {
+                    status.free_slots += instance.free(self.concurrency, now);
+                }
+            }
+        }
+        if status.waiters > 0 || status.is_closed {
+            status.free_slots = 0;
+        }
+        status
+    }
+
+    /// The instances at this moment.
+    pub(crate) fn instances(&self) -> Vec<InstanceStatus> {
+        let instance_status = |instance: &PooledInstance| InstanceStatus {
+            id: instance.id.clone(),
+            busy: instance.busy,
+            is_open: instance.state == PooledInstanceState::Open,
+            idle_since: instance.idle_since,
+            freeze: instance.freeze_state(),
+            memory_mb: instance.reservation.memory_mb(),
+            is_reclaimed: instance.reservation.is_shrunk(),
+            stop_reason: instance.stop_reason,
+        };
+        self.lock().instances.iter().map(instance_status).collect()
+    }
+
+    /// The last decisions for the pool's function.
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// What the executor expected at its last decision.
+    pub(crate) fn forecast(&self) -> Option<ScalingForecast> {
+        self.lock().forecast.clone()
+    }
+
+    pub(crate) fn set_forecast(&self, forecast: ScalingForecast) {
+        self.lock().forecast = Some(forecast);
+    }
+}

@@ -1,0 +1,59 @@
+//! Decides which instances are frozen, and which are thawed without a call.
+
+use tokio::time::Instant;
+
+use super::{Action, State};
+use crate::executor::launchers::Kind;
+use crate::executor::pool::{Checkout, Transition};
+
+/// The most freezes and thaws of one sweep: where an engine does them, starts queue behind them.
+const TASKS_MAX: usize = 64;
+
+/// Work for a provider's freezer.
+#[derive(Debug)]
+pub(in crate::executor) enum FreezerTask {
+    Freeze(Transition),
+    Reclaim(Transition),
+    /// With its reason.
+    Thaw(Checkout, &'static str),
+}
+
+impl State {
+    /// Freezes instances that have been idle for `executor.freeze_after`, and thaws those that should run.
+    pub(in crate::executor) fn freeze_idle(
+        &self,
+        now: Instant,
+        is_available: impl Fn(Kind) -> bool,
+    ) -> Vec<Action> {
+        let idle_min = self.dependencies.settings.freeze_after;
+        let (mut actions, mut frozen) = (Vec::new(), 0);
+        for entry in self.entries.values() {
+            let Some(pool) = entry.pool.pool() else {
+                continue;
+            };
+            let status = pool.status();
+            frozen += status.frozen;
+            let kind = Kind::of(&entry.registered.function);
+            if status.open == 0 || !is_available(kind) {
+                continue;
+            }
+            let action = |task| Action::Freezer { kind, task };
+            let freezes = entry.registered.function.scaling().freeze;
+            let reason = match freezes {
+                true => "a call was cancelled during the thaw",
+                false => "scaling.freeze was turned off",
+            };
+            while actions.len() < TASKS_MAX
+                && let Some(checkout) = pool.take_to_thaw(freezes)
+            {
+                actions.push(action(FreezerTask::Thaw(checkout, reason)));
+            }
+            if freezes {
+                let due = pool.begin_freezes(idle_min, TASKS_MAX - actions.len(), now);
+                actions.extend(due.into_iter().map(FreezerTask::Freeze).map(action));
+            }
+        }
+        metrics::gauge!("hearth_instances_frozen").set(frozen);
+        actions
+    }
+}

@@ -1,1 +1,16 @@
-//! .
+//! Container images without an engine: pulled from registries or imported from archives, verified, and unpacked for overlayfs.
+
+mod archive;
+mod blob;
+mod budget;
+mod digest;
+mod error;
+mod layer;
+mod manifest;
+mod registry;
+mod store;
+
+pub use error::Error;
+pub use oci_spec::image::Config;
+pub use registry::{Credentials, Registry, RegistryOptions};
+pub use store::{Image, Imported, Origin, Store, Tag};

@@ -1,0 +1,146 @@
+//! Finds the images in an archive: Docker's format has a `manifest.json`, OCI's an `index.json`, and Docker 25 writes both.
+
+mod files;
+
+use serde::Deserialize;
+
+pub(crate) use self::files::Files;
+use crate::Error;
+use crate::digest::Digest;
+use crate::manifest::{self, Configuration, Descriptor, Manifest};
+
+const DOCKER_MANIFEST: &str = "manifest.json";
+const OCI_INDEX: &str = "index.json";
+const IMAGES_MAX: usize = 256;
+
+/// An image in an archive.
+#[derive(Debug)]
+pub(crate) struct ArchivedImage {
+    pub(crate) configuration: Configuration,
+    /// The files of its layers, lowest first.
+    pub(crate) layers: Vec<String>,
+    pub(crate) tags: Vec<String>,
+    /// The digests of its manifests or indexes. An engine with containerd's image store uses one as the image id.
+    pub(crate) digests: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DockerEntry {
+    config: String,
+    repo_tags: Option<Vec<String>>,
+    layers: Option<Vec<String>>,
+}
+
+/// The images of an archive, at least one, and each once.
+pub(crate) fn list(files: &Files) -> Result<Vec<ArchivedImage>, Error> {
+    let listed = match (files.contains(DOCKER_MANIFEST), files.contains(OCI_INDEX)) {
+        (true, _) => list_docker(files)?,
+        (false, true) => list_oci(files)?,
+        (false, false) => {
+            return Err(Error::Invalid(format!(
+                "the archive has neither {DOCKER_MANIFEST} nor {OCI_INDEX}, expected an archive of docker save, podman save or buildah push"
+            )));
+        }
+    };
+    let mut images: Vec<ArchivedImage> = Vec::new();
+    for image in listed {
+        match find_same(&mut images, &image) {
+            Some(same) => {
+                same.tags.extend(image.tags);
+                same.digests.extend(image.digests);
+            }
+            None => images.push(image),
+        }
+    }
+    Ok(images)
+}
+
+fn find_same<'a>(
+    images: &'a mut [ArchivedImage],
+    image: &ArchivedImage,
+) -> Option<&'a mut ArchivedImage> {
+    let id = &image.configuration.id;
+    images
+        .iter_mut()
+        .find(|other| other.configuration.id == *id)
+}
+
+fn list_docker(files: &Files) -> Result<Vec<ArchivedImage>, Error> {
+    let entries: Vec<DockerEntry> =
+        manifest::parse(DOCKER_MANIFEST, &files.document(DOCKER_MANIFEST)?)?;
+    check_count(entries.len())?;
+    let mut images = Vec::new();
+    for entry in entries {
+        let layers = entry.layers.unwrap_or_default();
+        images.push(ArchivedImage {
+            configuration: Configuration::parse(&files.document(&entry.config)?, layers.len())?,
+            layers,
+            tags: entry.repo_tags.unwrap_or_default(),
+            digests: Vec::new(),
+        });
+    }
+    // The index adds only digests, and may be missing or incomplete.
+    for image in list_oci(files).unwrap_or_default() {
+        if let Some(same) = find_same(&mut images, &image) {
+            same.digests.extend(image.digests);
+        }
+    }
+    Ok(images)
+}
+
+fn list_oci(files: &Files) -> Result<Vec<ArchivedImage>, Error> {
+    let index: Manifest = manifest::parse(OCI_INDEX, &files.document(OCI_INDEX)?)?;
+    check_count(index.manifests.len())?;
+    // Fails if no entry is for this machine.
+    index.select()?;
+    let entries = index.manifests.iter().filter(|entry| entry.may_run_here());
+    entries.map(|entry| read_oci(files, entry)).collect()
+}
+
+fn read_oci(files: &Files, entry: &Descriptor) -> Result<ArchivedImage, Error> {
+    let mut name = blob_name(&entry.digest);
+    for _ in 0..manifest::DEPTH_MAX {
+        let manifest: Manifest = manifest::parse(&name, &files.document(&name)?)?;
+        let Some(config) = manifest.config else {
+            name = blob_name(&manifest.select()?.digest);
+            continue;
+        };
+        let layers = manifest.layers.unwrap_or_default();
+        let config = files.document(&blob_name(&config.digest))?;
+        return Ok(ArchivedImage {
+            configuration: Configuration::parse(&config, layers.len())?,
+            layers: layers
+                .iter()
+                .map(|layer| blob_name(&layer.digest))
+                .collect(),
+            tags: tag(entry).into_iter().collect(),
+            digests: vec![entry.digest.to_string()],
+        });
+    }
+    Err(manifest::nested_too_deeply())
+}
+
+/// OCI's annotation has a whole reference or only a tag such as `latest`, which names no image.
+fn tag(entry: &Descriptor) -> Option<String> {
+    let keys = [
+        "io.containerd.image.name",
+        "org.opencontainers.image.ref.name",
+    ];
+    let mut names = keys.iter().filter_map(|key| entry.annotations.get(*key));
+    let is_tag = |name: &&String| name.contains([':', '/']) && manifest::full_tag(name).is_ok();
+    names.find(is_tag).cloned()
+}
+
+fn blob_name(digest: &Digest) -> String {
+    format!("blobs/sha256/{}", digest.hex())
+}
+
+fn check_count(count: usize) -> Result<(), Error> {
+    match count {
+        1..=IMAGES_MAX => Ok(()),
+        _ => Err(Error::Invalid(format!(
+            "the archive has {count} images, expected 1 to {IMAGES_MAX}"
+        ))),
+    }
+}

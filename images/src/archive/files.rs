@@ -1,0 +1,130 @@
+//! The files of an image archive. Their contents are joined in one file, so that no name of the archive reaches the file system.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Component, Path, PathBuf};
+
+use tar::EntryType;
+
+use crate::budget::Budget;
+use crate::digest::{Digest, HashingReader};
+use crate::{Error, blob, manifest};
+
+/// The list of files is held in memory. An archive has up to four for each layer, with names of about 80 bytes.
+const FILES_MAX: usize = 20_000;
+const NAME_BYTES_MAX: usize = 512;
+const LINKS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(crate) struct Files {
+    contents: File,
+    members: HashMap<PathBuf, Member>,
+}
+
+#[derive(Debug)]
+enum Member {
+    Content {
+        offset: u64,
+        len: u64,
+        digest: Digest,
+    },
+    /// `docker save` writes a repeated layer as a link.
+    Link(PathBuf),
+}
+
+impl Files {
+    /// Reads a tar archive, which may be compressed.
+    pub(crate) fn read(archive: File, scratch: &Path, budget: &Budget) -> Result<Self, Error> {
+        let mut contents = tempfile::tempfile_in(scratch)?;
+        let mut members = HashMap::new();
+        blob::for_each_entry(&mut blob::decompress(archive)?, budget, |entry, _| {
+            let name = normalize(&entry.path().map_err(Error::unreadable)?);
+            let target = entry.link_name().map_err(Error::unreadable)?;
+            let target = target.unwrap_or_default().into_owned();
+            let name_bytes = name.as_os_str().len().max(target.as_os_str().len());
+            if members.len() == FILES_MAX || name_bytes > NAME_BYTES_MAX {
+                return Err(Error::unreadable(format!(
+                    "it has more than {FILES_MAX} files, or a name of more than {NAME_BYTES_MAX} bytes"
+                )));
+            }
+            let member = match entry.header().entry_type() {
+                EntryType::Symlink => Member::Link(normalize(&name.with_file_name(target))),
+                EntryType::Link => Member::Link(normalize(&target)),
+                EntryType::Regular => {
+                    let (offset, len) = (contents.stream_position()?, entry.size());
+                    let mut content = HashingReader::new(entry);
+                    if blob::copy(&mut content, &contents, budget)? < len {
+                        return Err(Error::unreadable(format!("it ends within {name:?}")));
+                    }
+                    let digest = content.finish();
+                    Member::Content {
+                        offset,
+                        len,
+                        digest,
+                    }
+                }
+                _ => return Ok(()),
+            };
+            members.insert(name, member);
+            Ok(())
+        })?;
+        Ok(Self { contents, members })
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.members.contains_key(Path::new(name))
+    }
+
+    /// Opens a file, and verifies it if it is named by its digest. Only the file that was opened last can be read.
+    pub(crate) fn open(&self, name: &str) -> Result<io::Take<File>, Error> {
+        let mut path = &normalize(Path::new(name));
+        let expected = digest_in_name(path);
+        for _ in 0..LINKS_MAX {
+            match self.members.get(path) {
+                Some(Member::Content {
+                    offset,
+                    len,
+                    digest,
+                }) => {
+                    if let Some(expected) = expected {
+                        expected.verify("a file of the archive", digest)?;
+                    }
+                    let mut file = self.contents.try_clone()?;
+                    file.seek(SeekFrom::Start(*offset))?;
+                    return Ok(file.take(*len));
+                }
+                Some(Member::Link(target)) => path = target,
+                None => break,
+            }
+        }
+        Err(Error::Invalid(format!("the archive has no file {name:?}")))
+    }
+
+    pub(super) fn document(&self, name: &str) -> Result<Vec<u8>, Error> {
+        let mut file = self.open(name)?;
+        manifest::check_size(name, file.limit())?;
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}
+
+/// The digest in `blobs/sha256/HEX` or `HEX.json`.
+fn digest_in_name(path: &Path) -> Option<Digest> {
+    let name = path.to_str()?;
+    let hex = name.strip_prefix("blobs/sha256/");
+    Digest::from_hex(hex.or_else(|| name.strip_suffix(".json"))?)
+}
+
+fn normalize(name: &Path) -> PathBuf {
+    let mut path = PathBuf::new();
+    for component in name.components() {
+        match component {
+            Component::Normal(part) => path.push(part),
+            Component::ParentDir => drop(path.pop()),
+            _ => {}
+        }
+    }
+    path
+}

@@ -1,0 +1,121 @@
+//! Owner, mode, time and extended attributes of a layer's file.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, lchown};
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lsetxattr, utimensat};
+use rustix::io::Errno;
+use tar::{EntryType, Header};
+
+use super::pax;
+
+const CAPABILITY: &str = "security.capability";
+
+pub(super) struct Attributes {
+    uid: u32,
+    gid: u32,
+    mode: u32,
+    /// Seconds since 1970.
+    pub(super) modified: i64,
+    extended: Vec<(String, Vec<u8>)>,
+}
+
+impl Attributes {
+    /// Those of a directory that has no entry of its own, whatever the node's umask is.
+    pub(super) fn of_implied_directory() -> Self {
+        Self {
+            uid: 0,
+            gid: 0,
+            mode: 0o755,
+            modified: 0,
+            extended: Vec::new(),
+        }
+    }
+
+    pub(super) fn read(header: &Header, all_headers: &[u8]) -> io::Result<Self> {
+        let fields = header.as_old();
+        let mut attributes = Self {
+            uid: owner(number(&fields.uid, header.uid())?)?,
+            gid: owner(number(&fields.gid, header.gid())?)?,
+            mode: number(&fields.mode, header.mode())? & 0o7777,
+            modified: number(&fields.mtime, header.mtime())?.cast_signed(),
+            extended: Vec::new(),
+        };
+        for (key, value) in pax::records(all_headers).ok_or_else(malformed)? {
+            match (key, key.strip_prefix("SCHILY.xattr.")) {
+                (_, Some(name)) if is_kept(name) => {
+                    attributes.extended.push((name.into(), value.into()))
+                }
+                ("uid", _) => attributes.uid = owner(whole_number(value)?)?,
+                ("gid", _) => attributes.gid = owner(whole_number(value)?)?,
+                ("mtime", _) => attributes.modified = whole_number(value)?,
+                _ if key.starts_with("GNU.sparse.") => {
+                    return Err(io::Error::other(
+                        "sparse files in the pax format are not supported",
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(attributes)
+    }
+
+    /// Sets them on a file that was just created as `kind`.
+    pub(super) fn apply(&self, path: &Path, kind: EntryType) -> io::Result<()> {
+        // First, because a change of the owner clears set-user-ID bits and capabilities.
+        lchown(path, Some(self.uid), Some(self.gid))?;
+        if !kind.is_symlink() {
+            fs::set_permissions(path, Permissions::from_mode(self.mode))?;
+        }
+        for (name, value) in &self.extended {
+            match lsetxattr(path, name, value, XattrFlags::empty()) {
+                // Links, pipes and some file systems have no `user.` attributes.
+                Err(Errno::NOTSUP | Errno::PERM) if name != CAPABILITY => {}
+                result => result?,
+            }
+        }
+        set_time(path, self.modified)
+    }
+}
+
+pub(super) fn set_time(path: &Path, tv_sec: i64) -> io::Result<()> {
+    let time = Timespec { tv_sec, tv_nsec: 0 };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+/// Other attributes would give instructions to overlayfs or to the machine's security modules.
+fn is_kept(name: &str) -> bool {
+    name == CAPABILITY || (name.starts_with("user.") && !name.starts_with("user.overlay."))
+}
+
+/// Some writers leave a field empty for 0.
+fn number<T: Default>(field: &[u8], parsed: io::Result<T>) -> io::Result<T> {
+    match field.iter().all(|byte| matches!(byte, 0 | b' ')) {
+        true => Ok(T::default()),
+        false => parsed,
+    }
+}
+
+fn owner(id: u64) -> io::Result<u32> {
+    let valid = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
+    valid.ok_or_else(|| io::Error::other(format!("owner is {id}, expected less than {}", u32::MAX)))
+}
+
+fn whole_number<T: std::str::FromStr>(value: &[u8]) -> io::Result<T> {
+    let whole = str::from_utf8(value)
+        .ok()
+        .and_then(|text| text.split('.').next());
+    whole
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(malformed)
+}
+
+fn malformed() -> io::Error {
+    io::Error::other("an extended header is malformed")
+}

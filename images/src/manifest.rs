@@ -1,0 +1,185 @@
+//! The JSON documents of an image: index, manifest and configuration, in OCI's and Docker's form.
+//!
+//! Only the fields in use are read, since builders differ in the others.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use oci_spec::image::{Arch, Config};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::Error;
+use crate::digest::Digest;
+
+/// The largest document; registries accept manifests of 4 MiB.
+pub(crate) const DOCUMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The most documents from the first index to the manifest.
+pub(crate) const DEPTH_MAX: usize = 4;
+/// Docker builds no image with more layers.
+const LAYERS_MAX: usize = 128;
+
+pub(crate) fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, Error> {
+    let parsed = serde_json::from_slice(json);
+    parsed.map_err(|error| Error::Invalid(format!("{what} cannot be read: {error}")))
+}
+
+pub(crate) fn check_size(what: &str, bytes: u64) -> Result<(), Error> {
+    match bytes <= DOCUMENT_BYTES_MAX {
+        true => Ok(()),
+        false => Err(Error::Invalid(format!(
+            "{what} has {bytes} bytes, expected at most {DOCUMENT_BYTES_MAX}"
+        ))),
+    }
+}
+
+pub(crate) fn nested_too_deeply() -> Error {
+    Error::Invalid(format!(
+        "the image has {DEPTH_MAX} or more nested indexes, expected a manifest"
+    ))
+}
+
+/// An index if it has `manifests`, a manifest if it has `config`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Manifest {
+    #[serde(default)]
+    pub(crate) manifests: Vec<Descriptor>,
+    pub(crate) config: Option<Descriptor>,
+    pub(crate) layers: Option<Vec<Descriptor>>,
+}
+
+impl Manifest {
+    /// The entry of an index for this machine. The lowest variant runs on every processor of an architecture.
+    pub(crate) fn select(&self) -> Result<&Descriptor, Error> {
+        if self.manifests.is_empty() {
+            let why = "the manifest has neither config nor manifests, expected an OCI image or Docker's schema 2";
+            return Err(Error::Invalid(why.into()));
+        }
+        let fitting = self.manifests.iter().filter(|entry| entry.may_run_here());
+        let best = fitting.min_by_key(|entry| {
+            let variant = entry.platform.as_ref().map(|platform| &platform.variant);
+            (variant.is_none(), variant)
+        });
+        best.ok_or_else(|| {
+            let platforms = self.manifests.iter().flat_map(|entry| &entry.platform);
+            let names: Vec<_> = platforms.take(16).map(Platform::to_string).collect();
+            let found = names.join(", ");
+            Error::Platform { found }
+        })
+    }
+}
+
+/// A reference to a document or layer.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Descriptor {
+    pub(crate) digest: Digest,
+    platform: Option<Platform>,
+    #[serde(default)]
+    pub(crate) annotations: BTreeMap<String, String>,
+}
+
+impl Descriptor {
+    pub(crate) fn may_run_here(&self) -> bool {
+        self.platform.as_ref().is_none_or(Platform::runs_here)
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Platform {
+    os: String,
+    architecture: String,
+    variant: Option<String>,
+}
+
+impl Platform {
+    pub(crate) fn of_machine() -> Self {
+        Self {
+            os: "linux".into(),
+            architecture: Arch::default().to_string(),
+            variant: None,
+        }
+    }
+
+    fn runs_here(&self) -> bool {
+        let machine = Self::of_machine();
+        let names = [&machine.architecture, std::env::consts::ARCH];
+        self.os == machine.os && names.contains(&self.architecture.as_str())
+    }
+}
+
+impl fmt::Display for Platform {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}/{}", self.os, self.architecture)
+    }
+}
+
+/// The configuration of an image that can run here.
+#[derive(Debug)]
+pub(crate) struct Configuration {
+    /// The image id: the digest of the document.
+    pub(crate) id: Digest,
+    pub(crate) config: Config,
+    /// The digests of the uncompressed layers, lowest first.
+    pub(crate) diff_ids: Vec<Digest>,
+}
+
+#[derive(Deserialize)]
+struct ConfigurationFile {
+    #[serde(flatten)]
+    platform: Platform,
+    config: Option<Config>,
+    rootfs: RootFs,
+}
+
+#[derive(Deserialize)]
+struct RootFs {
+    diff_ids: Option<Vec<Digest>>,
+}
+
+impl Configuration {
+    /// Reads the configuration of a manifest with `layer_count` layers.
+    pub(crate) fn parse(json: &[u8], layer_count: usize) -> Result<Self, Error> {
+        let file: ConfigurationFile = parse("the image's configuration", json)?;
+        if !file.platform.runs_here() {
+            let found = file.platform.to_string();
+            return Err(Error::Platform { found });
+        }
+        let diff_ids = file.rootfs.diff_ids.unwrap_or_default();
+        if diff_ids.len() != layer_count {
+            return Err(Error::Invalid(format!(
+                "rootfs.diff_ids has {} entries, expected {layer_count}, one for each layer",
+                diff_ids.len()
+            )));
+        }
+        if !(1..=LAYERS_MAX).contains(&layer_count) {
+            return Err(Error::Invalid(format!(
+                "the image has {layer_count} layers, expected 1 to {LAYERS_MAX}"
+            )));
+        }
+        Ok(Self {
+            id: Digest::of(json),
+            config: file.config.unwrap_or_default(),
+            diff_ids,
+        })
+    }
+}
+
+/// Parses an image reference, with Docker's defaults for registry and tag.
+pub(crate) fn parse_reference(text: &str) -> Result<oci_client::Reference, Error> {
+    text.parse().map_err(|_| {
+        Error::Invalid(format!(
+            "name is {text:?}, expected [REGISTRY/]NAME[:TAG] with a name in lower case"
+        ))
+    })
+}
+
+/// The form of a tag that is the same for all ways to write it.
+pub(crate) fn full_tag(text: &str) -> Result<String, Error> {
+    let reference = parse_reference(text)?;
+    match reference.digest().is_some() || text.starts_with("sha256:") {
+        true => Err(Error::Invalid(format!(
+            "name is {text:?}, expected [REGISTRY/]NAME[:TAG] without a digest"
+        ))),
+        false => Ok(reference.whole()),
+    }
+}

@@ -1,0 +1,185 @@
+//! The images of a node: `index.json` lists them, `layers/HEX` has each layer by its diff id, and `tmp` has unfinished work.
+
+mod add;
+mod collect;
+mod import;
+mod index;
+mod pull;
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+pub use self::import::{Imported, Origin};
+use self::index::Index;
+pub use self::index::Tag;
+use crate::digest::Digest;
+use crate::{Config, manifest};
+
+const LAYERS: &str = "layers";
+const SCRATCH: &str = "tmp";
+
+/// The images of a node; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Store(Arc<Shared>);
+
+/// An unpacked image. The store keeps its layers while an `Arc` of it exists.
+#[derive(Debug)]
+pub struct Image {
+    /// The digest of its configuration.
+    pub id: String,
+    /// The absolute paths of its lower directories for overlayfs, lowest first. There is at least one, and none is repeated.
+    pub layers: Vec<PathBuf>,
+    /// Entry point, environment, user and so on.
+    pub config: Config,
+}
+
+#[derive(Debug)]
+struct Shared {
+    dir: PathBuf,
+    bytes_max: u64,
+    /// Never held during I/O, so that a start does not wait for the disk.
+    state: Mutex<State>,
+    /// Held by the blocking thread that changes `index.json` or `layers`. It is locked before `state`.
+    writer: Mutex<Writer>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    index: Index,
+    leases: BTreeMap<String, Weak<Image>>,
+    /// A pull or import holds a clone for each layer that it needs, which keeps the layer.
+    layers: BTreeMap<Digest, LayerSlot>,
+    uses: u64,
+    /// The result of [`Store::present`], until it changes.
+    present: Option<Arc<Vec<String>>>,
+}
+
+/// The size of a layer once it is unpacked. Locked while it is fetched.
+type LayerSlot = Arc<tokio::sync::Mutex<Option<u64>>>;
+
+#[derive(Debug)]
+struct Writer {
+    /// Files and directories in `tmp` that wait for their removal.
+    garbage: Vec<PathBuf>,
+    /// Whether `index.json` still names removed images.
+    is_index_stale: bool,
+}
+
+impl Store {
+    /// Opens or creates a store. It removes nothing, so the caller can lease the images of running containers first.
+    ///
+    /// # Errors
+    /// When the directory cannot be used, or its index is damaged.
+    pub fn open(dir: &Path, bytes_max: u64) -> io::Result<Self> {
+        fs::create_dir_all(dir)?;
+        // Layers have set-user-ID programs, which the machine's users must not reach.
+        fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+        let dir = dir.canonicalize()?;
+        let mut writer = Writer {
+            garbage: list_or_create(&dir.join(SCRATCH))?,
+            is_index_stale: false,
+        };
+        let mut state = State {
+            index: Index::load(&dir)?,
+            ..State::default()
+        };
+        // A layer that the index does not name may be incomplete, so its slot stays empty.
+        let found = list_or_create(&dir.join(LAYERS))?;
+        let found = found
+            .iter()
+            .filter_map(|path| Digest::from_hex(path.file_name()?.to_str()?));
+        state
+            .layers
+            .extend(found.map(|diff_id| (diff_id, LayerSlot::default())));
+        for (id, record) in state.index.images.clone() {
+            if !record
+                .layers
+                .iter()
+                .all(|(diff_id, _)| state.layers.contains_key(diff_id))
+            {
+                tracing::warn!(image = id, "image dropped: a layer is missing");
+                state.index.remove(&id);
+                writer.is_index_stale = true;
+                continue;
+            }
+            state.uses = state.uses.max(record.last_use);
+            for (diff_id, bytes) in record.layers {
+                state.layers.insert(diff_id, Arc::new(Some(bytes).into()));
+            }
+        }
+        Ok(Self(Arc::new(Shared {
+            dir,
+            bytes_max,
+            state: Mutex::new(state),
+            writer: Mutex::new(writer),
+        })))
+    }
+
+    /// Leases the image with this id or digest, and marks it as used. Does no I/O.
+    pub fn lease(&self, digest: &str) -> Option<Arc<Image>> {
+        let state = &mut *self.state();
+        let id = state
+            .index
+            .digests
+            .get(digest)
+            .map_or(digest, String::as_str);
+        let record = state.index.images.get_mut(id)?;
+        if record.last_use != state.uses || state.uses == 0 {
+            state.uses += 1;
+            record.last_use = state.uses;
+            state.present = None;
+        }
+        if let Some(image) = state.leases.get(id).and_then(Weak::upgrade) {
+            return Some(image);
+        }
+        let layers = record.layers.iter();
+        let image = Arc::new(Image {
+            id: id.to_owned(),
+            layers: layers.map(|(diff_id, _)| self.layer_dir(diff_id)).collect(),
+            config: record.config.clone(),
+        });
+        state.leases.insert(id.to_owned(), Arc::downgrade(&image));
+        Some(image)
+    }
+
+    /// Looks up the name of an imported image.
+    pub fn tag(&self, name: &str) -> Option<Tag> {
+        // The first parse compiles a large regular expression, which most nodes can do without here.
+        if self.state().index.tags.is_empty() {
+            return None;
+        }
+        let name = manifest::full_tag(name).ok()?;
+        self.state().index.tags.get(&name).cloned()
+    }
+
+    /// The ids and digests of all images, most recently used first. It is the same `Arc` until they change.
+    pub fn present(&self) -> Arc<Vec<String>> {
+        let State { index, present, .. } = &mut *self.state();
+        Arc::clone(present.get_or_insert_with(|| Arc::new(index.by_last_use())))
+    }
+
+    fn layer_dir(&self, diff_id: &Digest) -> PathBuf {
+        self.0.dir.join(LAYERS).join(diff_id.hex())
+    }
+
+    fn scratch_dir(&self) -> PathBuf {
+        self.0.dir.join(SCRATCH)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.0.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn list_or_create(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    fs::create_dir_all(dir)?;
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
+}

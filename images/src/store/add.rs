@@ -1,0 +1,136 @@
+//! Adds layers and images to the store, so that a crash leaves each image complete or absent.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::index::{Index, Record, Tag};
+use super::{Image, LayerSlot, Store};
+use crate::blob::blocking;
+use crate::budget::Budget;
+use crate::digest::Digest;
+use crate::manifest::Configuration;
+use crate::{Error, layer};
+
+/// An unpacked layer, which is kept while this exists.
+pub(super) struct LayerLease {
+    diff_id: Digest,
+    bytes: u64,
+    _slot: LayerSlot,
+}
+
+/// An image whose layers are unpacked.
+pub(super) struct NewImage {
+    pub(super) configuration: Configuration,
+    pub(super) layers: Vec<LayerLease>,
+    pub(super) digests: Vec<String>,
+    /// Full names.
+    pub(super) tags: Vec<String>,
+}
+
+impl Store {
+    /// Awaits `blob` and unpacks it, unless the layer is present or another caller unpacks it meanwhile.
+    pub(super) async fn add_layer<R: Read + Send + 'static>(
+        &self,
+        diff_id: Digest,
+        blob: impl Future<Output = Result<R, Error>>,
+        budget: &Budget,
+    ) -> Result<LayerLease, Error> {
+        let slot = Arc::clone(self.state().layers.entry(diff_id.clone()).or_default());
+        let mut size = Arc::clone(&slot).lock_owned().await;
+        let bytes = match *size {
+            Some(bytes) => bytes,
+            None => {
+                let blob = blob.await.map_err(|error| error.in_layer(&diff_id))?;
+                let (store, diff_id, budget) = (self.clone(), diff_id.clone(), budget.clone());
+                blocking(move || {
+                    let unpacked = store.unpack(blob, &diff_id, &budget);
+                    Ok(*size.insert(unpacked.map_err(|error| error.in_layer(&diff_id))?))
+                })
+                .await?
+            }
+        };
+        Ok(LayerLease {
+            diff_id,
+            bytes,
+            _slot: slot,
+        })
+    }
+
+    fn unpack(&self, blob: impl Read, diff_id: &Digest, budget: &Budget) -> Result<u64, Error> {
+        let scratch = tempfile::tempdir_in(self.scratch_dir())?;
+        let root = scratch.path().join("layer");
+        let bytes = layer::unpack(blob, diff_id, &root, budget)?;
+        let mut writer = self.writer();
+        // An old record would vouch for this layer before it is durable.
+        self.save_stale_index(&mut writer)?;
+        self.discard_layer(diff_id, &mut writer)?;
+        fs::rename(root, self.layer_dir(diff_id))?;
+        Ok(bytes)
+    }
+
+    /// Adds all images or none, and leases them.
+    pub(super) async fn commit(&self, images: Vec<NewImage>) -> Result<Vec<Arc<Image>>, Error> {
+        let store = self.clone();
+        blocking(move || store.write_images(&images)).await
+    }
+
+    fn write_images(&self, images: &[NewImage]) -> Result<Vec<Arc<Image>>, Error> {
+        // One call for all layers, in place of one for each of their files.
+        rustix::fs::syncfs(File::open(&self.0.dir)?)?;
+        let _writer = self.writer();
+        let (mut index, last_use) = {
+            let mut state = self.state();
+            state.uses += 1;
+            (state.index.clone(), state.uses)
+        };
+        let now = SystemTime::now();
+        insert(&mut index, images, last_use, now);
+        let (what, bytes_max) = ("the imported images together", self.0.bytes_max);
+        let has_tags = images.iter().any(|image| !image.tags.is_empty());
+        if has_tags && index.bytes(|id| index.is_tagged(id)) > bytes_max {
+            return Err(Error::TooLarge { what, bytes_max });
+        }
+        index.save(&self.0.dir)?;
+        let mut state = self.state();
+        // The copy lacks the uses since it was made.
+        insert(&mut state.index, images, last_use, now);
+        state.present = None;
+        drop(state);
+        let leases = images
+            .iter()
+            .map(|image| self.lease(image.configuration.id.as_str()));
+        Ok(leases
+            .map(|lease| lease.expect("only the writer removes images"))
+            .collect())
+    }
+}
+
+fn insert(index: &mut Index, images: &[NewImage], last_use: u64, imported_at: SystemTime) {
+    for image in images {
+        let id = image.configuration.id.to_string();
+        for digest in image.digests.iter().filter(|digest| **digest != id) {
+            index.digests.insert(digest.clone(), id.clone());
+        }
+        for name in &image.tags {
+            let id = id.clone();
+            index.tags.insert(name.clone(), Tag { id, imported_at });
+        }
+        let mut layers: Vec<(Digest, u64)> = Vec::new();
+        for layer in &image.layers {
+            // overlayfs refuses a repeated directory. The highest copy hides the others anyway.
+            layers.retain(|(lower, _)| *lower != layer.diff_id);
+            layers.push((layer.diff_id.clone(), layer.bytes));
+        }
+        let config = image.configuration.config.clone();
+        index.images.insert(
+            id,
+            Record {
+                config,
+                layers,
+                last_use,
+            },
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! Removes unused images beyond the store's limit, and what no image needs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::{fs, io};
+
+use super::{State, Store, Writer};
+use crate::Error;
+use crate::blob::blocking;
+use crate::digest::Digest;
+
+impl Store {
+    /// Removes images, least recently used first, until the rest is within the limit; leased and tagged ones stay. Also removes
+    /// what failed or interrupted pulls and imports left.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn collect(&self) -> Result<(), Error> {
+        let store = self.clone();
+        blocking(move || {
+            let discarded = store.discard_unused();
+            let garbage = std::mem::take(&mut store.writer().garbage);
+            let removals = garbage.iter().map(|path| match path.is_dir() {
+                true => fs::remove_dir_all(path),
+                false => fs::remove_file(path),
+            });
+            let removed = removals.fold(Ok(()), io::Result::and);
+            // Last, since a full disk has no room for it before. After a crash, `open` drops the images without layers.
+            let saved = store.save_stale_index(&mut store.writer());
+            Ok(discarded.and(removed).and(saved)?)
+        })
+        .await
+    }
+
+    fn discard_unused(&self) -> io::Result<()> {
+        let mut writer = self.writer();
+        let (images, layers) = {
+            let mut state = self.state();
+            (
+                state.evict_images(self.0.bytes_max),
+                state.take_unused_layers(),
+            )
+        };
+        for image in images {
+            writer.is_index_stale = true;
+            tracing::info!(
+                image,
+                "removed an unused image: images exceeded their disk limit"
+            );
+        }
+        layers
+            .iter()
+            .try_for_each(|diff_id| self.discard_layer(diff_id, &mut writer))
+    }
+
+    /// Moves a layer, if it exists, to the garbage in one step, so that no half-removed layer is ever used.
+    pub(super) fn discard_layer(&self, diff_id: &Digest, writer: &mut Writer) -> io::Result<()> {
+        let layer = self.layer_dir(diff_id);
+        if layer.try_exists()? {
+            let garbage = self
+                .scratch_dir()
+                .join(format!("{:x}", rand::random::<u128>()));
+            fs::rename(layer, &garbage)?;
+            fs::File::open(self.0.dir.join(super::LAYERS))?.sync_all()?;
+            writer.garbage.push(garbage);
+        }
+        Ok(())
+    }
+
+    pub(super) fn save_stale_index(&self, writer: &mut Writer) -> io::Result<()> {
+        if writer.is_index_stale {
+            let index = self.state().index.clone();
+            index.save(&self.0.dir)?;
+            writer.is_index_stale = false;
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    fn evict_images(&mut self, bytes_max: u64) -> Vec<String> {
+        self.leases.retain(|_, lease| lease.strong_count() > 0);
+        let mut evicted = Vec::new();
+        while self.index.bytes(|_| true) > bytes_max {
+            let is_kept = |id: &str| self.leases.contains_key(id) || self.index.is_tagged(id);
+            let unused = self.index.images.iter().filter(|(id, _)| !is_kept(id));
+            let oldest = unused.min_by_key(|(_, record)| record.last_use);
+            let Some(id) = oldest.map(|(id, _)| id.clone()) else {
+                break;
+            };
+            self.index.remove(&id);
+            self.present = None;
+            evicted.push(id);
+        }
+        evicted
+    }
+
+    fn take_unused_layers(&mut self) -> Vec<Digest> {
+        let layers = self.index.images.values().flat_map(|record| &record.layers);
+        let used: BTreeSet<_> = layers.map(|(diff_id, _)| diff_id).collect();
+        let unused = self.layers.extract_if(.., |diff_id, slot| {
+            !used.contains(diff_id) && Arc::strong_count(slot) == 1
+        });
+        unused.map(|(diff_id, _)| diff_id).collect()
+    }
+}

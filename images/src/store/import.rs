@@ -1,0 +1,126 @@
+//! Imports the images of an archive into the store.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
+
+use super::add::NewImage;
+use super::{Image, Store};
+use crate::archive::{self, ArchivedImage, Files};
+use crate::blob::{self, blocking};
+use crate::budget::Budget;
+use crate::{Error, manifest};
+
+/// Where an archive comes from.
+#[derive(Debug, Clone, Copy)]
+pub enum Origin<'a> {
+    /// From a user. Its images cannot be fetched again, so they stay while they have a tag.
+    Upload {
+        /// One more tag, for an archive with one image.
+        name: Option<&'a str>,
+    },
+    /// From an engine, with one image. Its tags are ignored.
+    Engine {
+        /// The digest by which the engine found the image.
+        digest: &'a str,
+    },
+}
+
+/// An image that an archive added.
+#[derive(Debug)]
+pub struct Imported {
+    /// Its lease.
+    pub image: Arc<Image>,
+    /// The tags that it got, as they were written.
+    pub tags: Vec<String>,
+}
+
+impl Store {
+    /// Imports all images of an archive, or none. Returns at least one. The caller limits the time.
+    ///
+    /// # Errors
+    /// Of the stream, the archive or the disk. [`Store::collect`] removes the layers that were finished.
+    pub async fn import(
+        &self,
+        archive: BoxStream<'_, io::Result<Bytes>>,
+        origin: Origin<'_>,
+    ) -> Result<Vec<Imported>, Error> {
+        let (files, mut found) = self.receive(archive).await?;
+        apply_origin(&mut found, origin)?;
+        let (budget, _guard) = Budget::new("the unpacked image", self.0.bytes_max);
+        let (mut images, mut names) = (Vec::new(), Vec::new());
+        for image in found {
+            let tags = image.tags.clone();
+            let tags =
+                blocking(move || tags.iter().map(|tag| manifest::full_tag(tag)).collect()).await?;
+            let mut layers = Vec::new();
+            for (diff_id, name) in image.configuration.diff_ids.iter().zip(&image.layers) {
+                let blob = async { files.open(name) };
+                layers.push(self.add_layer(diff_id.clone(), blob, &budget).await?);
+            }
+            names.push(image.tags);
+            images.push(NewImage {
+                configuration: image.configuration,
+                layers,
+                digests: image.digests,
+                tags,
+            });
+        }
+        // Frees the archive's space before the commit would write it to the disk.
+        blocking(move || {
+            drop(files);
+            Ok(())
+        })
+        .await?;
+        let leases = self.commit(images).await?.into_iter().zip(names);
+        Ok(leases
+            .map(|(image, tags)| Imported { image, tags })
+            .collect())
+    }
+
+    async fn receive(
+        &self,
+        archive: BoxStream<'_, io::Result<Bytes>>,
+    ) -> Result<(Files, Vec<ArchivedImage>), Error> {
+        let (received, _guard) = Budget::new("the archive", self.0.bytes_max);
+        let (expanded, _guard) = Budget::new("the decompressed archive", self.0.bytes_max);
+        let file = blob::spool(archive.map_err(incomplete), self.scratch_dir(), &received).await?;
+        let scratch = self.scratch_dir();
+        blocking(move || {
+            let files = Files::read(file, &scratch, &expanded).map_err(|error| match error {
+                Error::Invalid(why) => Error::Invalid(format!(
+                    "{why}; expected a whole tar archive of docker save, podman save or buildah push"
+                )),
+                error => error,
+            })?;
+            let images = archive::list(&files)?;
+            Ok((files, images))
+        })
+        .await
+    }
+}
+
+fn incomplete(error: io::Error) -> Error {
+    Error::Unavailable(format!("the archive did not arrive: {error}"))
+}
+
+fn apply_origin(images: &mut [ArchivedImage], origin: Origin<'_>) -> Result<(), Error> {
+    match (images, origin) {
+        (_, Origin::Upload { name: None }) => {}
+        ([image], Origin::Upload { name: Some(name) }) => image.tags.push(name.to_owned()),
+        ([image], Origin::Engine { digest }) => {
+            image.tags.clear();
+            image.digests = vec![digest.to_owned()];
+        }
+        (images, Origin::Upload { name: Some(name) } | Origin::Engine { digest: name }) => {
+            let count = images.len();
+            return Err(Error::Invalid(format!(
+                "the archive has {count} images, expected one for the name {name:?}"
+            )));
+        }
+    }
+    Ok(())
+}

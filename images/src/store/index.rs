@@ -1,0 +1,94 @@
+//! The list of the store's images, and its file. An image exists once this file names it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+
+use super::SCRATCH;
+use crate::Config;
+use crate::digest::Digest;
+
+const FILE: &str = "index.json";
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Index {
+    /// By image id.
+    pub(super) images: BTreeMap<String, Record>,
+    /// Image ids by the digests that registries and engines have for them.
+    pub(super) digests: BTreeMap<String, String>,
+    /// By full name. Only imports set tags, so that a registry's tag is resolved anew each time.
+    pub(super) tags: BTreeMap<String, Tag>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) config: Config,
+    /// Diff ids and sizes in bytes, lowest first.
+    pub(super) layers: Vec<(Digest, u64)>,
+    /// Higher for an image that was used later. A use alone does not write the file.
+    pub(super) last_use: u64,
+}
+
+/// The name of an imported image.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Tag {
+    /// The image id.
+    pub id: String,
+    /// When the image got the name.
+    pub imported_at: SystemTime,
+}
+
+impl Index {
+    /// A damaged file is an error: an empty index would have the layers of imported images and running containers removed.
+    pub(super) fn load(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(FILE);
+        match fs::read(&path) {
+            Ok(json) => serde_json::from_slice(&json).map_err(|error| {
+                io::Error::other(format!(
+                    "{} is damaged: {error}; delete it, and import archives again",
+                    path.display()
+                ))
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) fn save(&self, dir: &Path) -> io::Result<()> {
+        let mut file = tempfile::NamedTempFile::new_in(dir.join(SCRATCH))?;
+        file.write_all(&serde_json::to_vec(self)?)?;
+        file.as_file().sync_all()?;
+        file.persist(dir.join(FILE))?;
+        File::open(dir)?.sync_all()
+    }
+
+    pub(super) fn remove(&mut self, id: &str) {
+        self.images.remove(id);
+        self.digests.retain(|_, image| image != id);
+        self.tags.retain(|_, tag| tag.id != id);
+    }
+
+    pub(super) fn is_tagged(&self, id: &str) -> bool {
+        self.tags.values().any(|tag| tag.id == id)
+    }
+
+    /// The size of the selected images. A shared layer counts once.
+    pub(super) fn bytes(&self, is_selected: impl Fn(&str) -> bool) -> u64 {
+        let selected = self.images.iter().filter(|(id, _)| is_selected(id));
+        let layers: BTreeSet<_> = selected.flat_map(|(_, record)| &record.layers).collect();
+        layers.iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// All image ids and digests, most recently used first.
+    pub(super) fn by_last_use(&self) -> Vec<String> {
+        let ids = self.images.keys().map(|id| (id, id));
+        let mut all: Vec<_> = self.digests.iter().chain(ids).collect();
+        let last_use = |id: &str| self.images.get(id).map(|record| record.last_use);
+        all.sort_by_cached_key(|(_, id)| std::cmp::Reverse(last_use(id)));
+        all.into_iter().map(|(digest, _)| digest.clone()).collect()
+    }
+}

@@ -8,8 +8,10 @@ mod body;
 pub(crate) mod credentials;
 mod discovery;
 pub(crate) mod engine;
+mod freeze;
 mod guard;
 pub(crate) mod image;
+mod instances;
 mod lambda;
 mod launch;
 mod leftovers;
@@ -21,27 +23,26 @@ pub(crate) mod registry;
 mod run;
 mod watch;
 
-use std::collections::{HashMap, HashSet};
-use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, HashSet};
+use std::io;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bollard::models::ContainerSummary;
 use bollard::query_parameters::StopContainerOptionsBuilder;
-use protocol::{Function, Generation, InstanceId, Invocation, Phases, Reply};
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use protocol::{Failure, Function, Generation, InstanceId, Invocation, Phases, Reply};
 use tokio::sync::mpsc;
 
 use self::engine::{CallError, Engine};
 use self::image::Images;
+use self::instances::{Instances, RunningContainer};
 use self::name::labels;
 use self::network::Networks;
 use self::reach::EngineLocation;
-use crate::callers::InstanceToken;
-use crate::containers::firewall::{Firewall, FirewallRule};
-use crate::contract::InstanceExit;
-use crate::output::InstanceLog;
-use crate::secrets::SecretDir;
+use crate::containers::firewall::Firewall;
 use crate::watchers::Watchers;
 use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
 
@@ -67,87 +68,6 @@ struct Shared {
     watchers: Watchers,
 }
 
-/// The containers that this process is responsible for.
-#[derive(Debug, Default)]
-struct Instances {
-    up: Mutex<HashMap<InstanceId, RunningContainer>>,
-    /// Names of the containers whose `start` or `run` is in progress.
-    starting: Mutex<HashSet<String>>,
-}
-
-/// A container that is up.
-#[derive(Debug, Default)]
-struct RunningContainer {
-    /// Why it exited, for its invocations.
-    end: Arc<InstanceExit>,
-    /// The function's output, for lines about its end. None while a `stdio` run owns it.
-    log: Option<InstanceLog>,
-    /// The token with which it calls the node.
-    instance_token: Option<InstanceToken>,
-    /// The files of its secrets.
-    secrets: Option<SecretDir>,
-    /// The firewall rule that lets it reach its Runtime API.
-    firewall_rule: Option<FirewallRule>,
-}
-
-impl Instances {
-    /// Records a container as running, with a new exit state. One that is known keeps its instance token.
-    fn insert(&self, id: &InstanceId) -> Arc<InstanceExit> {
-        let end = Arc::new(InstanceExit::default());
-        self.up().entry(id.clone()).or_default().end = Arc::clone(&end);
-        end
-    }
-
-    /// Stores a container's instance token, secret files and firewall rule, unless it has exited meanwhile.
-    fn attach_resources(
-        &self,
-        id: &InstanceId,
-        instance_token: Option<InstanceToken>,
-        secrets: Option<SecretDir>,
-        firewall_rule: Option<FirewallRule>,
-    ) {
-        if let Some(up) = self.up().get_mut(id) {
-            up.instance_token = instance_token;
-            up.secrets = secrets;
-            up.firewall_rule = firewall_rule;
-        }
-    }
-
-    /// Records where lines about the end of a container go.
-    fn set_log(&self, id: &InstanceId, log: InstanceLog) {
-        if let Some(up) = self.up().get_mut(id) {
-            up.log = Some(log);
-        }
-    }
-
-    /// Records the address of a container.
-    fn set_address(&self, id: &InstanceId, address: IpAddr) {
-        if let Some(instance_token) = self.up().get(id).and_then(|up| up.instance_token.as_ref()) {
-            instance_token.set_address(address);
-        }
-    }
-
-    fn remove(&self, id: &InstanceId) -> Option<RunningContainer> {
-        self.up().remove(id)
-    }
-
-    fn log(&self, id: &InstanceId) -> Option<InstanceLog> {
-        self.up().get(id)?.log.clone()
-    }
-
-    fn end(&self, id: &InstanceId) -> Option<Arc<InstanceExit>> {
-        self.up().get(id).map(|up| Arc::clone(&up.end))
-    }
-
-    fn up(&self) -> std::sync::MutexGuard<'_, HashMap<InstanceId, RunningContainer>> {
-        self.up.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn starting(&self) -> std::sync::MutexGuard<'_, HashSet<String>> {
-        self.starting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Docker {
     /// Creates the provider. It never fails: a monitor keeps probing for a missing engine.
     pub fn connect(setup: Setup) -> Self {
@@ -165,26 +85,16 @@ impl Docker {
         let docker = Self {
             shared: Arc::new(shared),
         };
-        let setup = &docker.shared.setup;
-        setup.tasks.spawn(
-            setup
-                .stop
-                .clone()
-                .run_until_cancelled_owned(watch::monitor(docker.clone())),
-        );
-        setup.tasks.spawn(
-            setup
-                .stop
-                .clone()
-                .run_until_cancelled_owned(watch::follow_events(docker.clone())),
-        );
-        setup.tasks.spawn(
-            setup
-                .stop
-                .clone()
-                .run_until_cancelled_owned(image::maintain_images(docker.clone())),
-        );
+        docker.spawn(watch::monitor(docker.clone()));
+        docker.spawn(watch::follow_events(docker.clone()));
+        docker.spawn(image::maintain_images(docker.clone()));
         docker
+    }
+
+    /// Runs a task until it ends or the node stops.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let Setup { tasks, stop, .. } = &self.shared.setup;
+        tasks.spawn(stop.clone().run_until_cancelled_owned(task));
     }
 
     /// Stops and removes a container. Succeeds if it is gone or being removed already.
@@ -222,7 +132,7 @@ impl Docker {
             function_id: labels.get(labels::FUNCTION)?.parse().ok()?,
             key: labels.get(labels::INSTANCE_KEY)?.parse().ok()?,
             generation: Generation(labels.get(labels::GENERATION)?.parse().ok()?),
-            is_adoptable: state == "running"
+            is_adoptable: matches!(state.as_str(), "running" | "paused")
                 && labels
                     .get(labels::CONTRACT)
                     .is_some_and(|contract| contract == "http"),
@@ -256,12 +166,38 @@ impl Launch for Docker {
             }
             up.end.record_loss("the instance was stopped");
         }
+        // A frozen process handles no signal. If it cannot be thawed, the engine kills it after the grace period.
+        let engine = &self.shared.engine;
+        let thawed = match &up {
+            Some(up) => up.freezer.thaw(engine, id).await,
+            None => freeze::thaw_inherited(engine, id.as_str())
+                .await
+                .map_err(Error::from),
+        };
+        if let Err(error) = thawed {
+            tracing::debug!(instance = %id, %error, "container not thawed before its stop");
+        }
         self.remove(id.as_str()).await?;
         if up.is_none() && !self.shared.setup.secrets.names().is_empty() {
             // An earlier incarnation started it; `list` removes the secret files that it left.
             self.list().await?;
         }
         Ok(())
+    }
+
+    async fn freeze(&self, id: &InstanceId) -> Result<(), Error> {
+        let freezer = self.shared.instances.freezer(id)?;
+        freezer.freeze(&self.shared.engine, id).await
+    }
+
+    async fn thaw(&self, id: &InstanceId) -> Result<(), Error> {
+        let freezer = self.shared.instances.freezer(id)?;
+        freezer.thaw(&self.shared.engine, id).await
+    }
+
+    async fn reclaim_memory(&self, id: &InstanceId) -> Option<u64> {
+        let freezer = self.shared.instances.freezer(id).ok()?;
+        freezer.reclaim_memory().await
     }
 
     /// Omits containers whose `start` or `run` is in progress in this process: that removes them itself if it fails.
@@ -314,6 +250,14 @@ impl Launch for Docker {
 
     async fn resolve_present(&self, image: &str) -> Result<Option<String>, Error> {
         image::resolve_present(self, image).await
+    }
+
+    async fn import_image(
+        &self,
+        archive: BoxStream<'static, io::Result<Bytes>>,
+        name: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        image::import(self, archive, name).await
     }
 
     async fn resolve_remote(&self, image: &str) -> Result<String, Error> {

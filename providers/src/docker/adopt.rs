@@ -11,7 +11,7 @@ use protocol::{Function, SecretUse};
 use super::launch::{NotRunning, check_running, inspect, networks};
 use super::name::labels;
 use super::reach::{self, PortCheck, Route};
-use super::{Docker, logs};
+use super::{Docker, freeze, logs};
 use crate::callers::InstanceToken;
 use crate::containers::port;
 use crate::contract::HttpInstance;
@@ -51,7 +51,13 @@ async fn inspect_running(
     found: &FoundInstance,
     function: &Function,
 ) -> Result<(SocketAddr, Option<InstanceToken>, Option<SecretDir>), Error> {
+    // A paused container of another function was paused by someone else, and is not adopted.
+    if function.scaling().freeze {
+        freeze::thaw_inherited(&docker.shared.engine, found.id.as_str()).await?;
+    }
     let inspected = inspect(docker, &found.id).await?;
+    // The function may have had `scaling.freeze` earlier.
+    freeze::thaw_cgroup(&inspected).await;
     if let Err(NotRunning(why)) = check_running(&inspected) {
         return Err(Error::StartFailed { why });
     }

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use bollard::models::ContainerInspectResponse;
 use config::settings::DockerSettings;
 use http::HeaderValue;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -211,6 +212,17 @@ impl Engine {
                 )))
             }
         }
+    }
+
+    /// Inspects a container.
+    pub(super) async fn inspect(
+        &self,
+        id_or_name: &str,
+    ) -> Result<ContainerInspectResponse, CallError> {
+        let inspected = self.call("inspecting a container", |client| {
+            client.inspect_container(id_or_name, None)
+        });
+        inspected.await
     }
 
     /// Returns the client, for streams that last as long as a container.

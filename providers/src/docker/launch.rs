@@ -289,14 +289,7 @@ pub(super) async fn inspect(
     docker: &Docker,
     id: &InstanceId,
 ) -> Result<ContainerInspectResponse, Error> {
-    let name = id.as_str();
-    let call = docker
-        .shared
-        .engine
-        .call("inspecting a container", |client| {
-            client.inspect_container(name, None)
-        });
-    match call.await {
+    match docker.shared.engine.inspect(id.as_str()).await {
         Err(CallError::Answered { status: 404, .. }) => Err(Error::StartFailed {
             why: "the container is gone".into(),
         }),

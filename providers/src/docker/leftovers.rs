@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 
 use super::Setup;
 use super::engine::{CallError, Engine};
+use super::freeze::thaw_inherited;
 use super::name::labels;
 use crate::Error;
 
@@ -20,7 +21,12 @@ pub async fn remove_leftovers(setup: Setup) {
         probed.map_err(CallError::from)?;
         let containers = list(&engine, &setup).await?;
         let ids = containers.iter().filter_map(|it| it.id.as_deref());
-        let removed = join_all(ids.map(|id| remove_by_force(&engine, id))).await;
+        let removed = join_all(ids.map(async |id| {
+            // With cgroup v1, not every OCI runtime can kill a frozen process. The removal reports what fails.
+            let _ = thaw_inherited(&engine, id).await;
+            remove_by_force(&engine, id).await
+        }))
+        .await;
         removed.into_iter().collect::<Result<(), Error>>()
     };
     if let Some(Err(error)) = setup.stop.run_until_cancelled(removal).await {

@@ -167,18 +167,24 @@ fn handle_event(docker: &Docker, event: &EventMessage) {
             let code = code.and_then(|code| code.parse().ok());
             handle_loss(docker, id, name, LossCause::Exited(code.unwrap_or(-1)));
         }
-        "pause" => handle_loss(
-            docker,
-            id,
-            name,
-            LossCause::Other("the instance was paused"),
-        ),
+        "pause" => docker.spawn(handle_pause(docker.clone(), id, name.cloned())),
         _ => handle_loss(
             docker,
             id,
             name,
             LossCause::Other("the instance was removed"),
         ),
+    }
+}
+
+/// An instance that someone else has paused is lost.
+async fn handle_pause(docker: Docker, id: InstanceId, name: Option<String>) {
+    let shared = &docker.shared;
+    if let Ok(freezer) = shared.instances.freezer(&id)
+        && freezer.is_paused_by_others(&shared.engine, &id).await
+    {
+        let cause = LossCause::Other("the instance was paused");
+        handle_loss(&docker, id, name.as_ref(), cause);
     }
 }
 

@@ -1,0 +1,102 @@
+//! The containers of this process, and the resources that each holds until it exits.
+
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use protocol::InstanceId;
+
+use super::freeze::Freezer;
+use crate::Error;
+use crate::callers::InstanceToken;
+use crate::containers::firewall::FirewallRule;
+use crate::contract::InstanceExit;
+use crate::output::InstanceLog;
+use crate::secrets::SecretDir;
+
+/// The containers that this process is responsible for.
+#[derive(Debug, Default)]
+pub(super) struct Instances {
+    up: Mutex<HashMap<InstanceId, RunningContainer>>,
+    /// Names of the containers whose `start` or `run` is in progress.
+    starting: Mutex<HashSet<String>>,
+}
+
+/// A container that is up.
+#[derive(Debug, Default)]
+pub(super) struct RunningContainer {
+    /// Why it exited, for its invocations.
+    pub(super) end: Arc<InstanceExit>,
+    /// The function's output, for lines about its end. None while a `stdio` run owns it.
+    pub(super) log: Option<InstanceLog>,
+    /// The token with which it calls the node.
+    instance_token: Option<InstanceToken>,
+    /// The files of its secrets.
+    secrets: Option<SecretDir>,
+    /// The firewall rule that lets it reach its Runtime API.
+    firewall_rule: Option<FirewallRule>,
+    pub(super) freezer: Freezer,
+}
+
+impl Instances {
+    /// Records a container as running, with a new exit state. One that is known keeps its instance token.
+    pub(super) fn insert(&self, id: &InstanceId) -> Arc<InstanceExit> {
+        let end = Arc::new(InstanceExit::default());
+        self.up().entry(id.clone()).or_default().end = Arc::clone(&end);
+        end
+    }
+
+    /// Stores a container's instance token, secret files and firewall rule, unless it has exited meanwhile.
+    pub(super) fn attach_resources(
+        &self,
+        id: &InstanceId,
+        instance_token: Option<InstanceToken>,
+        secrets: Option<SecretDir>,
+        firewall_rule: Option<FirewallRule>,
+    ) {
+        if let Some(up) = self.up().get_mut(id) {
+            up.instance_token = instance_token;
+            up.secrets = secrets;
+            up.firewall_rule = firewall_rule;
+        }
+    }
+
+    /// Records where lines about the end of a container go.
+    pub(super) fn set_log(&self, id: &InstanceId, log: InstanceLog) {
+        if let Some(up) = self.up().get_mut(id) {
+            up.log = Some(log);
+        }
+    }
+
+    /// Records the address of a container.
+    pub(super) fn set_address(&self, id: &InstanceId, address: IpAddr) {
+        if let Some(instance_token) = self.up().get(id).and_then(|up| up.instance_token.as_ref()) {
+            instance_token.set_address(address);
+        }
+    }
+
+    pub(super) fn remove(&self, id: &InstanceId) -> Option<RunningContainer> {
+        self.up().remove(id)
+    }
+
+    pub(super) fn log(&self, id: &InstanceId) -> Option<InstanceLog> {
+        self.up().get(id)?.log.clone()
+    }
+
+    pub(super) fn end(&self, id: &InstanceId) -> Option<Arc<InstanceExit>> {
+        self.up().get(id).map(|up| Arc::clone(&up.end))
+    }
+
+    pub(super) fn freezer(&self, id: &InstanceId) -> Result<Freezer, Error> {
+        let freezer = self.up().get(id).map(|up| up.freezer.clone());
+        freezer.ok_or_else(|| Error::unreachable("the instance is gone"))
+    }
+
+    fn up(&self) -> MutexGuard<'_, HashMap<InstanceId, RunningContainer>> {
+        self.up.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn starting(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.starting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -19,6 +19,14 @@ pub enum Error {
         /// Where it was looked up, and the answers.
         why: String,
     },
+    /// The image's source or the disk failed; another attempt or another node may succeed.
+    #[error("image {image} cannot be fetched now: {why}")]
+    ImageUnavailable {
+        /// The image reference.
+        image: String,
+        /// What failed.
+        why: String,
+    },
     /// The instance did not start: something that it needs is missing or was refused.
     #[error("the instance did not start: {why}")]
     StartFailed {
@@ -155,6 +163,7 @@ impl Error {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::EngineUnavailable { .. } => ErrorCode::EngineUnavailable,
+            Self::ImageUnavailable { .. } => ErrorCode::EngineUnavailable,
             Self::ImageNotFound { .. } => ErrorCode::ImageNotFound,
             Self::StartFailed { .. } | Self::NotReady { .. } => ErrorCode::StartFailed,
             Self::Unreachable { .. } | Self::Refused { .. } => ErrorCode::Unreachable,
@@ -174,7 +183,7 @@ impl Error {
         match self {
             Self::EngineUnavailable { .. } | Self::ImageNotFound { .. } => Component::Provider,
             Self::StartFailed { .. } | Self::NotReady { .. } => Component::Provider,
-            Self::Unreachable { .. } => Component::Provider,
+            Self::Unreachable { .. } | Self::ImageUnavailable { .. } => Component::Provider,
             Self::Forbidden { .. } | Self::Refused { .. } => Component::Provider,
             Self::PayloadTooLarge { .. } | Self::PayloadRefused { .. } => Component::Provider,
             Self::Throttled { .. } => Component::Function,
@@ -190,7 +199,7 @@ impl Error {
         match self {
             Self::EngineUnavailable { .. } | Self::ImageNotFound { .. } => Effect::Refused,
             Self::StartFailed { .. } | Self::NotReady { .. } => Effect::Refused,
-            Self::Unreachable { .. } => Effect::Refused,
+            Self::Unreachable { .. } | Self::ImageUnavailable { .. } => Effect::Refused,
             Self::Forbidden { .. } | Self::Busy { .. } => Effect::Refused,
             Self::Refused { .. } | Self::Throttled { .. } => Effect::Refused,
             Self::PayloadTooLarge { .. } | Self::PayloadRefused { .. } => Effect::Refused,

@@ -1,13 +1,16 @@
 //! The traits that providers implement: [`Launch`] starts and stops instances, [`Invoke`] and [`Remote`] run invocations.
 
-use std::fmt;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
+use std::{fmt, io};
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use protocol::{
-    Deadline, Function, FunctionId, Generation, InstanceId, InstanceKey, Invocation, Phases, Reply,
-    Space,
+    Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, Generation, InstanceId,
+    InstanceKey, Invocation, Phases, Reply, Space,
 };
 use tokio::sync::mpsc;
 
@@ -156,6 +159,28 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// [`Error::ImageNotFound`] when the registry does not have it, or does not answer within `docker.resolve_timeout`.
     async fn resolve_remote(&self, image: &str) -> Result<String, Error>;
+
+    /// Imports the images of an archive, within `docker.image_disk_max` and `docker.pull_timeout`. `name` is one more tag, for
+    /// an archive with one image. Returns the digests by tag; an image without a tag is listed by its id.
+    ///
+    /// # Errors
+    /// When the archive or the name is invalid, or the images cannot be stored.
+    async fn import_image(
+        &self,
+        _archive: BoxStream<'static, io::Result<Bytes>>,
+        _name: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        Err(import_failure(
+            ErrorCode::EngineUnavailable,
+            "this node runs no containers",
+        ))
+    }
+}
+
+/// The failure of [`Launch::import_image`].
+pub(crate) fn import_failure(code: ErrorCode, why: impl fmt::Display) -> Failure {
+    let message = format!("importing the archive failed: {why}");
+    Failure::new(code, Component::Provider, Effect::Refused, message)
 }
 
 /// A running instance.

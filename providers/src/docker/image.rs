@@ -1,14 +1,15 @@
 //! Images of the engine: lists them, resolves references, pulls missing images and removes unused ones.
 
 mod collect;
+mod import;
 mod index;
+pub(crate) mod lookup;
 mod pull;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bollard::query_parameters::ListImagesOptionsBuilder;
 use config::settings::DockerSettings;
 use protocol::Function;
 use protocol::function::Provider;
@@ -16,12 +17,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::collect::PulledImages;
-use self::index::Index;
-use self::pull::pull;
+pub(super) use self::import::import;
+pub(crate) use self::index::Index;
+pub(crate) use self::pull::pull;
 use super::Docker;
-use super::credentials::credentials;
 use super::engine::CallError;
-use super::registry::Reference;
 use crate::Error;
 use crate::containers::micros;
 
@@ -87,17 +87,7 @@ pub(super) async fn maintain_images(docker: Docker) {
 }
 
 async fn list(docker: &Docker) -> Result<(), CallError> {
-    let options = ListImagesOptionsBuilder::new()
-        .all(false)
-        .digests(true)
-        .build();
-    let call = docker
-        .shared
-        .engine
-        .call("listing images", |client| async move {
-            client.list_images(Some(options)).await
-        });
-    let listed = call.await?;
+    let listed = lookup::list(&docker.shared.engine).await?;
     docker.shared.images.index().replace(listed);
     Ok(())
 }
@@ -123,7 +113,14 @@ pub(super) async fn ensure(
     if let Some(id) = find(docker, &container.image, container.digest.as_deref()).await? {
         return Ok((id, None));
     }
-    pull(docker, &container.image, container.digest.as_deref()).await?;
+    let (engine, settings) = (&docker.shared.engine, &docker.shared.setup.settings);
+    pull(
+        engine,
+        settings,
+        &container.image,
+        container.digest.as_deref(),
+    )
+    .await?;
     let pulled = find(docker, &container.image, container.digest.as_deref()).await?;
     let id = pulled.ok_or_else(|| Error::ImageNotFound {
         image: container.image.clone(),
@@ -144,60 +141,24 @@ pub(super) async fn find_again(
     Ok(ensure(docker, function).await?.0)
 }
 
-/// Looks up an image in the engine by its tag or digest. The digest is the registry's or the engine's own.
+/// Looks up an image in the engine, and adds it to the index.
 async fn find(docker: &Docker, image: &str, digest: Option<&str>) -> Result<Option<String>, Error> {
-    let repository = Reference::parse(image).repository;
-    let names = match digest {
-        Some(digest) => vec![digest.to_owned(), format!("{repository}@{digest}")],
-        None => vec![image.to_owned()],
-    };
-    for name in names {
-        if let Some(inspected) = inspect(docker, &name).await? {
-            let id = inspected.id.unwrap_or(name);
-            docker
-                .shared
-                .images
-                .index()
-                .add(digest.unwrap_or(image), &id);
-            return Ok(Some(id));
-        }
-    }
-    Ok(None)
-}
-
-async fn inspect(
-    docker: &Docker,
-    name: &str,
-) -> Result<Option<bollard::models::ImageInspect>, Error> {
-    let engine = &docker.shared.engine;
-    let inspected = engine
-        .call("inspecting an image", |client| async move {
-            client.inspect_image(name).await
-        })
-        .await;
-    match inspected {
-        Ok(image) => Ok(Some(image)),
-        Err(CallError::Answered {
-            status: 400 | 404, ..
-        }) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    let id = lookup::find(&docker.shared.engine, image, digest).await?;
+    Ok(id.inspect(|id| {
+        docker
+            .shared
+            .images
+            .index()
+            .add(digest.unwrap_or(image), id)
+    }))
 }
 
 /// The digest of an image that is present: the registry's where it has one, else the engine's id.
 pub(super) async fn resolve_present(docker: &Docker, image: &str) -> Result<Option<String>, Error> {
-    let Some(inspected) = inspect(docker, image).await? else {
+    let Some(inspected) = lookup::inspect(&docker.shared.engine, image).await? else {
         return Ok(None);
     };
-    let repository = Reference::parse(image).full_repository();
-    let digests = inspected.repo_digests.unwrap_or_default();
-    let same_repository = digests
-        .iter()
-        .find(|digest| Reference::parse(digest).full_repository() == repository);
-    let digest = same_repository
-        .or_else(|| digests.first())
-        .and_then(|text| Reference::parse(text).digest);
-    let resolved = digest.map(str::to_owned).or_else(|| inspected.id.clone());
+    let resolved = lookup::digest(image, &inspected);
     if let (Some(digest), Some(id)) = (&resolved, &inspected.id) {
         docker.shared.images.index().add(digest, id);
     }
@@ -206,31 +167,10 @@ pub(super) async fn resolve_present(docker: &Docker, image: &str) -> Result<Opti
 
 /// Has the engine resolve the digest of an image in its registry.
 pub(super) async fn resolve_remote(docker: &Docker, image: &str) -> Result<String, Error> {
-    let settings = &docker.shared.setup.settings;
-    let credentials = credentials(settings, &Reference::parse(image)).await?;
-    let resolved = docker
-        .shared
-        .engine
-        .call_within(
-            settings.resolve_timeout,
-            "resolving an image",
-            |client| async move { client.inspect_registry_image(image, credentials).await },
-        )
-        .await;
-    let not_found = |why: String| Error::ImageNotFound {
-        image: image.to_owned(),
-        why,
-    };
-    match resolved {
-        Ok(image) => image
-            .descriptor
-            .digest
-            .ok_or_else(|| not_found("its registry returned no digest".into())),
-        Err(CallError::Answered { message, .. }) => Err(not_found(message)),
-        // A timeout may be due to the engine or the registry. Unless the engine is down, assume the registry.
-        Err(CallError::Unavailable(why)) if docker.shared.engine.is_available() => {
-            Err(not_found(why))
-        }
-        Err(error) => Err(error.into()),
-    }
+    lookup::resolve_remote(&docker.shared.engine, &docker.shared.setup.settings, image).await
+}
+
+pub(crate) fn count_pull(is_ok: bool) {
+    let outcome = if is_ok { "ok" } else { "failed" };
+    metrics::counter!("hearth_image_pulls_total", "outcome" => outcome).increment(1);
 }

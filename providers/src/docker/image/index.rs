@@ -9,7 +9,7 @@ use crate::docker::registry::Reference;
 
 /// The engine's images as last listed, and those found since.
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(crate) struct Index {
     /// Image id by digest, which is a registry's or the id itself.
     ids: HashMap<String, String>,
     images: HashMap<String, Image>,
@@ -19,11 +19,11 @@ pub(super) struct Index {
 
 /// One image.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Image {
+pub(crate) struct Image {
     created: i64,
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// Grows with each use by a function on this node; 0 before the first.
-    pub(super) used_at: u64,
+    pub(crate) used_at: u64,
 }
 
 /// How every digest begins.
@@ -31,7 +31,7 @@ const SHA256: &str = "sha256:";
 
 impl Index {
     /// Replaces the images by a new listing.
-    pub(super) fn replace(&mut self, listed: Vec<ImageSummary>) {
+    pub(crate) fn replace(&mut self, listed: Vec<ImageSummary>) {
         let before = std::mem::take(&mut self.images);
         self.ids.clear();
         for summary in listed {
@@ -59,7 +59,7 @@ impl Index {
     }
 
     /// Adds an image that a single lookup found, and marks it as used.
-    pub(super) fn add(&mut self, digest: &str, id: &str) {
+    pub(crate) fn add(&mut self, digest: &str, id: &str) {
         if !digest.starts_with(SHA256) {
             return;
         }
@@ -72,7 +72,7 @@ impl Index {
     }
 
     /// Returns the id of the image with a digest, and marks it as used.
-    pub(super) fn use_digest(&mut self, digest: &str) -> Option<String> {
+    pub(crate) fn use_digest(&mut self, digest: &str) -> Option<String> {
         let id = self.ids.get(digest)?.clone();
         self.uses += 1;
         let used_at = self.uses;
@@ -81,17 +81,17 @@ impl Index {
     }
 
     /// Forgets an image that the engine no longer has.
-    pub(super) fn remove(&mut self, id: &str) {
+    pub(crate) fn remove(&mut self, id: &str) {
         self.images.remove(id);
         self.ids.retain(|_, image| image != id);
         self.publish();
     }
 
-    pub(super) fn image(&self, id: &str) -> Option<&Image> {
+    pub(crate) fn image(&self, id: &str) -> Option<&Image> {
         self.images.get(id)
     }
 
-    pub(super) fn present(&self) -> Arc<Vec<String>> {
+    pub(crate) fn present(&self) -> Arc<Vec<String>> {
         Arc::clone(&self.present)
     }
 

@@ -1,12 +1,12 @@
 //! Pulls images, and decides whether a failed pull may succeed later.
 
 use bollard::query_parameters::CreateImageOptionsBuilder;
+use config::settings::DockerSettings;
 use futures_util::StreamExt;
 
 use crate::Error;
-use crate::docker::Docker;
 use crate::docker::credentials::credentials;
-use crate::docker::engine::CallError;
+use crate::docker::engine::{CallError, Engine};
 use crate::docker::registry::Reference;
 
 /// Texts in the errors of a missing image or missing access to it: the codes of the OCI Distribution Specification (section
@@ -50,8 +50,12 @@ const TRANSIENT: [&str; 11] = [
 ///
 /// # Errors
 /// [`Error::ImageNotFound`] if another attempt would fail too, else [`Error::EngineUnavailable`].
-pub(super) async fn pull(docker: &Docker, image: &str, digest: Option<&str>) -> Result<(), Error> {
-    let settings = &docker.shared.setup.settings;
+pub(crate) async fn pull(
+    engine: &Engine,
+    settings: &DockerSettings,
+    image: &str,
+    digest: Option<&str>,
+) -> Result<(), Error> {
     let reference = Reference::parse(image);
     let (from, tag) = match digest.or(reference.digest) {
         Some(digest) => (reference.repository, digest),
@@ -64,9 +68,7 @@ pub(super) async fn pull(docker: &Docker, image: &str, digest: Option<&str>) -> 
         .tag(tag)
         .build();
     let credentials = credentials(settings, &reference).await?;
-    let pulled = docker
-        .shared
-        .engine
+    let pulled = engine
         .call_within(
             settings.pull_timeout,
             "pulling an image",
@@ -80,7 +82,7 @@ pub(super) async fn pull(docker: &Docker, image: &str, digest: Option<&str>) -> 
             },
         )
         .await;
-    metrics::counter!("hearth_image_pulls_total", "outcome" => if pulled.is_ok() { "ok" } else { "failed" }).increment(1);
+    super::count_pull(pulled.is_ok());
     match pulled {
         Ok(()) => Ok(()),
         Err(CallError::Answered { status, message }) => Err(classify(image, status, message)),

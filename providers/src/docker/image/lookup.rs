@@ -1,0 +1,97 @@
+//! Asks an engine about images, for both runtimes.
+
+use bollard::models::{ImageInspect, ImageSummary};
+use bollard::query_parameters::ListImagesOptionsBuilder;
+use config::settings::DockerSettings;
+
+use crate::Error;
+use crate::docker::credentials::credentials;
+use crate::docker::engine::{CallError, Engine};
+use crate::docker::registry::Reference;
+
+pub(crate) async fn list(engine: &Engine) -> Result<Vec<ImageSummary>, CallError> {
+    let options = ListImagesOptionsBuilder::new()
+        .all(false)
+        .digests(true)
+        .build();
+    engine
+        .call("listing images", |client| client.list_images(Some(options)))
+        .await
+}
+
+/// Returns the id of an image by its tag or digest. The digest is the registry's or the engine's own.
+pub(crate) async fn find(
+    engine: &Engine,
+    image: &str,
+    digest: Option<&str>,
+) -> Result<Option<String>, Error> {
+    let repository = Reference::parse(image).repository;
+    let names = match digest {
+        Some(digest) => vec![digest.to_owned(), format!("{repository}@{digest}")],
+        None => vec![image.to_owned()],
+    };
+    for name in names {
+        if let Some(inspected) = inspect(engine, &name).await? {
+            return Ok(Some(inspected.id.unwrap_or(name)));
+        }
+    }
+    Ok(None)
+}
+
+pub(crate) async fn inspect(engine: &Engine, name: &str) -> Result<Option<ImageInspect>, Error> {
+    let inspected = engine
+        .call("inspecting an image", |client| async move {
+            client.inspect_image(name).await
+        })
+        .await;
+    match inspected {
+        Ok(image) => Ok(Some(image)),
+        Err(CallError::Answered {
+            status: 400 | 404, ..
+        }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The registry's digest of an image where it has one, else the engine's id.
+pub(crate) fn digest(image: &str, inspected: &ImageInspect) -> Option<String> {
+    let repository = Reference::parse(image).full_repository();
+    let digests = inspected.repo_digests.as_deref().unwrap_or_default();
+    let same_repository = digests
+        .iter()
+        .find(|digest| Reference::parse(digest).full_repository() == repository);
+    let digest = same_repository
+        .or_else(|| digests.first())
+        .and_then(|text| Reference::parse(text).digest);
+    digest.map(str::to_owned).or_else(|| inspected.id.clone())
+}
+
+/// Has the engine resolve the digest of an image in its registry.
+pub(crate) async fn resolve_remote(
+    engine: &Engine,
+    settings: &DockerSettings,
+    image: &str,
+) -> Result<String, Error> {
+    let credentials = credentials(settings, &Reference::parse(image)).await?;
+    let resolved = engine
+        .call_within(
+            settings.resolve_timeout,
+            "resolving an image",
+            |client| async move { client.inspect_registry_image(image, credentials).await },
+        )
+        .await;
+    let not_found = |why: String| Error::ImageNotFound {
+        image: image.to_owned(),
+        why,
+    };
+    match resolved {
+        Ok(image) => image
+            .descriptor
+            .digest
+            .ok_or_else(|| not_found("its registry returned no digest".into())),
+        Err(CallError::Answered { message, .. }) => Err(not_found(message)),
+        // A timeout may be due to the engine or the registry. Unless the engine is down, assume the registry.
+        Err(CallError::Unavailable(why)) if engine.is_available() => Err(not_found(why)),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,175 @@
+//! A container engine as a source of images. Most machines with the native runtime have none, so its absence is not logged.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use bollard::query_parameters::RemoveImageOptions;
+use config::settings::DockerSettings;
+use futures_util::{StreamExt, TryStreamExt};
+use images::{Image, Origin, Store};
+
+use super::lock;
+use crate::Error;
+use crate::docker::engine::Engine;
+use crate::docker::image::{Index, lookup, pull};
+use crate::docker::registry::Reference;
+
+/// How long a hung engine delays a lookup. A missing one fails at once.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Attempts to list the images while none is added.
+const LISTINGS_MAX: usize = 3;
+
+#[derive(Debug)]
+pub(super) struct LocalEngine {
+    engine: Engine,
+    index: Mutex<Index>,
+}
+
+impl LocalEngine {
+    pub(super) fn new(settings: &DockerSettings) -> Self {
+        Self {
+            engine: Engine::new(settings),
+            index: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn answers(&self) -> bool {
+        Box::pin(self.engine.probe(PROBE_TIMEOUT)).await.1.is_ok()
+    }
+
+    /// The digests of the last listing, and those resolved since.
+    pub(super) fn present(&self) -> Arc<Vec<String>> {
+        lock(&self.index).present()
+    }
+
+    pub(super) async fn refresh(&self) {
+        for _ in 0..LISTINGS_MAX {
+            let before = self.present();
+            let listed = match self.answers().await {
+                true => lookup::list(&self.engine).await.unwrap_or_default(),
+                false => Vec::new(),
+            };
+            let mut index = lock(&self.index);
+            // Otherwise the listing may lack an image that was resolved meanwhile.
+            if index.present().len() == before.len() {
+                return index.replace(listed);
+            }
+        }
+    }
+
+    /// The digest of an image that the engine has, and when the image was built or last tagged.
+    pub(super) async fn resolve(&self, image: &str) -> Result<Option<(String, SystemTime)>, Error> {
+        if !self.answers().await {
+            return Ok(None);
+        }
+        let Some(inspected) = lookup::inspect(&self.engine, image).await? else {
+            return Ok(None);
+        };
+        let (Some(digest), Some(id)) = (lookup::digest(image, &inspected), &inspected.id) else {
+            return Ok(None);
+        };
+        lock(&self.index).add(&digest, id);
+        let tagged = inspected
+            .metadata
+            .and_then(|metadata| metadata.last_tag_time);
+        let times = [inspected.created, tagged].into_iter().flatten();
+        let latest = times.filter_map(|text| parse_time(&text)).max();
+        Ok(Some((digest, latest.unwrap_or(SystemTime::UNIX_EPOCH))))
+    }
+
+    pub(super) async fn resolve_remote(
+        &self,
+        settings: &DockerSettings,
+        image: &str,
+    ) -> Result<String, Error> {
+        lookup::resolve_remote(&self.engine, settings, image).await
+    }
+
+    /// Copies an image into the store; `None` if the engine does not have it.
+    pub(super) async fn export(
+        &self,
+        store: &Store,
+        image: &str,
+        digest: &str,
+    ) -> Result<Option<Arc<Image>>, images::Error> {
+        let failed = |error: Error| images::Error::Unavailable(error.to_string());
+        // The index also knows the digests of an image's other repositories.
+        let known = lock(&self.index).use_digest(digest);
+        let mut found = lookup::find(&self.engine, image, Some(digest)).await;
+        if let (Ok(None), Some(id)) = (&found, known) {
+            found = lookup::find(&self.engine, &id, None).await;
+        }
+        let Some(id) = found.map_err(failed)? else {
+            return Ok(None);
+        };
+        let client = self.engine.stream_client().await;
+        let client = client.map_err(|error| failed(error.into()))?;
+        let archive = client.export_image(&id).map_err(io::Error::other).boxed();
+        let mut imported = store.import(archive, Origin::Engine { digest }).await?;
+        Ok(imported.pop().map(|imported| imported.image))
+    }
+
+    /// Has the engine pull an image that it lacks, and moves the image into the store; `None` if the pull fails.
+    pub(super) async fn pull(
+        &self,
+        store: &Store,
+        settings: &DockerSettings,
+        image: &str,
+        digest: &str,
+    ) -> Result<Option<Arc<Image>>, images::Error> {
+        if let Err(error) = pull(&self.engine, settings, image, Some(digest)).await {
+            tracing::debug!(image, %error, "pull through the engine failed");
+            return Ok(None);
+        }
+        let exported = self.export(store, image, digest).await;
+        let name = format!("{}@{digest}", Reference::parse(image).repository);
+        // The engine may have had the same image under another name, which must stay.
+        if let Ok(Some(pulled)) = lookup::inspect(&self.engine, &name).await
+            && pulled
+                .repo_tags
+                .iter()
+                .flatten()
+                .all(|tag| tag.ends_with(digest))
+        {
+            let removal = self.engine.call("removing an image", |client| {
+                client.remove_image(&name, None::<RemoveImageOptions>, None)
+            });
+            if let Err(error) = removal.await {
+                tracing::debug!(image, ?error, "an image could not be removed");
+            }
+        }
+        exported
+    }
+}
+
+/// Parses an RFC 3339 time. Engines use the zone of their machine, and `humantime` reads only UTC.
+fn parse_time(text: &str) -> Option<SystemTime> {
+    if text.ends_with('Z') {
+        return humantime::parse_rfc3339(text).ok();
+    }
+    let (local, offset) = text.split_at(text.rfind(['+', '-'])?);
+    let local = humantime::parse_rfc3339_weak(local).ok()?;
+    let (hours, minutes) = offset[1..].split_once(':')?;
+    let number = |text: &str| text.parse::<u8>().ok().map(u64::from);
+    let shift = Duration::from_mins(number(hours)? * 60 + number(minutes)?);
+    match offset.starts_with('+') {
+        true => local.checked_sub(shift),
+        false => local.checked_add(shift),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn engine_times_are_read_in_any_zone() {
+        let noon = Some(SystemTime::UNIX_EPOCH + Duration::from_millis(43_200_500));
+        assert_eq!(parse_time("1970-01-01T12:00:00.5Z"), noon);
+        assert_eq!(parse_time("1970-01-01T17:30:00.5+05:30"), noon);
+        assert_eq!(parse_time("1970-01-01T04:00:00.5-08:00"), noon);
+        assert_eq!(parse_time("0001-01-01T00:00:00Z"), None);
+        assert_eq!(parse_time(""), None);
+    }
+}

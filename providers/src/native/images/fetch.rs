@@ -1,0 +1,162 @@
+//! Fetches a missing image in a task of its own, which all starts that need the image wait for.
+
+use std::sync::Arc;
+
+use images::{Credentials, Image, Registry};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::{Images, Shared, lock};
+use crate::Error;
+use crate::docker::credentials::credentials;
+use crate::docker::image::count_pull;
+use crate::docker::registry::Reference;
+
+type Fetched = Result<Arc<Image>, Error>;
+
+/// The result of a fetch, once it has ended.
+pub(super) type Outcome = watch::Receiver<Option<Fetched>>;
+
+impl Images {
+    /// Waits for the fetch of an image. The fetch goes on if this future is dropped.
+    pub(super) async fn fetch(&self, image: &str, digest: &str) -> Fetched {
+        let mut outcome = self.join_or_start(image, digest);
+        let ended = outcome.wait_for(Option::is_some).await;
+        let fetched = ended.ok().and_then(|fetched| fetched.clone());
+        fetched.unwrap_or_else(|| Err(unavailable(image, "the fetch was interrupted".into())))
+    }
+
+    fn join_or_start(&self, image: &str, digest: &str) -> Outcome {
+        let key = format!("{}@{digest}", Reference::parse(image).full_repository());
+        let mut fetches = lock(&self.0.fetches);
+        // A task that panicked leaves a closed channel.
+        if let Some(running) = fetches
+            .get(&key)
+            .filter(|outcome| outcome.has_changed().is_ok())
+        {
+            return running.clone();
+        }
+        let (sender, outcome) = watch::channel(None);
+        fetches.insert(key.clone(), outcome.clone());
+        let (images, image, digest) = (self.clone(), image.to_owned(), digest.to_owned());
+        let task = async move {
+            let limit = images.0.settings.pull_timeout;
+            let fetched = timeout(limit, Box::pin(images.try_sources(&image, &digest))).await;
+            // After a timeout, the next attempt goes on with the finished layers.
+            let has_ended = fetched.is_ok();
+            let fetched = fetched.unwrap_or_else(|_| {
+                let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
+                Err(unavailable(&image, why))
+            });
+            lock(&images.0.fetches).remove(&key);
+            sender.send_replace(Some(fetched));
+            if has_ended {
+                images.collect().await;
+            }
+        };
+        self.0
+            .tasks
+            .spawn(self.0.stop.clone().run_until_cancelled_owned(task));
+        outcome
+    }
+
+    async fn try_sources(&self, image: &str, digest: &str) -> Fetched {
+        let Shared {
+            store,
+            engine,
+            settings,
+            transfers,
+            ..
+        } = &*self.0;
+        let _permit = transfers.acquire().await;
+        if let Some(present) = store.lease(digest) {
+            return Ok(present);
+        }
+        let has_engine = engine.answers().await;
+        let mut export_error = None;
+        if has_engine {
+            match engine.export(store, image, digest).await {
+                Ok(Some(exported)) => return Ok(exported),
+                Ok(None) => {}
+                Err(error) if is_final(&error) => return Err(classify(image, &error)),
+                Err(error) => export_error = Some(error),
+            }
+        }
+        let credentials = self.credentials(image).await?;
+        let pull = async {
+            store
+                .pull(&self.connect(image, Some(digest), credentials).await?)
+                .await
+        };
+        let pulled = pull.await;
+        count_pull(pulled.is_ok());
+        let error = match (pulled, export_error) {
+            (Ok(pulled), _) => return Ok(pulled),
+            // The engine has the image, and perhaps no registry does.
+            (Err(_), Some(export_error)) => export_error,
+            (Err(error), None) if !has_engine || is_final(&error) => error,
+            (Err(error), None) => match engine.pull(store, settings, image, digest).await {
+                Ok(Some(pulled)) => return Ok(pulled),
+                Ok(None) => error,
+                Err(export_error) => export_error,
+            },
+        };
+        Err(classify(image, &error))
+    }
+
+    pub(super) async fn connect(
+        &self,
+        image: &str,
+        digest: Option<&str>,
+        credentials: Credentials,
+    ) -> Result<Registry, images::Error> {
+        if image.starts_with("sha256:") {
+            let why = "an image id cannot be pulled; import the image on this node";
+            return Err(images::Error::NotFound(why.into()));
+        }
+        Box::pin(Registry::connect(
+            image,
+            digest,
+            credentials,
+            &self.0.registries,
+        ))
+        .await
+    }
+
+    pub(super) async fn credentials(&self, image: &str) -> Result<Credentials, Error> {
+        let login = match credentials(&self.0.settings, &Reference::parse(image)).await {
+            Err(Error::EngineUnavailable { why }) => return Err(unavailable(image, why)),
+            login => login?.unwrap_or_default(),
+        };
+        Ok(match (login.identitytoken, login.username) {
+            (Some(token), _) => Credentials::IdentityToken(token),
+            (None, Some(user)) => Credentials::Password(user, login.password.unwrap_or_default()),
+            (None, None) => Credentials::Anonymous,
+        })
+    }
+}
+
+/// Whether another source would fail in the same way.
+fn is_final(error: &images::Error) -> bool {
+    use images::Error::{Disk, Platform, TooLarge};
+    matches!(error, Disk(_) | Platform { .. } | TooLarge { .. })
+}
+
+fn classify(image: &str, error: &images::Error) -> Error {
+    use images::Error::{BrokenLayer, Disk, Invalid, NotFound, Platform, TooLarge, Unavailable};
+    match error {
+        NotFound(_) | Platform { .. } => Error::ImageNotFound {
+            image: image.to_owned(),
+            why: error.to_string(),
+        },
+        Unavailable(_) | Disk(_) => unavailable(image, error.to_string()),
+        Invalid(_) | BrokenLayer { .. } | TooLarge { .. } => Error::StartFailed {
+            why: format!("image {image}: {error}"),
+        },
+    }
+}
+
+fn unavailable(image: &str, why: String) -> Error {
+    let image = image.to_owned();
+    Error::ImageUnavailable { image, why }
+}

@@ -1,19 +1,22 @@
 //! Resolves an image reference once, at registration, to the digest that every node will run.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use catalog::{Capabilities, Reader};
 use cluster::PeerClient;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
 use tokio::time::Instant;
 
 use crate::executor::{Kind, Launchers};
 use crate::router::RouteTable;
 
-/// Resolves image references: with this node's engine, then with those of live peers, then with the registry. Cheap to clone.
+/// Resolves image references: with this node's images, then with those of live peers, then with the registry. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Images {
     launchers: Launchers,
@@ -43,7 +46,7 @@ impl Images {
         }
     }
 
-    /// The digest that this node's engine has for an image reference.
+    /// The digest that this node has for an image reference.
     pub async fn resolve_here(&self, image: &str) -> Option<String> {
         let launch = self.launchers.get(Kind::Container)?;
         match launch.resolve_present(image).await {
@@ -101,7 +104,7 @@ impl Capabilities for Images {
             Ok(result) => result.map_err(|error| Failure::from(&error)),
             Err(_) => {
                 let message = format!(
-                    "image {image} was not found: no live node's engine has it, and its registry did not answer in time"
+                    "image {image} was not found: no live node has it, and its registry did not answer in time"
                 );
                 Err(Failure::new(
                     ErrorCode::ImageNotFound,
@@ -111,6 +114,23 @@ impl Capabilities for Images {
                 ))
             }
         }
+    }
+
+    async fn import_image(
+        &self,
+        archive: BoxStream<'static, io::Result<Bytes>>,
+        name: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        let launch = self.launchers.get(Kind::Container).ok_or_else(|| {
+            let message = "this node runs no containers; import the archive on a node that does";
+            Failure::new(
+                ErrorCode::EngineUnavailable,
+                Component::Provider,
+                Effect::Refused,
+                message,
+            )
+        })?;
+        launch.import_image(archive, name).await
     }
 
     fn allows_processes(&self) -> bool {

@@ -71,6 +71,11 @@ impl Catalog {
         }
     }
 
+    /// What the nodes of the cluster can run.
+    pub fn capabilities(&self) -> &dyn Capabilities {
+        &*self.cluster
+    }
+
     /// Enforces the limits of spaces.
     #[must_use]
     pub fn with_quotas(self, quotas: Option<Quotas>) -> Self {

@@ -54,7 +54,8 @@ pub(crate) struct Call<'a> {
     escaped: Option<&'a str>,
     query: Option<&'a str>,
     headers: Vec<(&'static str, &'a HeaderValue)>,
-    body: Option<Vec<u8>>,
+    /// The content type and the content.
+    body: Option<(&'static str, reqwest::Body)>,
     timeout: Duration,
 }
 
@@ -81,9 +82,15 @@ impl<'a> Call<'a> {
     pub(crate) fn new(method: Method, path: &'a [&'a str], body: Option<Vec<u8>>) -> Self {
         Self {
             method,
-            body,
+            body: body.map(|json| ("application/json", json.into())),
             ..Self::get(path)
         }
+    }
+
+    /// Sets a body that is not JSON.
+    pub(crate) fn body(mut self, content_type: &'static str, body: reqwest::Body) -> Self {
+        self.body = Some((content_type, body));
+        self
     }
 
     /// Adds a last segment without escaping it.
@@ -310,8 +317,8 @@ impl Api {
 
     async fn send(&self, call: Call<'_>) -> Result<Response, Failure> {
         let mut request = self.http.request(call.method.clone(), self.url(&call));
-        if let Some(body) = call.body {
-            request = request.header(CONTENT_TYPE, "application/json").body(body);
+        if let Some((content_type, body)) = call.body {
+            request = request.header(CONTENT_TYPE, content_type).body(body);
         }
         for (name, value) in call.headers {
             request = request.header(name, value);

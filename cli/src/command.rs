@@ -21,6 +21,7 @@ use crate::failure::{EXIT_CODES, Exit, Failure};
 use crate::function::invoke::InvokeArgs;
 use crate::function::logs::LogsArgs;
 use crate::function::{self, FunctionArgs, FunctionCommand};
+use crate::image::{self, ImageCommand};
 use crate::key::{self, KeyCommand};
 use crate::login::{self, LoginArgs};
 use crate::new::{self, NewArgs};
@@ -47,6 +48,10 @@ pub enum Command {
 
     /// Build the container image of the function in a directory
     Build(BuildArgs),
+
+    /// Import container images without a registry
+    #[command(subcommand)]
+    Image(ImageCommand),
 
     /// Manage and invoke functions
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -309,6 +314,7 @@ async fn perform(
         Command::Key(command) => key::run(options, command, console).await,
         Command::Admin(command) => admin::run(options, command, console).await,
         Command::Space(command) => space::run(options, command, console).await,
+        Command::Image(command) => image::run(options, command, console).await,
         Command::Export(args) => backup::export(options, args, console).await,
         Command::Import(args) => backup::import(options, args, console).await,
         Command::Cluster(args) => cluster::run(options, args, console).await,

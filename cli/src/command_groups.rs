@@ -16,6 +16,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "delete",
             "function",
             "build",
+            "image",
             "execution",
             "secret",
         ],

@@ -22,6 +22,7 @@ mod execution;
 mod failure;
 mod function;
 mod help;
+mod image;
 mod json;
 mod key;
 mod login;

@@ -32,6 +32,7 @@ mod event_types;
 pub(crate) mod executions;
 mod filter;
 mod functions;
+mod images;
 mod meters;
 mod named;
 mod records;
@@ -58,6 +59,7 @@ pub(crate) fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(view::spaces))
         .routes(routes!(backup::export))
         .routes(routes!(backup::import))
+        .routes(routes!(images::import))
         .merge(accounts())
         .merge(all_records())
         .merge(versions())

@@ -150,6 +150,9 @@ async fn schemathesis_finds_no_undocumented_response() {
         "spaceless",
         "--exclude-operation-id",
         "read_function_logs",
+        // This node runs no containers, so it answers with 503.
+        "--exclude-operation-id",
+        "import_images",
     ];
     let functions = [
         "--include-tag",

@@ -2,7 +2,10 @@
 # Shows what Hearth is: three nodes on one etcd, a function that every node answers for and that stays warm on one of them,
 # and what a caller notices when that node is killed. Everything it starts is its own, on free ports, and is stopped at the end.
 #
-# usage: scripts/demo.sh
+# As root, or where sudo needs no password, the function is a container image that the nodes run by themselves, and the demo has a
+# network namespace of its own. Otherwise the function is a process.
+#
+# usage: scripts/demo.sh [--no-build]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
@@ -15,6 +18,9 @@ nodes=(n1 n2 n3)
 declare -A functions_port config_port peer_port pid
 etcd_pid=
 dir=
+# The value of containers.runtime. With `engine` the nodes run no containers, since they are given no engine.
+runtime=engine
+killed_node=
 
 bold=''
 plain=''
@@ -39,6 +45,12 @@ die() {
 # Ends what is still running: nodes first, which stop their instances, then etcd.
 cleanup() {
   trap '' INT TERM
+  # The containers of a killed node go on running until it is back.
+  if [ "$runtime" = native ] && [ -n "$killed_node" ]; then
+    start_node "$killed_node"
+    until_true 15 is_ready "$killed_node" || echo "demo: $killed_node did not come back to stop its container" >&2
+    killed_node=
+  fi
   local left=("${pid[@]}") deadline=$((SECONDS + 10)) process
   [ ${#left[@]} -eq 0 ] || kill -TERM "${left[@]}" 2>/dev/null || true
   for process in "${left[@]}"; do
@@ -97,14 +109,48 @@ start_node() {
   free_port && config_port[$node]=$REPLY
   free_port && events=$REPLY
   free_port && peer_port[$node]=$REPLY
-  # The function of this demo is a process, so that no container engine is needed, and one that is there is left alone.
-  "$hearth" node --name "$node" --data-dir "$dir/$node" --etcd "$etcd_url" --seed "127.0.0.1:${peer_port[n1]}" \
+  # A container engine that is there is left alone.
+  HEARTH_CONTAINERS__RUNTIME=$runtime "$hearth" node --name "$node" --data-dir "$dir/$node" \
+    --etcd "$etcd_url" --seed "127.0.0.1:${peer_port[n1]}" \
     --cluster-secret-file "$dir/secret" --functions-listen "127.0.0.1:${functions_port[$node]}" \
     --events-listen "127.0.0.1:$events" --config-listen "127.0.0.1:${config_port[$node]}" \
     --peer-listen "127.0.0.1:${peer_port[$node]}" --docker-host "unix://$dir/none.sock" --allow-process \
     >"$dir/$node.log" 2>&1 &
   pid[$node]=$!
   disown
+}
+
+is_ready() {
+  get "http://127.0.0.1:${config_port[$1]}/v1/ready"
+}
+
+has_exited() {
+  ! kill -0 "${pid[$1]}" 2>/dev/null
+}
+
+is_ready_or_has_exited() {
+  is_ready "$1" || has_exited "$1"
+}
+
+# A node that is set to the native runtime exits if the machine cannot run containers.
+start_first_node() {
+  start_node n1
+  until_true 15 is_ready_or_has_exited n1 || die "n1 did not become ready"
+  if [ "$runtime" = native ] && has_exited n1; then
+    echo "n1 cannot run containers here: $(tail -n 1 "$dir/n1.log")"
+    runtime=engine
+    start_node n1
+  fi
+}
+
+# Runs this script again as root in a new network namespace, which takes the nodes' bridges and firewall rules with it when it
+# ends. Returns if that is not allowed.
+isolate() {
+  local unshare=(unshare --net)
+  [ "$(id -u)" -eq 0 ] || unshare=(sudo --non-interactive "${unshare[@]}")
+  "${unshare[@]}" ip link set lo up 2>/dev/null || return 0
+  echo "going on in a network namespace: ${unshare[*]}"
+  exec "${unshare[@]}" env "PATH=$PATH" "CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}" scripts/demo.sh --isolated
 }
 
 sees_all() {
@@ -132,10 +178,21 @@ invoke() {
   [ "$status" = 200 ]
 }
 
-scripts/deps.sh build demo
-step "Building"
-cargo build --workspace --bin hearth
-scripts/examples.sh hello
+case ${1:-} in
+  '')
+    scripts/deps.sh build demo
+    step "Building"
+    cargo build --workspace --bin hearth
+    scripts/examples.sh hello
+    isolate
+    ;;
+  --no-build) isolate ;;
+  --isolated)
+    ip link set lo up
+    runtime=native
+    ;;
+  *) die "the argument is '$1', expected none or --no-build" ;;
+esac
 built=$SECONDS
 
 trap cleanup EXIT
@@ -146,15 +203,29 @@ head -c 32 /dev/urandom | base64 >"$dir/secret"
 
 step "Starting etcd and the nodes ${nodes[*]}"
 start_etcd
-for node in "${nodes[@]}"; do start_node "$node"; done
+start_first_node
+for node in "${nodes[@]:1}"; do start_node "$node"; done
 for node in "${nodes[@]}"; do
-  until_true 15 get "http://127.0.0.1:${config_port[$node]}/v1/ready" || die "$node did not become ready"
+  until_true 15 is_ready "$node" || die "$node did not become ready"
   until_true 15 sees_all "$node" || die "$node does not see all of ${nodes[*]}"
   echo "$node     http://127.0.0.1:${functions_port[$node]}/invoke   pid ${pid[$node]}, sees ${nodes[*]}"
 done
 
-step "Registering the function hello through n1: a local command (a container image works the same way)"
-record="{\"functionId\":\"hello\",\"type\":\"process\",\"provider\":{\"command\":[\"$hello\"],\"env\":{\"HOST\":\"127.0.0.1\"}},\"limits\":{\"concurrency\":16}}"
+process_record="{\"functionId\":\"hello\",\"type\":\"process\",\"provider\":{\"command\":[\"$hello\"],\"env\":{\"HOST\":\"127.0.0.1\"}},\"limits\":{\"concurrency\":16}}"
+if [ "$runtime" = native ]; then
+  step "Importing the image hello:demo on each node: no Docker and no registry"
+  scripts/image-archive.sh "$hello" hello:demo >"$dir/hello.tar"
+  for node in "${nodes[@]}"; do
+    # The caller's own contexts and logins are not for these nodes.
+    XDG_CONFIG_HOME=$dir "$hearth" image import "$dir/hello.tar" --api "http://127.0.0.1:${config_port[$node]}" \
+      || die "$node refused the image"
+  done
+  step "Registering the function hello through n1: a container of that image"
+  record='{"functionId":"hello","type":"container","provider":{"image":"hello:demo"},"limits":{"concurrency":16}}'
+else
+  step "Registering the function hello through n1: a local command, since this demo may not run containers here"
+  record=$process_record
+fi
 echo "$record"
 curl --silent --show-error --fail-with-body --max-time 10 --output "$dir/body" --header 'content-type: application/json' \
   --data "$record" "http://127.0.0.1:${config_port[n1]}/v1/spaces/default/functions" || die "n1 refused it: $(cat "$dir/body")"
@@ -175,6 +246,7 @@ warm=$REPLY
 step "Killing $warm, where it is warm: kill -9 ${pid[$warm]}"
 killed=$(date +%s%N)
 kill -KILL "${pid[$warm]}"
+killed_node=$warm
 unset "pid[$warm]"
 others=()
 for node in "${nodes[@]}"; do [ "$node" = "$warm" ] || others+=("$node"); done
@@ -194,7 +266,7 @@ pid=()
 etcd_pid=
 echo "nothing is left running; this took $((SECONDS - built)) s after the build"
 
-step "The same by hand, a terminal for each of the first four"
+step "The same by hand with a process, which needs no root; a terminal for each of the first four"
 cat <<BYHAND
 mkdir -p /tmp/hearth && head -c 32 /dev/urandom | base64 > /tmp/hearth/secret
 etcd --data-dir /tmp/hearth/etcd
@@ -204,7 +276,7 @@ $hearth node --name n2 --data-dir /tmp/hearth/n2 --etcd http://127.0.0.1:2379 --
 $hearth node --name n3 --data-dir /tmp/hearth/n3 --etcd http://127.0.0.1:2379 --cluster-secret-file /tmp/hearth/secret --allow-process --seed 127.0.0.1:7400 \\
   --functions-listen 127.0.0.1:3020 --events-listen 127.0.0.1:4020 --config-listen 127.0.0.1:4021 --peer-listen 127.0.0.1:7420
 
-curl 127.0.0.1:4001/v1/spaces/default/functions -H 'content-type: application/json' -d '$record'
+curl 127.0.0.1:4001/v1/spaces/default/functions -H 'content-type: application/json' -d '$process_record'
 curl -i 127.0.0.1:3010/invoke -H 'content-type: application/json' -d '{"function_name":"hello","payload":{"name":"Ada"}}'
 BYHAND
 cat <<'BYHAND'

@@ -70,6 +70,8 @@ for group in "${groups[@]}"; do
       need libprotobuf-dev has_well_known_protos
       ;;
     demo)
+      need iptables has iptables
+      need iproute2 has ip
       need etcd-server has etcd
       need curl has curl
       ;;

@@ -16,6 +16,7 @@ pub mod link;
 pub mod load;
 pub mod many;
 pub mod namespace;
+pub mod native;
 pub mod nats;
 pub mod node;
 pub mod ports;

@@ -563,6 +563,9 @@ impl Drop for Sandbox {
         for node in &nodes {
             node.kill9();
         }
+        for node in &nodes {
+            crate::native::remove_all(&node.data_dir(), &self.id);
+        }
         if let Some(engine) = &self.engine {
             engine.remove_all(&self.id);
         }

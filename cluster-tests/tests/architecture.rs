@@ -41,7 +41,7 @@ const NEVER: [(&str, &str); 8] = [
 /// The allowed dependencies of our crates outside that order.
 const BESIDE: [(&str, &[&str]); 2] = [
     ("cli", &["protocol", "scaling"]),
-    ("cluster-tests", &["hearth", "protocol"]),
+    ("cluster-tests", &["container", "hearth", "protocol"]),
 ];
 
 /// Further allowed dependencies of crates in that order.

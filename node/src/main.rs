@@ -22,10 +22,12 @@ const EXIT_SETTINGS: u8 = 64;
 const EXIT_UNAVAILABLE: u8 = 69;
 
 fn main() -> ExitCode {
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|word| word == dev::GUARD)
-    {
+    let first = std::env::args_os().nth(1).unwrap_or_default();
+    #[cfg(feature = "native")]
+    if first == providers::native::INIT_COMMAND {
+        return providers::native::init();
+    }
+    if first == dev::GUARD {
         // Before the runtime and the parser are set up: one guard runs for each instance, so it must be small, and the following
         // arguments belong to its command.
         let arguments = open_files::restore_limit(std::env::args_os().skip(2));
@@ -82,11 +84,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The socket of a container engine that runs as a service.
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
-async fn run_node(mut settings: Settings) -> ExitCode {
-    // A service must not change its engine because somebody's Docker client is set to another one.
-    if settings.docker.host.is_none() && Path::new(DOCKER_SOCKET).exists() {
-        settings.docker.host = Some(format!("unix://{DOCKER_SOCKET}"));
-    }
+async fn run_node(settings: Settings) -> ExitCode {
     let telemetry = match Telemetry::install(&settings) {
         Ok(telemetry) => telemetry,
         Err(error) => return fail(&format!("{error:#}"), EXIT_SETTINGS),
@@ -97,7 +95,12 @@ async fn run_node(mut settings: Settings) -> ExitCode {
         Ok(signals) => signals,
         Err(error) => return fail(&format!("cannot handle signals: {error}"), EXIT_UNAVAILABLE),
     };
-    let starting = Box::pin(Node::new(settings).start(&telemetry.metrics));
+    let mut node = Node::new(settings);
+    // A service must not change its engine because somebody's Docker client is set to another one.
+    if Path::new(DOCKER_SOCKET).exists() {
+        node = node.with_default_engine(format!("unix://{DOCKER_SOCKET}"));
+    }
+    let starting = Box::pin(node.start(&telemetry.metrics));
     let Some((started, is_requested)) = start(starting, &mut signals).await else {
         return ExitCode::SUCCESS;
     };

@@ -69,6 +69,11 @@ pub enum StartError {
     /// The queue of events cannot be opened.
     #[error("{0}")]
     Queue(String),
+    /// The native runtime is required and cannot be used.
+    #[error(
+        "containers.runtime is \"native\", which cannot be used: {0}. With \"engine\", Docker or Podman runs the containers"
+    )]
+    NativeRuntime(String),
     /// An actor cannot start.
     #[error(transparent)]
     Actors(#[from] actors::supervisor::StartError),
@@ -91,6 +96,7 @@ impl StartError {
 pub struct Node {
     settings: Arc<Settings>,
     store: Option<Arc<dyn Store>>,
+    default_engine: Option<String>,
 }
 
 /// A running node. Dropping this does not stop it: use [`NodeHandle::stop`].
@@ -117,6 +123,7 @@ impl Node {
         Self {
             settings: Arc::new(settings),
             store: None,
+            default_engine: None,
         }
     }
 
@@ -127,12 +134,23 @@ impl Node {
         self
     }
 
+    /// Uses the engine at this URL unless `docker.host` is set. Unlike that setting, it does not rule out the native runtime.
+    #[must_use]
+    pub fn with_default_engine(mut self, url: String) -> Self {
+        self.default_engine = Some(url);
+        self
+    }
+
     /// Starts the node. It listens when this returns; `/v1/ready` tells whether it is ready.
     ///
     /// # Errors
     /// [`StartError`]; then no part of the node is left running.
     pub async fn start(self, metrics: &Metrics) -> Result<NodeHandle, StartError> {
-        let Self { settings, store } = self;
+        let Self {
+            settings,
+            store,
+            default_engine,
+        } = self;
         let admin_token = settings.auth.read_admin_token()?;
         let identity = wire::identity(&settings)?;
         let keyring =
@@ -229,8 +247,9 @@ impl Node {
             callers: callers.clone(),
             quotas,
             outbound,
+            default_engine,
         };
-        let parts = parts.parts(metrics, &tracker, &stop)?;
+        let parts = Box::pin(parts.parts(metrics, &tracker, &stop)).await?;
         let running = actors::supervisor::start(parts).await?;
         let handler: Arc<dyn PeerHandler> = Arc::clone(&running.serving) as Arc<dyn PeerHandler>;
         let peer_server = PeerServer::start(server::Args {

@@ -30,6 +30,7 @@ use vault::Vault;
 use crate::node::StartError;
 use crate::telemetry::Metrics;
 
+mod containers;
 mod destinations;
 mod outbound;
 mod queue;
@@ -56,6 +57,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) quotas: Quotas,
     /// Which addresses webhooks may call; `None` if any.
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
+    /// The URL of the engine if `docker.host` is not set.
+    pub(crate) default_engine: Option<String>,
 }
 
 /// Identifies the instances of this node for the listener that they call.
@@ -226,7 +229,7 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 
 impl Backends<'_> {
     /// Builds the parts of the control plane.
-    pub(crate) fn parts(
+    pub(crate) async fn parts(
         self,
         metrics: &Metrics,
         tracker: &TaskTracker,
@@ -242,24 +245,23 @@ impl Backends<'_> {
         let outputs = Outputs::new(&settings.logs, &settings.node.name);
         let secrets = SecretDirs::open(&settings.secrets.dir, self.identity.node_id());
         let answer_limits = AnswerLimits::new(&settings.limits);
-        let container: Arc<dyn Launch> = Arc::new(providers::docker::Docker::connect(
-            providers::docker::Setup {
-                settings: settings.docker.clone(),
-                containers: settings.containers.clone(),
-                stop_grace: settings.executor.stop_grace,
-                answer_limits,
-                cluster: settings.cluster.id.clone(),
-                node: self.identity.node_id().clone(),
-                generation: self.identity.generation(),
-                data_dir: data_dir.clone(),
-                outputs: outputs.clone(),
-                callers: self.callers.clone(),
-                secrets: secrets.clone(),
-                lambda: Lambda::new(&settings.lambda),
-                tasks: tracker.clone(),
-                stop: stop.clone(),
-            },
-        ));
+        let setup = providers::docker::Setup {
+            settings: settings.docker.clone(),
+            containers: settings.containers.clone(),
+            stop_grace: settings.executor.stop_grace,
+            answer_limits,
+            cluster: settings.cluster.id.clone(),
+            node: self.identity.node_id().clone(),
+            generation: self.identity.generation(),
+            data_dir: data_dir.clone(),
+            outputs: outputs.clone(),
+            callers: self.callers.clone(),
+            secrets: secrets.clone(),
+            lambda: Lambda::new(&settings.lambda),
+            tasks: tracker.clone(),
+            stop: stop.clone(),
+        };
+        let container = containers::open(setup, self.default_engine.clone()).await?;
         let launchers = Launchers {
             container: Some(container),
             process: self.processes(&outputs, secrets, tracker, stop)?,

@@ -1,7 +1,7 @@
 //! Authenticates the instances of this node that call it, by a token in their environment.
 //!
 //! A token is random, made for one instance, and valid while that runs. It is stored in the instance's environment only: the
-//! table here has its digest, and an adopted container's token is read from its environment.
+//! table here has its digest, and an adopted container's token is read from its environment or restored from the digest.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -52,8 +52,18 @@ pub struct Instance {
 pub(crate) struct InstanceToken {
     callers: Callers,
     url: String,
+    /// Empty if it was restored from its digest.
     token: String,
+    digest: TokenDigest,
     instance: Arc<Instance>,
+}
+
+/// What a later generation of the node needs to accept a token. It does not reveal the token.
+#[cfg(feature = "native")]
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct StoredToken {
+    pub(crate) url: String,
+    digest: TokenDigest,
 }
 
 impl Callers {
@@ -108,6 +118,16 @@ impl Callers {
         self.issue_token(function, url.to_owned(), token.to_owned())
     }
 
+    /// Like [`Callers::restore_token`], without knowing the token.
+    #[cfg(feature = "native")]
+    pub(crate) fn restore_stored_token(
+        &self,
+        function: &Function,
+        stored: &StoredToken,
+    ) -> InstanceToken {
+        self.accept_digest(function, stored.url.clone(), stored.digest)
+    }
+
     /// Returns the URL for containers on a network with this gateway, and listens there from the first call on. `None` if
     /// listening fails, which is logged once.
     #[cfg(feature = "docker")]
@@ -148,17 +168,28 @@ impl Callers {
     }
 
     fn issue_token(&self, function: &Function, url: String, token: String) -> InstanceToken {
+        let mut issued = self.accept_digest(function, url, digest(token.as_bytes()));
+        issued.token = token;
+        issued
+    }
+
+    fn accept_digest(
+        &self,
+        function: &Function,
+        url: String,
+        digest: TokenDigest,
+    ) -> InstanceToken {
         let instance = Arc::new(Instance {
             space: function.space.clone(),
             function_id: function.function_id.clone(),
             address: SetOnce::new(),
         });
-        let key = digest(token.as_bytes());
-        self.instances().insert(key, Arc::clone(&instance));
+        self.instances().insert(digest, Arc::clone(&instance));
         InstanceToken {
             callers: self.clone(),
             url,
-            token,
+            token: String::new(),
+            digest,
             instance,
         }
     }
@@ -188,6 +219,14 @@ impl InstanceToken {
         let _ = self.instance.address.set(address);
     }
 
+    #[cfg(feature = "native")]
+    pub(crate) fn to_stored(&self) -> StoredToken {
+        StoredToken {
+            url: self.url.clone(),
+            digest: self.digest,
+        }
+    }
+
     /// The variables of the instance's environment.
     pub(crate) fn variables(&self) -> [(&str, &str); 2] {
         [(URL_VARIABLE, &self.url), (TOKEN_VARIABLE, &self.token)]
@@ -196,7 +235,7 @@ impl InstanceToken {
 
 impl Drop for InstanceToken {
     fn drop(&mut self) {
-        let key = digest(self.token.as_bytes());
+        let key = self.digest;
         let mut instances = self.callers.instances();
         // An adopted instance has a new entry for the same token, which must stay.
         if instances

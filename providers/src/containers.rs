@@ -33,7 +33,7 @@ pub struct Setup {
     pub node: NodeId,
     /// The incarnation of this node.
     pub generation: Generation,
-    /// The directory of the file that lists the images this node has pulled.
+    /// The node's data directory.
     pub data_dir: PathBuf,
     /// Where the output of functions goes.
     pub outputs: Outputs,
@@ -49,6 +49,8 @@ pub struct Setup {
     pub stop: CancellationToken,
 }
 
+/// How the names of all bridges begin.
+pub(crate) const BRIDGE_PREFIX: &str = "hth";
 /// The port an instance listens on when its record names none.
 pub(crate) const PORT_DEFAULT: u16 = 8080;
 /// Where a container finds the files of its secrets.

@@ -1,1 +1,237 @@
-//! Functions of type `container`, without an engine.
+//! Functions of type `container`, without an engine: the node builds the containers itself, with the crate `container`.
+
+mod adopt;
+mod background;
+mod images;
+mod instance;
+mod launch;
+mod networks;
+mod program;
+mod run;
+mod spares;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use container::Runtime;
+use futures_util::stream::BoxStream;
+use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
+use tokio::sync::mpsc;
+
+use self::background::blocking;
+use self::images::Images;
+use self::instance::Instance;
+use self::networks::{Network, Networks};
+use self::spares::Spares;
+use crate::containers::Setup;
+use crate::watchers::Watchers;
+use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
+
+pub use container::init::main as init;
+
+/// The first argument with which the node's binary must call [`init`].
+pub const INIT_COMMAND: &str = "container-init";
+
+/// The directory of containers in that of the node.
+const CONTAINERS_DIR: &str = "containers";
+
+/// The native runtime. Clones share everything.
+#[derive(Debug, Clone)]
+pub struct Native(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    setup: Setup,
+    runtime: Runtime,
+    images: Images,
+    networks: Networks,
+    spares: Spares,
+    /// The instances that became ready, in this run of the node or an earlier one.
+    instances: Mutex<HashMap<InstanceId, Arc<Instance>>>,
+    watchers: Watchers,
+}
+
+impl Native {
+    /// Checks that this machine runs containers, and takes over those that an earlier run of the node left. `binary` is the node's.
+    ///
+    /// # Errors
+    /// Why the native runtime cannot be used, and what to do.
+    pub async fn open(setup: Setup, binary: &Path) -> Result<Self, String> {
+        let (dir, binary) = (setup.data_dir.join(CONTAINERS_DIR), binary.to_owned());
+        let opened = blocking(&setup.tasks, move || {
+            let runtime = Runtime::open(&dir, &binary, INIT_COMMAND)?;
+            let recovered = runtime.recover()?;
+            // Running containers prove as much as the check, which a full disk would fail.
+            if recovered.is_empty() {
+                runtime.check()?;
+            }
+            Ok::<_, container::Error>((runtime, recovered))
+        });
+        let (runtime, recovered) = opened.await.map_err(|error| error.to_string())?;
+        let networks = Networks::new(&setup).await?;
+        let images = Images::open(
+            &setup.settings,
+            &setup.containers,
+            &setup.data_dir,
+            &setup.tasks,
+            &setup.stop,
+        );
+        let native = Self(Arc::new(Shared {
+            images: images
+                .map_err(|error| format!("opening the images in node.data_dir: {error}"))?,
+            spares: Spares::default(),
+            instances: Mutex::default(),
+            watchers: Watchers::default(),
+            networks,
+            runtime,
+            setup,
+        }));
+        for (container, output, labels) in recovered {
+            adopt::recover(&native, container, output, labels);
+        }
+        // A node that never runs a container leaves the machine's network as it is.
+        if native.0.networks.was_used() {
+            native.0.spares.request(Network::Open);
+        }
+        native.0.setup.tasks.spawn(spares::maintain(native.clone()));
+        metrics::gauge!("hearth_engine_up").set(1.0);
+        Ok(native)
+    }
+
+    /// Whether containers reach a name server of this machine. Those on its loopback interface they do not.
+    pub fn can_resolve_names() -> bool {
+        container::resolv_conf().is_some()
+    }
+
+    /// Removes the containers that an earlier run left, for a node that now uses an engine.
+    pub async fn remove_leftovers(setup: &Setup, binary: &Path) {
+        let (dir, binary) = (setup.data_dir.join(CONTAINERS_DIR), binary.to_owned());
+        if !dir
+            .read_dir()
+            .is_ok_and(|mut entries| entries.next().is_some())
+        {
+            return;
+        }
+        let removal = blocking(&setup.tasks, move || {
+            let runtime = Runtime::open(&dir, &binary, INIT_COMMAND)?;
+            runtime.recover::<serde::de::IgnoredAny>().map(drop)
+        });
+        if let Err(error) = removal.await {
+            tracing::warn!(%error, "containers that the native runtime left were not removed");
+        }
+    }
+
+    fn instances(&self) -> MutexGuard<'_, HashMap<InstanceId, Arc<Instance>>> {
+        lock(&self.0.instances)
+    }
+
+    fn instance(&self, id: &InstanceId) -> Result<Arc<Instance>, Error> {
+        let instance = self.instances().get(id).cloned();
+        instance.ok_or_else(|| Error::unreachable("the container is gone"))
+    }
+}
+
+#[async_trait]
+impl Launch for Native {
+    async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
+        launch::start(self, &spec).await
+    }
+
+    async fn run(
+        &self,
+        spec: LaunchSpec,
+        invocation: &Invocation,
+    ) -> (Phases, Result<Reply, Error>) {
+        let mut phases = Phases::default();
+        let outcome = run::run(self, &spec, invocation, &mut phases).await;
+        (phases, outcome)
+    }
+
+    async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
+        match self.instance(id) {
+            Ok(instance) => instance.stop(self.0.setup.stop_grace).await,
+            Err(_) => Ok(()),
+        }
+    }
+
+    async fn freeze(&self, id: &InstanceId) -> Result<(), Error> {
+        let instance = self.instance(id)?;
+        let frozen = blocking(&self.0.setup.tasks, move || instance.cgroup.freeze());
+        frozen.await.map_err(Error::unreachable)
+    }
+
+    async fn thaw(&self, id: &InstanceId) -> Result<(), Error> {
+        // One write to the kernel's memory, which costs less than a switch of threads.
+        self.instance(id)?.cgroup.thaw().map_err(Error::unreachable)
+    }
+
+    async fn reclaim_memory(&self, id: &InstanceId) -> Option<u64> {
+        let instance = self.instance(id).ok()?;
+        let reclaimed = blocking(&self.0.setup.tasks, move || {
+            instance.cgroup.reclaim_memory()
+        });
+        let log =
+            |error: &io::Error| tracing::debug!(instance = %id, %error, "memory not reclaimed");
+        reclaimed.await.inspect_err(log).ok()
+    }
+
+    async fn list(&self) -> Result<Vec<FoundInstance>, Error> {
+        Ok(self
+            .instances()
+            .values()
+            .map(|instance| adopt::describe(instance))
+            .collect())
+    }
+
+    async fn adopt(
+        &self,
+        found: &FoundInstance,
+        function: Arc<Function>,
+    ) -> Result<Arc<dyn Invoke>, Error> {
+        adopt::adopt(self, &found.id, &function).await
+    }
+
+    fn watch(&self) -> mpsc::Receiver<ProviderEvent> {
+        self.0.watchers.subscribe()
+    }
+
+    fn images(&self) -> Arc<Vec<String>> {
+        self.0.images.present()
+    }
+
+    fn is_available(&self) -> bool {
+        true
+    }
+
+    async fn resolve_present(&self, image: &str) -> Result<Option<String>, Error> {
+        // A function is being registered, so its first start is near.
+        self.0.spares.request(Network::Open);
+        self.0.images.resolve_present(image).await
+    }
+
+    async fn resolve_remote(&self, image: &str) -> Result<String, Error> {
+        self.0.images.resolve_remote(image).await
+    }
+
+    async fn import_image(
+        &self,
+        archive: BoxStream<'static, io::Result<Bytes>>,
+        name: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        self.0.images.import(archive, name).await
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn start_error(why: impl ToString) -> Error {
+    Error::StartFailed {
+        why: why.to_string(),
+    }
+}

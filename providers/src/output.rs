@@ -2,6 +2,8 @@
 //! ended an instance or an invocation.
 
 mod instance_log;
+#[cfg(any(feature = "docker", feature = "process"))]
+mod pipes;
 mod running;
 mod store;
 mod writer;
@@ -19,6 +21,8 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 pub(crate) use self::instance_log::InstanceLog;
+#[cfg(any(feature = "docker", feature = "process"))]
+pub(crate) use self::pipes::read_pipes;
 pub(crate) use self::running::{OwnedRun, RunningInvocations, now_us};
 use self::store::{Epoch, OutputStore};
 pub use self::writer::Stream;

@@ -5,6 +5,9 @@
 //! use `iptables`. They outlive the node, as its containers do, and the nodes of a machine share them. A node that may not set
 //! rules logs that and continues.
 
+#[cfg(feature = "native")]
+pub(crate) mod forwarding;
+
 use std::collections::HashSet;
 use std::io;
 use std::net::{IpAddr, UdpSocket};

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -21,8 +22,8 @@ pub(crate) enum NotReady<E> {
     TimedOut(String),
 }
 
-/// The first pause between attempts, which grows by half to the last one.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// The first pause between attempts, which grows by a quarter to the last one.
+const PAUSE_MIN: Duration = Duration::from_micros(200);
 const PAUSE_MAX: Duration = Duration::from_millis(25);
 /// How long one attempt may take: an address whose interface is still coming up drops packets silently.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -40,19 +41,33 @@ pub(crate) async fn wait_ready<E>(
     until: Instant,
     ended: impl Future<Output = E>,
 ) -> Result<TcpStream, NotReady<E>> {
+    wait_ready_in(None, address, until, ended).await
+}
+
+/// Like [`wait_ready`], for a server in the network namespace of this sock_diag(7) socket.
+pub(crate) async fn wait_ready_in<E>(
+    diagnostics: Option<BorrowedFd<'_>>,
+    address: SocketAddr,
+    until: Instant,
+    ended: impl Future<Output = E>,
+) -> Result<TcpStream, NotReady<E>> {
+    let is_accepted = |stream: &TcpStream| match diagnostics {
+        Some(diagnostics) => accepted::is_accepted_in(diagnostics, stream),
+        None => accepted::is_accepted(stream),
+    };
     let mut last = String::from("no attempt was made");
     let attempts = async {
         let mut pause = PAUSE_MIN;
         loop {
             match tokio::time::timeout(ATTEMPT_TIMEOUT, TcpStream::connect(address)).await {
-                Ok(Ok(stream)) if wait_accepted(&stream, accepted::is_accepted).await => {
+                Ok(Ok(stream)) if wait_accepted(&stream, is_accepted).await => {
                     return stream;
                 }
                 Ok(Ok(_)) => last = "the connection was reset before it was accepted".to_owned(),
                 Ok(Err(error)) => last = error.to_string(),
                 Err(_) => last = format!("no answer within {ATTEMPT_TIMEOUT:?}"),
             }
-            tokio::time::sleep(pause).await;
+            sleep(pause).await;
             pause = next_pause(pause);
         }
     };
@@ -74,6 +89,11 @@ pub(crate) fn micros(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
 }
 
+/// When an instance must be ready: a little before the end of its start, so that there is time to report why it was not.
+pub(crate) fn ready_until(until: Instant) -> Instant {
+    until - (until.saturating_duration_since(Instant::now()) / 8).min(Duration::from_secs(1))
+}
+
 /// Waits until a server has accepted the connection; false if it was reset before.
 async fn wait_accepted(
     stream: &TcpStream,
@@ -93,13 +113,21 @@ async fn wait_accepted(
             Err(Errno::EAGAIN) | Ok(_) => return true,
             Err(_) => return false,
         }
-        tokio::time::sleep(pause).await;
+        sleep(pause).await;
         pause = next_pause(pause);
     }
 }
 
+/// Tokio's timers take up to 2 ms for any shorter pause, which is more than a small program needs to start.
+async fn sleep(pause: Duration) {
+    match pause < Duration::from_millis(1) {
+        true => drop(tokio::task::spawn_blocking(move || std::thread::sleep(pause)).await),
+        false => tokio::time::sleep(pause).await,
+    }
+}
+
 fn next_pause(pause: Duration) -> Duration {
-    (pause * 3 / 2).min(PAUSE_MAX)
+    (pause * 5 / 4).min(PAUSE_MAX)
 }
 
 #[cfg(test)]

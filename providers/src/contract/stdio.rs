@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 use protocol::invocation::{AnswerRule, Body, Outcome, RunExit};
 use protocol::{Invocation, Reply};
+use tokio::io::AsyncRead;
 
 use super::headers::timeout_error;
 use crate::Error;
-use crate::output::{Stream, Writer, now_us};
+use crate::output::{Stream, Writer, now_us, read_pipes};
 
 /// The output of one run so far.
 #[derive(Debug)]
@@ -33,6 +34,25 @@ impl Run {
             cut_bytes: 0,
             output,
         }
+    }
+
+    /// Reads the output of a program until both pipes have ended.
+    ///
+    /// # Errors
+    /// When the result exceeds its limit.
+    pub(crate) async fn read(
+        &mut self,
+        stdout: impl AsyncRead + Unpin,
+        stderr: impl AsyncRead + Unpin,
+    ) -> Result<(), Error> {
+        let consume = |stream, piece: &[u8]| {
+            match stream {
+                Stream::Stdout => self.stdout(piece)?,
+                Stream::Stderr | Stream::Hearth => self.stderr(piece),
+            }
+            Ok(())
+        };
+        read_pipes(stdout, stderr, consume).await
     }
 
     /// Adds a piece of stdout.

@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 
 use super::engine::{CallError, Engine};
 use super::name::labels;
+use crate::containers::BRIDGE_PREFIX;
 use crate::containers::firewall::Firewall;
 
 /// The networks of one cluster on one engine.
@@ -191,9 +192,6 @@ const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 /// How many times to look for a network that another node is creating.
 const LISTINGS_MAX: u32 = 20;
 const LISTING_PAUSE: Duration = Duration::from_millis(50);
-
-/// How the names of all bridges begin.
-const BRIDGE_PREFIX: &str = "hth";
 
 /// Whether an interface of this machine is the bridge of a network of function containers, of any cluster.
 pub fn is_bridge(interface: &str) -> bool {

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::Process;
-use super::launch::{StartingInstance, ready_until, wait};
+use super::launch::{StartingInstance, wait};
 use crate::contract::InstanceExit;
 use crate::contract::lambda::Server;
 use crate::contract::ready::micros;
+use crate::contract::ready::ready_until;
 use crate::{Error, LaunchSpec, Launched};
 
 /// Starts an instance, and waits until it asks for an invocation.

@@ -25,7 +25,7 @@ use super::guard::report::{KILLED, Report, TERMINATE};
 use super::{Process, RunningProcess};
 use crate::callers::InstanceToken;
 use crate::contract::exit::BROKEN_RUNTIME;
-use crate::contract::ready::{NotReady, micros, wait_ready};
+use crate::contract::ready::{NotReady, micros, ready_until, wait_ready};
 use crate::contract::stdio::describe_exit;
 use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::{InstanceLog, RunningInvocations, Stream, Writer, now_us};
@@ -117,11 +117,6 @@ async fn start_at(
     );
     let ready = micros(began);
     Ok(starting.into_running(process, spec, (Arc::new(invoke), end, None), ready))
-}
-
-/// When an instance must be ready: a little before the end of its start, so that there is time to report why it was not.
-pub(super) fn ready_until(until: Instant) -> Instant {
-    until - (until.saturating_duration_since(Instant::now()) / 8).min(Duration::from_secs(1))
 }
 
 /// A command that runs, and is not ready yet.

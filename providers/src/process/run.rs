@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use protocol::{Invocation, Phases, Reply};
-use tokio::io::AsyncReadExt;
-use tokio::process::{ChildStderr, ChildStdout};
 use tokio::time::Instant;
 
 use super::Process;
@@ -14,8 +12,6 @@ use crate::contract::stdio;
 use crate::output::{RunningInvocations, Writer};
 use crate::secrets::Readers;
 use crate::{Error, LaunchSpec};
-
-const READ_BYTES: usize = 16 * 1024;
 
 pub(super) async fn run(
     process: &Process,
@@ -85,33 +81,11 @@ async fn exchange_stdio(
         stdout,
         stderr,
     } = spawned;
-    let ((), read) = tokio::join!(handle.write(&invocation.payload), read(stdout, stderr, run));
+    let ((), read) = tokio::join!(handle.write(&invocation.payload), run.read(stdout, stderr));
     read?;
     let end = wait(&mut handle.state(), |state| state.exit_code.is_some()).await;
     if let (None, Some(why)) = (end.group, &end.note) {
         return Err(Error::StartFailed { why: why.clone() });
     }
     Ok(end)
-}
-
-async fn read(
-    mut stdout: ChildStdout,
-    mut stderr: ChildStderr,
-    run: &mut stdio::Run,
-) -> Result<(), Error> {
-    let (mut out, mut err) = (vec![0; READ_BYTES], vec![0; READ_BYTES]);
-    let (mut has_out, mut has_err) = (true, true);
-    while has_out || has_err {
-        tokio::select! {
-            read = stdout.read(&mut out), if has_out => match read {
-                Ok(0) | Err(_) => has_out = false,
-                Ok(bytes) => run.stdout(&out[..bytes])?,
-            },
-            read = stderr.read(&mut err), if has_err => match read {
-                Ok(0) | Err(_) => has_err = false,
-                Ok(bytes) => run.stderr(&err[..bytes]),
-            },
-        }
-    }
-    Ok(())
 }

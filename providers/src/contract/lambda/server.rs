@@ -44,6 +44,17 @@ impl Server {
         stop: &CancellationToken,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind((ip, 0)).await?;
+        Self::new(listener, function, lambda, limits, stop)
+    }
+
+    /// Like [`Server::bind`], with a socket that listens already.
+    pub(crate) fn new(
+        listener: TcpListener,
+        function: &Function,
+        lambda: &Lambda,
+        limits: AnswerLimits,
+        stop: &CancellationToken,
+    ) -> io::Result<Self> {
         let shared = Shared::new(function, lambda.clone(), limits, stop.child_token());
         Ok(Self {
             address: listener.local_addr()?,

@@ -1,7 +1,7 @@
 //! Whether a server has accepted a connection, according to the kernel's socket diagnostics: see sock_diag(7).
 
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
@@ -27,14 +27,18 @@ const INODE_AT: usize = 16 + 4 + 48 + 16;
 /// Whether a server has accepted this connection. `None` if that is unknown: the server is on another machine or in another
 /// network namespace, or has the kernel hold connections back until data arrives.
 pub(super) fn is_accepted(stream: &TcpStream) -> Option<bool> {
-    let (server, client) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
     let netlink = socket(
         AddressFamily::Netlink,
         SockType::Datagram,
         SockFlag::SOCK_CLOEXEC,
         SockProtocol::NetlinkSockDiag,
     );
-    let netlink = netlink.ok()?;
+    is_accepted_in(netlink.ok()?.as_fd(), stream)
+}
+
+/// Like [`is_accepted`], for a server in the network namespace of this socket.
+pub(super) fn is_accepted_in(netlink: BorrowedFd<'_>, stream: &TcpStream) -> Option<bool> {
+    let (server, client) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
     let request = request(server, client);
     send(netlink.as_raw_fd(), &request, MsgFlags::empty()).ok()?;
     let mut answer = [0; 512];

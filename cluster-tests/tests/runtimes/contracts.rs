@@ -1,0 +1,68 @@
+//! The three contracts, and starts that fail.
+
+use cluster_tests::Record;
+use serde_json::json;
+
+use crate::support::{Host, assert_fails_with};
+
+pub(crate) async fn all_contracts_answer(host: &Host) {
+    let image = host.image(&[]).await;
+    // More than a pipe holds.
+    let name = "a".repeat(200_000);
+    for record in [
+        Record::container("http", "hello"),
+        Record::container("http-closed", "hello").no_network(),
+        Record::container("lambda", "lambda").lambda(),
+        Record::container("lambda-closed", "lambda")
+            .lambda()
+            .no_network(),
+        Record::shell("stdio", &image, "cat /dev/stdin"),
+    ] {
+        host.sandbox.register(&record).await;
+        for _ in 0..2 {
+            let answer = host.node.invoke(record.id(), json!({"name": name})).await;
+            assert!(answer.is_ok(), "{}: {answer:?}", record.id());
+            assert!(answer.body.contains(&name), "{}", record.id());
+        }
+    }
+    host.sandbox
+        .register(&Record::shell("fails", &image, "echo why >&2; exit 3"))
+        .await;
+    assert_fails_with(
+        &host.node.invoke("fails", json!(name)).await,
+        "exit code 3: why",
+    );
+    host.sandbox
+        .register(&Record::shell("hangs", &image, "sleep 60").timeout_ms(200))
+        .await;
+    assert_fails_with(
+        &host.node.invoke("hangs", json!({})).await,
+        "limits.timeoutMs",
+    );
+}
+
+pub(crate) async fn failed_starts_name_their_cause(host: &Host) {
+    let (image, ghost) = (host.image(&[]).await, host.image(&["USER ghost"]).await);
+    for (id, provider, cause) in [
+        ("empty", json!({"image": image}), "o command"),
+        (
+            "missing",
+            json!({"image": image, "command": ["/no/such"]}),
+            "/no/such",
+        ),
+        (
+            "user",
+            json!({"image": ghost, "command": ["true"]}),
+            "ghost",
+        ),
+        (
+            "exits",
+            json!({"image": image, "command": ["sh", "-c", "echo bad; exit 7"]}),
+            "exit code 7; the end of its output: bad",
+        ),
+    ] {
+        assert_fails_with(&host.call(id, json!({"provider": provider})).await, cause);
+    }
+    let record = json!({"provider": {"image": image, "command": ["true"]}, "sandbox": {"capabilities": ["FLY"]}});
+    assert_fails_with(&host.call("capability", record).await, "FLY");
+}

@@ -1,0 +1,42 @@
+//! One conformance suite for the engine and the native runtime, and the tests of what only the native runtime does.
+
+mod contracts;
+mod environment;
+mod isolation;
+mod leftovers;
+mod lifecycle;
+mod selection;
+mod support;
+
+/// Runs each case once for each runtime.
+macro_rules! conformance {
+    ($($module:ident::$case:ident,)+) => {
+        conformance!(engine: $($module::$case,)+);
+        conformance!(native: $($module::$case,)+);
+    };
+    ($runtime:ident: $($module:ident::$case:ident,)+) => {
+        mod $runtime {
+            $(
+                #[tokio::test(flavor = "multi_thread")]
+                async fn $case() {
+                    let host = crate::support::Host::start(stringify!($runtime)).await;
+                    Box::pin(crate::$module::$case(&host)).await;
+                }
+            )+
+        }
+    };
+}
+
+conformance! {
+    contracts::all_contracts_answer,
+    contracts::failed_starts_name_their_cause,
+    environment::defaults_are_those_of_a_linux_system,
+    environment::image_sets_user_directory_and_command,
+    environment::read_only_root_keeps_tmp_volumes_and_secrets,
+    isolation::kernel_and_devices_are_out_of_reach,
+    isolation::limits_hold,
+    isolation::network_reaches_only_node_and_other_machines,
+    lifecycle::stop_signal_arrives_and_output_is_logged,
+    lifecycle::restarted_node_adopts_instances,
+    lifecycle::frozen_instance_thaws_and_stops,
+}

@@ -1,0 +1,84 @@
+//! Selects the runtime of functions of type `container`.
+
+use std::sync::Arc;
+
+use config::settings::ContainerRuntime;
+use providers::Launch;
+use providers::docker::{Docker, Setup};
+
+use crate::node::StartError;
+
+/// Opens the runtime that `containers.runtime` selects, and removes what the node left in the other one.
+pub(super) async fn open(
+    mut setup: Setup,
+    default_engine: Option<String>,
+) -> Result<Arc<dyn Launch>, StartError> {
+    let wanted = setup.containers.runtime;
+    let engine_reason = match wanted {
+        ContainerRuntime::Engine => Some("containers.runtime is \"engine\""),
+        ContainerRuntime::Auto => engine_setting(&setup),
+        ContainerRuntime::Native => None,
+    };
+    setup.settings.host = setup.settings.host.or(default_engine);
+    match open_native(&setup, engine_reason).await {
+        Ok(native) => {
+            let why = match wanted {
+                ContainerRuntime::Native => "containers.runtime is \"native\"",
+                _ => "the node has the rights for it, and no setting needs an engine",
+            };
+            tracing::info!(why, "containers run in the native runtime");
+            setup
+                .tasks
+                .spawn(providers::docker::remove_leftovers(setup.clone()));
+            Ok(native)
+        }
+        Err(why) if wanted == ContainerRuntime::Native => Err(StartError::NativeRuntime(why)),
+        Err(why) => {
+            tracing::info!(why, "containers run in an engine");
+            Ok(Arc::new(Docker::connect(setup)))
+        }
+    }
+}
+
+/// A choice of the operator that only an engine can honour.
+fn engine_setting(setup: &Setup) -> Option<&'static str> {
+    if setup.settings.host.is_some() {
+        Some("docker.host is set")
+    } else if std::env::var_os("DOCKER_HOST").is_some_and(|host| !host.is_empty()) {
+        Some("DOCKER_HOST is set")
+    } else if setup.settings.network != config::settings::DockerSettings::default().network {
+        Some("docker.network is set")
+    } else {
+        None
+    }
+}
+
+/// Returns the native runtime, or why it is not used.
+#[cfg(feature = "native")]
+async fn open_native(
+    setup: &Setup,
+    engine_reason: Option<&str>,
+) -> Result<Arc<dyn Launch>, String> {
+    use providers::native::Native;
+
+    const NO_NAME_SERVER: &str = "/etc/resolv.conf has no IPv4 name server off loopback, so native containers cannot resolve names";
+    let binary =
+        std::env::current_exe().map_err(|error| format!("finding the node's binary: {error}"))?;
+    let drawback = (!Native::can_resolve_names()).then_some(NO_NAME_SERVER);
+    let is_auto = setup.containers.runtime == ContainerRuntime::Auto;
+    if let Some(why) = engine_reason.or_else(|| drawback.filter(|_| is_auto)) {
+        Native::remove_leftovers(setup, &binary).await;
+        return Err(why.to_owned());
+    }
+    if let Some(drawback) = drawback {
+        tracing::warn!("{drawback}");
+    }
+    Ok(Arc::new(Native::open(setup.clone(), &binary).await?))
+}
+
+#[cfg(not(feature = "native"))]
+async fn open_native(_: &Setup, engine_reason: Option<&str>) -> Result<Arc<dyn Launch>, String> {
+    Err(engine_reason
+        .unwrap_or("this hearth was built without the feature native")
+        .to_owned())
+}

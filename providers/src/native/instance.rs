@@ -1,0 +1,247 @@
+//! A container that serves several invocations, and the task that owns it: it reads the output, reports the exit and removes it.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use container::{Cgroup, Container, Exit, Output};
+use images::Image;
+use protocol::{Function, InstanceId};
+use tokio::net::TcpStream;
+use tokio::net::unix::pipe::Receiver;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::adopt::Labels;
+use super::background::blocking;
+use super::{Native, lock, start_error};
+use crate::callers::InstanceToken;
+use crate::containers::port;
+use crate::contract::exit::out_of_memory;
+use crate::contract::{HttpInstance, InstanceExit};
+use crate::output::{RunningInvocations, Writer, read_pipes};
+use crate::{Error, Invoke, ProviderEvent};
+
+#[derive(Debug)]
+pub(super) struct Instance {
+    pub(super) id: InstanceId,
+    pub(super) labels: Labels,
+    pub(super) cgroup: Cgroup,
+    pub(super) running: Arc<RunningInvocations>,
+    pub(super) end: Arc<InstanceExit>,
+    /// Kills the container. The node's end does so too.
+    pub(super) kill: CancellationToken,
+    terminate: CancellationToken,
+    removed: CancellationToken,
+    address: Option<Ipv4Addr>,
+    /// Holding it keeps its layers on the disk.
+    image: Arc<Image>,
+    /// Both are missing while a container of an earlier run waits for its adoption.
+    writer: Mutex<Option<Writer>>,
+    token: Mutex<Option<InstanceToken>>,
+}
+
+/// How long a killed container may take to be gone.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Instance {
+    pub(super) fn new(
+        container: &Container,
+        labels: Labels,
+        image: Arc<Image>,
+    ) -> Result<Arc<Self>, Error> {
+        Ok(Arc::new(Self {
+            id: container.id().parse().map_err(start_error)?,
+            labels,
+            cgroup: container.cgroup().clone(),
+            running: Arc::default(),
+            end: Arc::default(),
+            kill: CancellationToken::new(),
+            terminate: CancellationToken::new(),
+            removed: CancellationToken::new(),
+            address: container.address(),
+            image,
+            writer: Mutex::default(),
+            token: Mutex::default(),
+        }))
+    }
+
+    /// Sends its output to the logs of its function, and keeps its token valid until it exits.
+    pub(super) fn attach(
+        &self,
+        native: &Native,
+        function: &Function,
+        token: Option<InstanceToken>,
+    ) {
+        *lock(&self.writer) = Some(writer(native, function, self.id.as_str(), &self.running));
+        *lock(&self.token) = token;
+    }
+
+    /// Lists it from now on, and reports its exit as a loss.
+    pub(super) fn register(self: &Arc<Self>, native: &Native) -> Result<(), Error> {
+        // An exit is recorded under this lock, so either this check or the report sees it.
+        let mut instances = native.instances();
+        if let Some(why) = self.end.why() {
+            return Err(start_error(why));
+        }
+        instances.insert(self.id.clone(), Arc::clone(self));
+        Ok(())
+    }
+
+    pub(super) fn socket_address(&self, function: &Function) -> Result<SocketAddr, String> {
+        let address = self.address.ok_or("the container has no address")?;
+        Ok((address, port(function)).into())
+    }
+
+    pub(super) fn http(
+        &self,
+        native: &Native,
+        function: &Function,
+        address: SocketAddr,
+        first: Option<TcpStream>,
+    ) -> Arc<dyn Invoke> {
+        let (running, end) = (Arc::clone(&self.running), Arc::clone(&self.end));
+        let limits = native.0.setup.answer_limits;
+        Arc::new(HttpInstance::new(
+            address, first, function, limits, running, end,
+        ))
+    }
+
+    /// Waits until it has exited and its output was read, and describes the exit.
+    pub(super) async fn wait_for_exit(&self) -> String {
+        self.end.wait().await;
+        self.end.why().unwrap_or_default().to_owned()
+    }
+
+    pub(super) fn output_tail(&self) -> String {
+        lock(&self.writer)
+            .as_ref()
+            .map(Writer::tail)
+            .unwrap_or_default()
+    }
+
+    pub(super) async fn stop(&self, grace: Duration) -> Result<(), Error> {
+        self.terminate.cancel();
+        self.end.record_loss("the instance was stopped");
+        let removed = timeout(grace + REMOVE_TIMEOUT, self.removed.cancelled()).await;
+        removed.map_err(|_| Error::unreachable("the container was killed and has not exited"))
+    }
+
+    /// Starts the task that owns the container.
+    pub(super) fn supervise(
+        self: &Arc<Self>,
+        native: &Native,
+        container: Container,
+        output: Output,
+    ) -> Result<(), Error> {
+        let (stdout, stderr) = open_output(output)?;
+        let (instance, tasks, native) = (Arc::clone(self), &native.0.setup.tasks, native.clone());
+        tasks.spawn(async move {
+            let read = read_pipes(stdout, stderr, |stream, piece| {
+                if let Some(writer) = &mut *lock(&instance.writer) {
+                    writer.write(stream, piece, None);
+                }
+                Ok(())
+            });
+            let (_, exit) = tokio::join!(read, instance.run_to_exit(&native, &container));
+            instance.report(&native, exit);
+            blocking(&native.0.setup.tasks, move || drop(container)).await;
+            instance.removed.cancel();
+        });
+        Ok(())
+    }
+
+    async fn run_to_exit(&self, native: &Native, container: &Container) -> Exit {
+        let grace_is_over = async {
+            self.terminate.cancelled().await;
+            container.terminate(
+                self.image
+                    .config
+                    .stop_signal()
+                    .as_deref()
+                    .unwrap_or_default(),
+            );
+            tokio::time::sleep(native.0.setup.stop_grace).await;
+        };
+        tokio::select! {
+            exit = wait(container) => return exit,
+            () = grace_is_over => {}
+            () = self.kill.cancelled() => {}
+            () = native.0.setup.stop.cancelled() => {}
+        }
+        container.kill();
+        wait(container).await
+    }
+
+    fn report(&self, native: &Native, exit: Exit) {
+        *lock(&self.token) = None;
+        let log = lock(&self.writer).as_mut().map(|writer| {
+            writer.flush();
+            writer.log().clone()
+        });
+        let (is_requested, was_idle) = (self.terminate.is_cancelled(), self.running.is_idle());
+        let mut instances = native.instances();
+        match &log {
+            Some(log) if exit.is_out_of_memory => {
+                let why = format!(
+                    "the instance was killed, {}",
+                    out_of_memory(log.memory_mb())
+                );
+                self.end.record_out_of_memory(&why);
+            }
+            _ => {
+                let why = format!("the instance ended with exit code {}", exit.code);
+                self.end.record_exit(exit.code.into(), &why);
+            }
+        }
+        if instances.remove(&self.id).is_none() || is_requested {
+            return;
+        }
+        drop(instances);
+        metrics::counter!("hearth_instances_lost_total").increment(1);
+        native
+            .0
+            .watchers
+            .notify(ProviderEvent::Gone(self.id.clone()));
+        let is_regular = exit.code == 0 && was_idle;
+        if let (false, Some(log), Some((why, at_us))) = (is_regular, log, self.end.why_and_when()) {
+            log.add_notice(at_us, why);
+        }
+    }
+}
+
+/// Waits until a container has exited. One that cannot be watched is killed.
+pub(super) async fn wait(container: &Container) -> Exit {
+    let exited = async {
+        // Only its readiness is used, for which any descriptor will do.
+        let pidfd = Receiver::from_owned_fd_unchecked(container.as_fd().try_clone_to_owned()?)?;
+        pidfd.readable().await
+    };
+    if exited.await.is_err() {
+        container.kill();
+    }
+    container.exit()
+}
+
+/// Standard output and standard error.
+pub(super) fn open_output(output: Output) -> Result<(Receiver, Receiver), Error> {
+    let open = |pipe| Receiver::from_owned_fd_unchecked(pipe).map_err(start_error);
+    Ok((open(output.stdout)?, open(output.stderr)?))
+}
+
+/// Logs name a container by its host name.
+pub(super) fn writer(
+    native: &Native,
+    function: &Function,
+    id: &str,
+    running: &Arc<RunningInvocations>,
+) -> Writer {
+    let short = id.get(..12).unwrap_or(id);
+    Writer::new(
+        &native.0.setup.outputs,
+        function,
+        short,
+        Arc::clone(running),
+    )
+}

@@ -1,0 +1,124 @@
+//! Starts instances that serve several invocations, and waits until they are ready.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use protocol::{Function, Phases};
+use tokio::time::Instant;
+
+use super::adopt::Labels;
+use super::instance::Instance;
+use super::program::{self, StartedProgram};
+use super::{Native, start_error};
+use crate::callers::InstanceToken;
+use crate::containers::{micros, port, start_failed};
+use crate::contract::exit::BROKEN_RUNTIME;
+use crate::contract::lambda::Server;
+use crate::contract::ready::{NotReady, ready_until, wait_ready_in};
+use crate::{Error, Invoke, LaunchSpec, Launched};
+
+pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched, Error> {
+    let function = &spec.function;
+    let mut phases = Phases::default();
+    let StartedProgram {
+        started,
+        image,
+        token,
+        api,
+    } = program::start(native, spec, &mut phases).await?;
+    let began = Instant::now();
+    let labels = Labels {
+        space: function.space.clone(),
+        function_id: function.function_id.clone(),
+        key: spec.key,
+        generation: native.0.setup.generation,
+        created_at: SystemTime::now(),
+        image: image.id.clone(),
+        // A Runtime API ends with its node.
+        is_adoptable: api.is_none(),
+        token: token.as_ref().map(InstanceToken::to_stored),
+    };
+    let instance = Instance::new(&started.container, labels, image)?;
+    instance.attach(native, function, token);
+    if instance.labels.is_adoptable {
+        started
+            .container
+            .save(&instance.labels)
+            .map_err(start_error)?;
+    }
+    instance.supervise(native, started.container, started.output)?;
+    let kill_on_drop = instance.kill.clone().drop_guard();
+    let until = ready_until(Instant::from_std(spec.deadline.instant()));
+    let ready = match api {
+        Some(api) => wait_for_runtime(native, function, &instance, api, until).await,
+        None => {
+            wait_for_port(
+                native,
+                function,
+                &instance,
+                started.socket_diagnostics,
+                until,
+            )
+            .await
+        }
+    };
+    let invoke = ready.map_err(|why| start_failed(function, &why, &instance.output_tail()))?;
+    instance.register(native)?;
+    kill_on_drop.disarm();
+    phases.ready = Some(micros(began));
+    Ok(Launched {
+        id: instance.id.clone(),
+        invoke,
+        phases,
+    })
+}
+
+async fn wait_for_port(
+    native: &Native,
+    function: &Function,
+    instance: &Instance,
+    diagnostics: Option<OwnedFd>,
+    until: Instant,
+) -> Result<Arc<dyn Invoke>, String> {
+    let address = instance.socket_address(function)?;
+    let diagnostics = diagnostics.as_ref().map(AsFd::as_fd);
+    match wait_ready_in(diagnostics, address, until, instance.wait_for_exit()).await {
+        Ok(stream) => Ok(instance.http(native, function, address, Some(stream))),
+        Err(NotReady::Ended(why)) => Err(why),
+        Err(NotReady::TimedOut(last)) => Err(format!(
+            "nothing listened on port {} in time ({last})",
+            port(function)
+        )),
+    }
+}
+
+async fn wait_for_runtime(
+    native: &Native,
+    function: &Function,
+    instance: &Instance,
+    mut api: Server,
+    until: Instant,
+) -> Result<Arc<dyn Invoke>, String> {
+    let tasks = &native.0.setup.tasks;
+    api.serve(function, Arc::clone(&instance.end), tasks);
+    tokio::select! {
+        biased;
+        ready = api.ready() => ready?,
+        why = instance.wait_for_exit() => return Err(why),
+        () = tokio::time::sleep_until(until) => return Err("its runtime did not ask for an invocation in time".into()),
+    }
+    let (broken, end, kill) = (
+        api.broken(),
+        Arc::clone(&instance.end),
+        instance.kill.clone(),
+    );
+    tasks.spawn(async move {
+        if broken.run_until_cancelled(end.wait()).await.is_none() {
+            end.record_loss(BROKEN_RUNTIME);
+            kill.cancel();
+        }
+    });
+    let (running, end) = (Arc::clone(&instance.running), Arc::clone(&instance.end));
+    Ok(Arc::new(api.into_instance(function, running, end)))
+}

@@ -1,0 +1,109 @@
+//! The networks of a cluster on this machine. Each is set up, with its firewall rules, when it is first needed.
+
+use std::sync::Arc;
+
+use container::{Bridge, Subnet};
+use protocol::function::Contract;
+use protocol::{Function, InstanceKey};
+use tokio::sync::Mutex;
+use tokio_util::task::TaskTracker;
+
+use super::background::blocking;
+use super::start_error;
+use crate::Error;
+use crate::containers::firewall::{Firewall, forwarding};
+use crate::containers::{BRIDGE_PREFIX, Setup};
+
+/// What a container reaches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Network {
+    /// Its node, and other machines.
+    Open,
+    /// Only its node, which calls it.
+    Internal,
+    /// Nothing.
+    Loopback,
+}
+
+impl Network {
+    pub(super) fn of(function: &Function) -> Self {
+        match (function.sandbox().network, function.contract()) {
+            (true, _) => Self::Open,
+            (false, Some(Contract::Stdio | Contract::Lambda)) => Self::Loopback,
+            (false, _) => Self::Internal,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Networks {
+    open: CachedBridge,
+    internal: CachedBridge,
+    pool: Subnet,
+    firewall: Firewall,
+    tasks: TaskTracker,
+}
+
+/// The lock is held during the set-up, so that no container starts before the rules exist.
+#[derive(Debug)]
+struct CachedBridge {
+    name: String,
+    bridge: Mutex<Option<Arc<Bridge>>>,
+}
+
+impl Networks {
+    /// Checks that networks can be set up, and changes nothing.
+    pub(super) async fn new(setup: &Setup) -> Result<Self, String> {
+        let cached = |kind: &str| {
+            let hash = InstanceKey::hash([kind, &setup.cluster].map(str::as_bytes)).to_string();
+            CachedBridge {
+                // The name of an interface has at most 15 characters.
+                name: format!("{BRIDGE_PREFIX}n{}", &hash[..11]),
+                bridge: Mutex::default(),
+            }
+        };
+        let pool = setup.containers.parse_address_pool();
+        let (first, prefix_len) = pool.ok_or("containers.address_pool is invalid")?;
+        let (port, node) = (setup.callers.port(), setup.node.as_str());
+        let networks = Self {
+            open: cached("open"),
+            internal: cached("internal"),
+            pool: Subnet { first, prefix_len },
+            firewall: Firewall::new(&setup.settings, port, node, &setup.tasks),
+            tasks: setup.tasks.clone(),
+        };
+        Bridge::choose_subnet(&networks.open.name, networks.pool)
+            .map_err(|error| error.to_string())?;
+        forwarding::check().await?;
+        Ok(networks)
+    }
+
+    /// Whether this cluster had a container on this machine since the machine started.
+    pub(super) fn was_used(&self) -> bool {
+        nix::net::if_::if_nametoindex(self.open.name.as_str()).is_ok()
+    }
+
+    /// Returns the bridge of a network, and creates it if it is missing.
+    pub(super) async fn bridge(&self, network: Network) -> Result<Option<Arc<Bridge>>, Error> {
+        let cached = match network {
+            Network::Open => &self.open,
+            Network::Internal => &self.internal,
+            Network::Loopback => return Ok(None),
+        };
+        let mut known = cached.bridge.lock().await;
+        if !known.as_ref().is_some_and(|bridge| bridge.exists()) {
+            let (name, pool) = (cached.name.clone(), self.pool);
+            let bridge = blocking(&self.tasks, move || Bridge::open(&name, pool));
+            let bridge = bridge.await.map_err(start_error)?;
+            let reaches_outside = network == Network::Open;
+            forwarding::set_up(&bridge, reaches_outside)
+                .await
+                .map_err(start_error)?;
+            self.firewall
+                .block_host_access(bridge.name(), Some(bridge.gateway().into()))
+                .await;
+            *known = Some(Arc::new(bridge));
+        }
+        Ok(known.clone())
+    }
+}

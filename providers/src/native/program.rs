@@ -1,0 +1,162 @@
+//! Starts the program of a function in a container, whatever its contract.
+
+use std::sync::Arc;
+
+use container::{Limits, Program, Started, WritablePaths};
+use images::{Config, Image};
+use protocol::function::{ContainerProvider, Contract};
+use protocol::{Function, Phases};
+use tokio::time::Instant;
+
+use super::background::{DropInBackground, blocking};
+use super::networks::Network;
+use super::spares::{self, Spare};
+use super::{Native, start_error};
+use crate::callers::InstanceToken;
+use crate::containers::{SECRETS_DIR, environment, micros, provider, start_timeout_error};
+use crate::contract::lambda::Server;
+use crate::{Error, LaunchSpec};
+
+/// A program that was started, with what it needs while it runs.
+pub(super) struct StartedProgram {
+    pub(super) started: Started,
+    pub(super) image: Arc<Image>,
+    pub(super) token: Option<InstanceToken>,
+    /// Its Runtime API, if it has the `lambda` contract.
+    pub(super) api: Option<Server>,
+}
+
+pub(super) async fn start(
+    native: &Native,
+    spec: &LaunchSpec,
+    phases: &mut Phases,
+) -> Result<StartedProgram, Error> {
+    let until = Instant::from_std(spec.deadline.instant());
+    let outcome = tokio::time::timeout_at(until, create_and_start(native, spec, phases)).await;
+    outcome.unwrap_or_else(|_| Err(start_timeout_error(phases)))
+}
+
+async fn create_and_start(
+    native: &Native,
+    spec: &LaunchSpec,
+    phases: &mut Phases,
+) -> Result<StartedProgram, Error> {
+    let (setup, function) = (&native.0.setup, &spec.function);
+    let contract = function.contract().unwrap_or(Contract::Http);
+    let (image, pulled) = native.0.images.ensure(provider(function)?).await?;
+    phases.pull = pulled;
+
+    let began = Instant::now();
+    let spare = spares::take(native, Network::of(function), &image).await?;
+    let token = issue_token(native, function, &spare);
+    let api = (contract == Contract::Lambda)
+        .then(|| listen(native, function, &spare))
+        .transpose()?;
+    phases.create = Some(micros(began));
+
+    let began = Instant::now();
+    let variables = api
+        .as_ref()
+        .map(|api| setup.lambda.variables(function, api.address()));
+    let env = environment(
+        spec,
+        contract,
+        token.as_ref(),
+        &variables.unwrap_or_default(),
+    )?;
+    let limits = Limits {
+        memory_bytes: u64::from(function.limits().memory_mb) << 20,
+        cpus: function.limits().cpus,
+        pids_max: setup.settings.pids_max.unsigned_abs(),
+    };
+    let program = program(spec, &image.config, env, limits)?;
+    let tasks = setup.tasks.clone();
+    let started = blocking(&setup.tasks, move || {
+        let started = spare.sandbox.into_inner().start(program, limits);
+        started.map(|started| DropInBackground::new(started, &tasks))
+    });
+    let started = started.await.map_err(start_error)?.into_inner();
+    phases.start = Some(micros(began));
+    Ok(StartedProgram {
+        started,
+        image,
+        token,
+        api,
+    })
+}
+
+fn issue_token(native: &Native, function: &Function, spare: &Spare) -> Option<InstanceToken> {
+    let bridge = spare
+        .bridge
+        .as_ref()
+        .filter(|_| function.sandbox().network)?;
+    let callers = &native.0.setup.callers;
+    let token = callers.issue_container_token(function, bridge.gateway().into())?;
+    token.set_address(spare.sandbox.container().address()?.into());
+    Some(token)
+}
+
+/// As on AWS, the Runtime API is on the container's own loopback interface. So it needs no rule in the firewall.
+fn listen(native: &Native, function: &Function, spare: &Spare) -> Result<Server, Error> {
+    let setup = &native.0.setup;
+    let listener = spare.sandbox.listen().map_err(start_error)?;
+    listener.set_nonblocking(true).map_err(start_error)?;
+    let server = listener.try_into().and_then(|listener| {
+        Server::new(
+            listener,
+            function,
+            &setup.lambda,
+            setup.answer_limits,
+            &setup.stop,
+        )
+    });
+    let server = server.map_err(start_error)?;
+    server.set_instance_address(server.address().ip());
+    Ok(server)
+}
+
+/// Combines the record of a function with the defaults of its image.
+fn program(
+    spec: &LaunchSpec,
+    image: &Config,
+    env: Vec<String>,
+    limits: Limits,
+) -> Result<Program, Error> {
+    let (record, sandbox) = (provider(&spec.function)?, spec.function.sandbox());
+    let working_dir = record
+        .working_directory
+        .clone()
+        .or_else(|| image.working_dir().clone());
+    let files = spec.secrets.files.iter();
+    Ok(Program {
+        args: arguments(record, image),
+        env: image.env().iter().flatten().cloned().chain(env).collect(),
+        working_dir: working_dir.unwrap_or_default(),
+        user: image.user().clone().unwrap_or_default(),
+        capabilities: sandbox.capabilities,
+        reads_stdin: record.contract == Some(Contract::Stdio),
+        read_only_root: sandbox.read_only_root.then(|| WritablePaths {
+            // A function that writes too much gets an error instead of being killed.
+            tmp_bytes: limits.memory_bytes / 2,
+            volumes: image.volumes().clone().unwrap_or_default(),
+        }),
+        secrets_dir: SECRETS_DIR.to_owned(),
+        secret_files: files
+            .map(|(name, value)| (name.clone(), value.expose().to_vec()))
+            .collect(),
+    })
+}
+
+/// Docker's rules: an entry point in the record also replaces the command of the image, and `[""]` stands for none.
+fn arguments(record: &ContainerProvider, image: &Config) -> Vec<String> {
+    let image_entrypoint = image.entrypoint().as_deref().unwrap_or_default();
+    let (entrypoint, command) = match (&record.entrypoint[..], &record.command[..]) {
+        ([], []) => (image_entrypoint, image.cmd().as_deref().unwrap_or_default()),
+        ([], command) => (image_entrypoint, command),
+        both => both,
+    };
+    match entrypoint == [""] {
+        true => command.to_vec(),
+        false => [entrypoint, command].concat(),
+    }
+}

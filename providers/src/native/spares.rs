@@ -1,0 +1,204 @@
+//! Sandboxes that are prepared ahead: a few for each network in use, and one with its image mounted for each image that started
+//! recently. Each serves one instance.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use container::{Bridge, Sandbox};
+use images::Image;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::background::{DropInBackground, blocking};
+use super::networks::Network;
+use super::{Native, lock, start_error};
+use crate::Error;
+
+#[derive(Debug, Default)]
+pub(super) struct Spares {
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    ready: Vec<Spare>,
+    networks: HashSet<Network>,
+    /// What started within [`IN_USE`], latest first, with the time.
+    started: Vec<(Kind, Instant)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Spare {
+    pub(super) sandbox: DropInBackground<Sandbox>,
+    pub(super) bridge: Option<Arc<Bridge>>,
+    kind: Kind,
+}
+
+#[derive(Debug, Clone)]
+struct Kind {
+    network: Network,
+    /// The image that is mounted.
+    image: Option<Arc<Image>>,
+}
+
+/// How long after a start another one of its image is expected.
+const IN_USE: Duration = Duration::from_secs(60);
+/// How often stale spares are replaced, and failed preparations repeated.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Leaves the processors to the start that took a spare, and to its first call.
+const REFILL_DELAY: Duration = Duration::from_millis(10);
+
+impl Spares {
+    /// Keeps spares of this network from now on.
+    pub(super) fn request(&self, network: Network) {
+        lock(&self.state).networks.insert(network);
+        self.changed.notify_one();
+    }
+}
+
+impl State {
+    fn take(&mut self, kind: &Kind) -> Option<Spare> {
+        let fits = |spare: &Spare| spare.kind == *kind && spare.is_usable();
+        let index = self.ready.iter().position(fits)?;
+        Some(self.ready.swap_remove(index))
+    }
+
+    fn record_start(&mut self, kind: Kind, kinds_max: usize) {
+        self.started.retain(|(other, _)| *other != kind);
+        self.started.insert(0, (kind, Instant::now()));
+        self.started.truncate(kinds_max);
+    }
+
+    /// Drops spares that are no longer wanted, and returns one that is missing.
+    fn next_missing(&mut self, sandboxes: usize) -> Option<Kind> {
+        self.started.retain(|(_, at)| at.elapsed() < IN_USE);
+        let plain = self.networks.iter().map(|&network| {
+            (
+                Kind {
+                    network,
+                    image: None,
+                },
+                sandboxes,
+            )
+        });
+        let mounted = self.started.iter().map(|(kind, _)| (kind.clone(), 1));
+        let wanted: Vec<_> = plain.chain(mounted).collect();
+        self.ready.retain(|spare| {
+            spare.is_usable() && wanted.iter().any(|(kind, _)| *kind == spare.kind)
+        });
+        let count = |kind: &Kind| {
+            self.ready
+                .iter()
+                .filter(|spare| spare.kind == *kind)
+                .count()
+        };
+        let missing = wanted
+            .into_iter()
+            .find(|(kind, wanted)| count(kind) < *wanted);
+        missing.map(|(kind, _)| kind)
+    }
+}
+
+impl Spare {
+    fn is_usable(&self) -> bool {
+        !self.sandbox.container().has_exited() && self.bridge.iter().all(|bridge| bridge.exists())
+    }
+
+    async fn prepare(native: &Native, network: Network) -> Result<Self, Error> {
+        let bridge = native.0.networks.bridge(network).await?;
+        let shared = Arc::clone(&native.0);
+        let prepared = blocking(&native.0.setup.tasks, move || {
+            let sandbox = shared
+                .runtime
+                .prepare(bridge.as_deref())
+                .map_err(start_error)?;
+            Ok(Self {
+                sandbox: DropInBackground::new(sandbox, &shared.setup.tasks),
+                bridge,
+                kind: Kind {
+                    network,
+                    image: None,
+                },
+            })
+        });
+        prepared.await
+    }
+
+    async fn mount(mut self, native: &Native, image: Arc<Image>) -> Result<Self, Error> {
+        let mounted = blocking(&native.0.setup.tasks, move || {
+            self.sandbox.mount(&image.layers).map_err(start_error)?;
+            self.kind.image = Some(image);
+            Ok(self)
+        });
+        mounted.await
+    }
+}
+
+impl PartialEq for Kind {
+    fn eq(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|kind| kind.image.as_ref().map(|image| &image.id));
+        self.network == other.network && own == others
+    }
+}
+
+/// Returns a sandbox with the image mounted, and does now what was not done ahead.
+pub(super) async fn take(
+    native: &Native,
+    network: Network,
+    image: &Arc<Image>,
+) -> Result<Spare, Error> {
+    let spares = &native.0.spares;
+    let [mounted, plain] = [Some(Arc::clone(image)), None].map(|image| Kind { network, image });
+    let found = {
+        let mut state = lock(&spares.state);
+        state.record_start(
+            mounted.clone(),
+            native.0.setup.containers.spare_containers_max,
+        );
+        state.take(&mounted).or_else(|| state.take(&plain))
+    };
+    spares.request(network);
+    let spare = match found {
+        Some(spare) if spare.kind == mounted => return Ok(spare),
+        Some(spare) => spare,
+        None => Spare::prepare(native, network).await?,
+    };
+    spare.mount(native, Arc::clone(image)).await
+}
+
+/// Keeps the spares complete until the node stops, and removes them then.
+pub(super) async fn maintain(native: Native) {
+    let spares = &native.0.spares;
+    let mut resolv_conf = container::resolv_conf();
+    let refills = async {
+        loop {
+            let _ = tokio::time::timeout(CHECK_INTERVAL, spares.changed.notified()).await;
+            tokio::time::sleep(REFILL_DELAY).await;
+            // Each spare has a copy of the name servers, which change when a laptop changes its network.
+            if std::mem::replace(&mut resolv_conf, container::resolv_conf()) != resolv_conf {
+                lock(&spares.state).ready.clear();
+            }
+            if let Err(error) = refill(&native).await {
+                // The next start meets the same error, and reports it.
+                tracing::debug!(%error, "spare sandbox not prepared");
+            }
+        }
+    };
+    native.0.setup.stop.run_until_cancelled(refills).await;
+    *lock(&spares.state) = State::default();
+}
+
+async fn refill(native: &Native) -> Result<(), Error> {
+    let state = &native.0.spares.state;
+    let next_missing = || lock(state).next_missing(native.0.setup.containers.spare_sandboxes);
+    while let Some(kind) = next_missing() {
+        let mut spare = Spare::prepare(native, kind.network).await?;
+        if let Some(image) = kind.image {
+            spare = spare.mount(native, image).await?;
+        }
+        lock(state).ready.push(spare);
+    }
+    Ok(())
+}

@@ -20,7 +20,8 @@ const COMPANIONS: [(&str, &str); 4] = [
 ];
 
 /// Files of the Debian package, with their modes.
-const INSTALLED: [(&str, u32); 11] = [
+const INSTALLED: [(&str, u32); 12] = [
+    ("usr/share/hearth/native.conf", 0o644),
     ("usr/bin/hearth", 0o755),
     ("usr/lib/systemd/system/hearth.service", 0o644),
     ("etc/hearth/node.toml", 0o644),
@@ -35,7 +36,7 @@ const INSTALLED: [(&str, u32); 11] = [
 ];
 
 /// Files of the tarball.
-const PACKED: [&str; 11] = [
+const PACKED: [&str; 12] = [
     "bin/hearth",
     "LICENSE",
     "README.md",
@@ -43,6 +44,7 @@ const PACKED: [&str; 11] = [
     "third-party-licenses.txt",
     "node.toml",
     "hearth.service",
+    "native.conf",
     "man/hearth.1",
     "completions/hearth.bash",
     "completions/_hearth",

@@ -193,7 +193,9 @@ pub(super) fn shed(why: ShedReason, registered: &Registered) -> Failure {
         }
         ShedReason::NoSite => {
             let message = match Kind::of(function) {
-                Kind::Container => "no reachable node has a container engine",
+                Kind::Container => {
+                    "no reachable node has a container engine or the native runtime: start Docker or Podman, or see \"containers run in\" in a node's log"
+                }
                 Kind::Process => {
                     "no reachable node may run functions of type process (--allow-process)"
                 }

@@ -164,9 +164,11 @@ impl Engine {
 
     /// Removes all containers and networks of a cluster. Ignores errors, as it runs at the end of a test.
     pub fn remove_all(&self, cluster: &str) {
-        let label = format!("label=hearth.cluster={cluster}");
-        let containers = self.list(&["ps", "--all", "--quiet", "--filter", &label]);
-        self.run(&["rm", "--force"], &containers);
+        for label in ["hearth.cluster", "hearth.sandbox.cluster"] {
+            let filter = format!("label={label}={cluster}");
+            let containers = self.list(&["ps", "--all", "--quiet", "--filter", &filter]);
+            self.run(&["rm", "--force"], &containers);
+        }
         let networks = self.list(&[
             "network",
             "ls",

@@ -319,6 +319,14 @@ impl Launch {
                 .arg(file),
             None => command.args(["--auth", "off"]),
         };
+        // Each spare of an engine costs the suite a start of a container.
+        if !self
+            .env
+            .iter()
+            .any(|(name, _)| name == "HEARTH_CONTAINERS__RUNTIME")
+        {
+            command.env("HEARTH_CONTAINERS__SPARE_SANDBOXES", "0");
+        }
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command
     }

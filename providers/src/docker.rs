@@ -21,6 +21,7 @@ mod network;
 mod reach;
 pub(crate) mod registry;
 mod run;
+mod sandbox;
 mod watch;
 
 use std::collections::{BTreeMap, HashSet};
@@ -42,6 +43,7 @@ use self::instances::{Instances, RunningContainer};
 use self::name::labels;
 use self::network::Networks;
 use self::reach::EngineLocation;
+use self::sandbox::Spares;
 use crate::containers::firewall::Firewall;
 use crate::watchers::Watchers;
 use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
@@ -65,6 +67,7 @@ struct Shared {
     networks: Networks,
     engine_location: EngineLocation,
     instances: Instances,
+    spares: Spares,
     watchers: Watchers,
 }
 
@@ -79,6 +82,7 @@ impl Docker {
             networks: Networks::new(&setup.settings.network, &setup.cluster, firewall),
             engine_location: EngineLocation::default(),
             instances: Instances::default(),
+            spares: Spares::default(),
             watchers: Watchers::default(),
             setup,
         };
@@ -88,6 +92,8 @@ impl Docker {
         docker.spawn(watch::monitor(docker.clone()));
         docker.spawn(watch::follow_events(docker.clone()));
         docker.spawn(image::maintain_images(docker.clone()));
+        let spares = sandbox::maintain_spares(docker.clone());
+        docker.shared.setup.tasks.spawn(spares);
         docker
     }
 
@@ -121,6 +127,14 @@ impl Docker {
 
     async fn remove_by_force(&self, id_or_name: &str) -> Result<(), Error> {
         leftovers::remove_by_force(&self.shared.engine, id_or_name).await
+    }
+
+    async fn remove_orphaned_sandboxes(&self) {
+        let shared = &self.shared;
+        let is_owned = |name: &str| shared.instances.sandboxes().contains(name);
+        if let Err(error) = sandbox::remove_orphans(&shared.engine, &shared.setup, is_owned).await {
+            tracing::debug!(%error, "unused network sandboxes could not be removed yet");
+        }
     }
 
     fn found_instance(&self, container: ContainerSummary) -> Option<FoundInstance> {
@@ -178,6 +192,9 @@ impl Launch for Docker {
             tracing::debug!(instance = %id, %error, "container not thawed before its stop");
         }
         self.remove(id.as_str()).await?;
+        if up.is_none() {
+            self.remove_orphaned_sandboxes().await;
+        }
         if up.is_none() && !self.shared.setup.secrets.names().is_empty() {
             // An earlier incarnation started it; `list` removes the secret files that it left.
             self.list().await?;

@@ -8,10 +8,14 @@ mod callers;
 mod elsewhere;
 #[path = "support/engine.rs"]
 mod engine;
+#[path = "docker/freezing.rs"]
+mod freezing;
 #[path = "support/mock_engine.rs"]
 mod mock_engine;
 #[path = "support/program.rs"]
 mod program;
+#[path = "docker/sandboxes.rs"]
+mod sandboxes;
 #[path = "docker/starts.rs"]
 mod starts;
 

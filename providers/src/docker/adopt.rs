@@ -11,6 +11,7 @@ use protocol::{Function, SecretUse};
 use super::launch::{NotRunning, check_running, inspect, networks};
 use super::name::labels;
 use super::reach::{self, PortCheck, Route};
+use super::sandbox::{self, Sandbox};
 use super::{Docker, freeze, logs};
 use crate::callers::InstanceToken;
 use crate::containers::port;
@@ -60,6 +61,15 @@ async fn inspect_running(
     freeze::thaw_cgroup(&inspected).await;
     if let Err(NotRunning(why)) = check_running(&inspected) {
         return Err(Error::StartFailed { why });
+    }
+    let name = inspected
+        .name
+        .as_deref()
+        .map(|it| it.trim_start_matches('/'));
+    if let Some(sandbox) =
+        sandbox::name_of(&inspected).and_then(|it| Sandbox::own(docker, it, name))
+    {
+        docker.shared.instances.set_sandbox(&found.id, sandbox);
     }
     let port = port_of(&inspected).unwrap_or_else(|| port(function));
     let route = route(docker, found, function, &inspected).await?;

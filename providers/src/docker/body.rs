@@ -25,6 +25,8 @@ pub(super) struct ContainerParameters<'a> {
     pub(super) image: String,
     /// The id of its network, or `none`.
     pub(super) network: String,
+    /// The name of a sandbox on that network, whose namespace it joins.
+    pub(super) sandbox: Option<&'a str>,
     /// Where its port is published, if it is.
     pub(super) published: Option<SocketAddr>,
     /// The token with which it calls the node.
@@ -54,6 +56,13 @@ pub(super) fn body(
         parameters.instance_token,
         &parameters.variables,
     )?;
+    let setup = &docker.shared.setup;
+    let mut labels = name::container_labels(setup, (function, spec.key), contract, port);
+    let mut network = parameters.network;
+    if let Some(sandbox) = parameters.sandbox {
+        labels.insert(name::labels::SANDBOX.to_owned(), sandbox.to_owned());
+        network = format!("container:{sandbox}");
+    }
     let is_stdio = contract == Contract::Stdio;
     Ok(ContainerCreateBody {
         image: Some(parameters.image),
@@ -61,12 +70,7 @@ pub(super) fn body(
         cmd: (!container.command.is_empty()).then(|| container.command.clone()),
         working_dir: container.working_directory.clone(),
         env: Some(env),
-        labels: Some(name::container_labels(
-            &docker.shared.setup,
-            (function, spec.key),
-            contract,
-            port,
-        )),
+        labels: Some(labels),
         exposed_ports: parameters.published.map(|_| vec![reach::port_name(port)]),
         open_stdin: Some(is_stdio),
         stdin_once: Some(is_stdio),
@@ -76,7 +80,7 @@ pub(super) fn body(
         host_config: Some(HostConfig {
             mounts: parameters.secrets.map(|dir| vec![mount(dir)]),
             port_bindings: parameters.published.map(|at| reach::bindings(port, at)),
-            ..host_config(docker, function, contract, parameters.network)
+            ..host_config(docker, function, contract, network)
         }),
         ..ContainerCreateBody::default()
     })

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use protocol::InstanceId;
 
 use super::freeze::Freezer;
+use super::sandbox::Sandbox;
 use crate::Error;
 use crate::callers::InstanceToken;
 use crate::containers::firewall::FirewallRule;
@@ -20,6 +21,8 @@ pub(super) struct Instances {
     up: Mutex<HashMap<InstanceId, RunningContainer>>,
     /// Names of the containers whose `start` or `run` is in progress.
     starting: Mutex<HashSet<String>>,
+    /// Names of the network sandboxes that this process owns, spares included.
+    sandboxes: Mutex<HashSet<String>>,
 }
 
 /// A container that is up.
@@ -36,6 +39,8 @@ pub(super) struct RunningContainer {
     /// The firewall rule that lets it reach its Runtime API.
     firewall_rule: Option<FirewallRule>,
     pub(super) freezer: Freezer,
+    /// The network sandbox that it has joined.
+    sandbox: Option<Sandbox>,
 }
 
 impl Instances {
@@ -59,6 +64,21 @@ impl Instances {
             up.secrets = secrets;
             up.firewall_rule = firewall_rule;
         }
+    }
+
+    /// Keeps a network sandbox until its container has exited.
+    pub(super) fn set_sandbox(&self, id: &InstanceId, sandbox: Sandbox) {
+        if let Some(up) = self.up().get_mut(id) {
+            up.sandbox = Some(sandbox);
+        }
+    }
+
+    /// The id and the name of the container that has joined a network sandbox.
+    pub(super) fn user_of(&self, sandbox: &str) -> Option<(InstanceId, String)> {
+        self.up().iter().find_map(|(id, up)| {
+            let joined = up.sandbox.as_ref().filter(|it| it.name == sandbox)?;
+            Some((id.clone(), joined.user.clone()?))
+        })
     }
 
     /// Records where lines about the end of a container go.
@@ -90,6 +110,16 @@ impl Instances {
     pub(super) fn freezer(&self, id: &InstanceId) -> Result<Freezer, Error> {
         let freezer = self.up().get(id).map(|up| up.freezer.clone());
         freezer.ok_or_else(|| Error::unreachable("the instance is gone"))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.up().is_empty()
+    }
+
+    pub(super) fn sandboxes(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.sandboxes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn up(&self) -> MutexGuard<'_, HashMap<InstanceId, RunningContainer>> {

@@ -15,7 +15,7 @@ use super::body::{ContainerParameters, body};
 use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
-use super::{Docker, image, lambda, logs, name};
+use super::{Docker, image, lambda, logs, name, sandbox};
 use crate::containers::{PORT_DEFAULT, micros, port, start_failed, start_timeout_error};
 use crate::contract::exit::out_of_memory;
 use crate::contract::lambda::Server;
@@ -37,6 +37,7 @@ pub(super) struct Created {
     pub(super) api: Option<Server>,
     /// How the node connects to it; none if it never does.
     route: Option<Route>,
+    has_sandbox: bool,
 }
 
 /// How often to check whether a container that is not ready yet still runs.
@@ -63,7 +64,7 @@ async fn start_until(
     let running = Arc::new(RunningInvocations::default());
     let mut attempt = 1;
     let mut created = loop {
-        let created = create(docker, spec, contract, phases).await?;
+        let created = create(docker, spec, contract, attempt, phases).await?;
         let began = Instant::now();
         logs::capture_from_start(docker, &spec.function, &created.id, &running).await?;
         if let Some(created) = start_created(docker, spec, created, attempt).await? {
@@ -103,11 +104,12 @@ async fn start_until(
     })
 }
 
-/// Creates a container. Pulls a missing image and creates a missing network.
+/// Creates a container. Pulls a missing image and creates a missing network. Only the first attempt takes a spare sandbox.
 pub(super) async fn create(
     docker: &Docker,
     spec: &LaunchSpec,
     contract: Contract,
+    attempt: u32,
     phases: &mut Phases,
 ) -> Result<Created, Error> {
     let shared = &docker.shared;
@@ -119,7 +121,7 @@ pub(super) async fn create(
     let files = &spec.secrets.files;
     guard.secrets = shared.setup.secrets.make(&name, files, Readers::Any)?;
     let mut is_retry = false;
-    let (id, instance_token, api, route) = loop {
+    let (id, instance_token, api, route, sandbox) = loop {
         let network = network(docker, spec, contract, &image).await?;
         let callers = &shared.setup.callers;
         let gateway = network.caller_gateway;
@@ -137,9 +139,15 @@ pub(super) async fn create(
             Some(Route::Loopback) => Some(reach::free_port()?),
             Some(Route::Bridge(_)) | None => None,
         };
+        // Without a local bridge it needs a published port, which a running sandbox cannot get.
+        let sandbox = match network.bridge.is_some() && attempt == 1 && !is_retry {
+            true => shared.spares.take(&network.id, &name).await,
+            false => None,
+        };
         let parameters = ContainerParameters {
             image: image.clone(),
             network: network.id.clone(),
+            sandbox: sandbox.as_ref().map(|it| it.name.as_str()),
             published,
             instance_token: instance_token.as_ref(),
             secrets: guard.secrets.as_ref(),
@@ -155,7 +163,7 @@ pub(super) async fn create(
         let (created, firewall_rule) = tokio::join!(call, opened);
         guard.firewall_rule = firewall_rule?;
         match created {
-            Ok(created) => break (created.id, instance_token, api, network.route),
+            Ok(created) => break (created.id, instance_token, api, network.route, sandbox),
             // Someone else removed the image or the network.
             Err(CallError::Answered {
                 status: 404,
@@ -166,6 +174,7 @@ pub(super) async fn create(
                 shared.networks.forget().await;
                 image = image::find_again(docker, &spec.function, &image).await?;
             }
+            Err(CallError::Answered { .. }) if sandbox.is_some() => is_retry = true,
             Err(CallError::Answered { message, .. }) => {
                 return Err(start_failed(&spec.function, &message, ""));
             }
@@ -177,17 +186,22 @@ pub(super) async fn create(
         why: format!("the engine named the container {id:?}"),
     })?;
     let end = guard.created(&id, instance_token);
+    let has_sandbox = sandbox.is_some();
+    if let Some(sandbox) = sandbox {
+        shared.instances.set_sandbox(&id, sandbox);
+    }
     Ok(Created {
         id,
         guard,
         end,
         api,
         route,
+        has_sandbox,
     })
 }
 
 /// Starts a created container. Removes it and returns `None` if another attempt may succeed: its network was removed meanwhile,
-/// or another process took the port at which it is published.
+/// its sandbox may have exited, or another process took the port at which it is published.
 pub(super) async fn start_created(
     docker: &Docker,
     spec: &LaunchSpec,
@@ -215,7 +229,7 @@ pub(super) async fn start_created(
     let port_taken_texts = ["already in use", "already allocated"];
     let is_port_taken = created.route == Some(Route::Loopback)
         && port_taken_texts.iter().any(|text| message.contains(text));
-    if (is_network_gone || is_port_taken) && attempt < STARTS_MAX {
+    if (is_network_gone || is_port_taken || created.has_sandbox) && attempt < STARTS_MAX {
         tracing::debug!(function = %spec.function.function_id, attempt, message, "starting a container again");
         return Ok(None);
     }
@@ -285,16 +299,27 @@ pub(super) async fn wait_for_exit(docker: &Docker, id: &InstanceId) -> String {
     }
 }
 
+/// Inspects a container. The network settings are those of its sandbox, if it has one that still exists.
 pub(super) async fn inspect(
     docker: &Docker,
     id: &InstanceId,
 ) -> Result<ContainerInspectResponse, Error> {
-    match docker.shared.engine.inspect(id.as_str()).await {
-        Err(CallError::Answered { status: 404, .. }) => Err(Error::StartFailed {
-            why: "the container is gone".into(),
-        }),
-        outcome => Ok(outcome?),
+    let engine = &docker.shared.engine;
+    let mut inspected = match engine.inspect(id.as_str()).await {
+        Err(CallError::Answered { status: 404, .. }) => {
+            return Err(Error::StartFailed {
+                why: "the container is gone".into(),
+            });
+        }
+        outcome => outcome?,
+    };
+    if let Some(sandbox) = sandbox::name_of(&inspected) {
+        inspected.network_settings = match engine.inspect(sandbox).await {
+            Err(CallError::Answered { status: 404, .. }) => None,
+            outcome => outcome?.network_settings,
+        };
     }
+    Ok(inspected)
 }
 
 pub(super) struct NotRunning(pub(super) String);

@@ -6,10 +6,10 @@ use bollard::models::ContainerSummary;
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptionsBuilder};
 use futures_util::future::join_all;
 
-use super::Setup;
 use super::engine::{CallError, Engine};
 use super::freeze::thaw_inherited;
 use super::name::labels;
+use super::{Setup, sandbox};
 use crate::Error;
 
 /// Makes one attempt to remove this node's containers from the engine, for a node that now uses the native runtime. Does nothing
@@ -27,6 +27,7 @@ pub async fn remove_leftovers(setup: Setup) {
             remove_by_force(&engine, id).await
         }))
         .await;
+        sandbox::remove_orphans(&engine, &setup, |_| false).await?;
         removed.into_iter().collect::<Result<(), Error>>()
     };
     if let Some(Err(error)) = setup.stop.run_until_cancelled(removal).await {
@@ -36,10 +37,19 @@ pub async fn remove_leftovers(setup: Setup) {
 
 /// Lists the containers of this node, in any state.
 pub(super) async fn list(engine: &Engine, setup: &Setup) -> Result<Vec<ContainerSummary>, Error> {
-    let labels = vec![
-        format!("{}={}", labels::CLUSTER, setup.cluster),
-        format!("{}={}", labels::NODE, setup.node),
+    let labels = [
+        (labels::CLUSTER, setup.cluster.as_str()),
+        (labels::NODE, setup.node.as_str()),
     ];
+    list_labelled(engine, labels).await
+}
+
+/// Lists the containers that have both labels, in any state.
+pub(super) async fn list_labelled(
+    engine: &Engine,
+    labels: [(&str, &str); 2],
+) -> Result<Vec<ContainerSummary>, Error> {
+    let labels = Vec::from(labels.map(|(name, value)| format!("{name}={value}")));
     let options = ListContainersOptionsBuilder::new()
         .all(true)
         .filters(&HashMap::from([("label", labels)]))

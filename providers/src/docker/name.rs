@@ -20,6 +20,11 @@ pub(super) mod labels {
     pub(in crate::docker) const CONTRACT: &str = "hearth.contract";
     pub(in crate::docker) const CONCURRENCY: &str = "hearth.concurrency";
     pub(in crate::docker) const PORT: &str = "hearth.port";
+    /// The name of the network sandbox that the container has joined.
+    pub(in crate::docker) const SANDBOX: &str = "hearth.sandbox";
+    /// On a network sandbox: its cluster and its node.
+    pub(in crate::docker) const SANDBOX_CLUSTER: &str = "hearth.sandbox.cluster";
+    pub(in crate::docker) const SANDBOX_NODE: &str = "hearth.sandbox.node";
     /// On a network: the name of its bridge, if no other bridge has it.
     pub(in crate::docker) const BRIDGE: &str = "hearth.bridge";
 }
@@ -33,6 +38,11 @@ pub(super) fn container(setup: &Setup, spec: &LaunchSpec) -> String {
 /// A new name for a container that only tests where ports are published.
 pub(super) fn port_check(setup: &Setup) -> String {
     unique_name(setup, "port")
+}
+
+/// A new name for a network sandbox.
+pub(super) fn sandbox(setup: &Setup) -> String {
+    unique_name(setup, "sandbox")
 }
 
 fn unique_name(setup: &Setup, part: &str) -> String {

@@ -70,7 +70,7 @@ async fn start(
 ) -> Result<(Created, AttachContainerResults), Error> {
     let mut attempt = 1;
     loop {
-        let created = launch::create(docker, spec, Contract::Stdio, phases).await?;
+        let created = launch::create(docker, spec, Contract::Stdio, attempt, phases).await?;
         let began = Instant::now();
         let options = AttachContainerOptionsBuilder::new()
             .stream(true)

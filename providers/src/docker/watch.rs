@@ -44,6 +44,9 @@ pub(super) async fn monitor(docker: Docker) {
                         "the container engine that docker uses is not available to this node, which uses another one"
                     );
                 }
+                if before == State::Down {
+                    docker.shared.spares.clear();
+                }
                 docker.shared.networks.forget().await;
                 docker.shared.engine_location.forget().await;
                 docker.shared.setup.callers.forget_failures();
@@ -142,6 +145,10 @@ fn handle_event(docker: &Docker, event: &EventMessage) {
     }
     let Some(actor) = &event.actor else { return };
     let attributes = actor.attributes.as_ref();
+    let name = attributes.and_then(|attributes| attributes.get("name"));
+    if let Some(name) = name.filter(|_| action == "die") {
+        handle_sandbox_exit(docker, name);
+    }
     let is_ours = attributes.is_some_and(|attributes| {
         attributes.get(labels::CLUSTER) == Some(&docker.shared.setup.cluster)
             && attributes.get(labels::NODE).map(String::as_str)
@@ -154,7 +161,6 @@ fn handle_event(docker: &Docker, event: &EventMessage) {
     let (true, Some(id)) = (is_ours, id) else {
         return;
     };
-    let name = attributes.and_then(|attributes| attributes.get("name"));
     match action {
         "oom" => {
             if let Some(end) = docker.shared.instances.end(&id) {
@@ -174,6 +180,15 @@ fn handle_event(docker: &Docker, event: &EventMessage) {
             name,
             LossCause::Other("the instance was removed"),
         ),
+    }
+}
+
+/// Does nothing unless the container is a sandbox of this process. The engine disconnects the namespace of one that exits.
+fn handle_sandbox_exit(docker: &Docker, name: &str) {
+    docker.shared.spares.discard(name);
+    if let Some((id, user)) = docker.shared.instances.user_of(name) {
+        let cause = LossCause::Other("the network sandbox of the instance was removed");
+        handle_loss(docker, id, Some(&user), cause);
     }
 }
 

@@ -12,7 +12,7 @@ use super::program::{eventually, invocation, spec};
 use super::{container, http, text};
 
 /// The address and the token in the environment of a function.
-async fn node_environment(
+pub(crate) async fn node_environment(
     launched: &Launched,
     function: &Function,
 ) -> Option<(SocketAddr, String)> {

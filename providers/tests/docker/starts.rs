@@ -10,7 +10,7 @@ use super::engine::Cluster;
 use super::program::{eventually, invocation, spec};
 use super::{container, http, lines, text};
 
-async fn invoke(launched: &Launched, function: &Function, payload: &str) -> String {
+pub(crate) async fn invoke(launched: &Launched, function: &Function, payload: &str) -> String {
     let call = invocation(function, payload);
     let reply = launched.invoke.invoke(function, &call).await.unwrap();
     text(&reply).to_owned()

@@ -18,14 +18,14 @@ use protocol::{Generation, NodeId};
 use providers::docker::{Docker, Setup};
 use providers::{AnswerLimits, Callers, Lambda, Launch, Outputs, SecretDirs};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// The image of the test function.
-pub(crate) const IMAGE: &str = "hearth-providers-test:1";
+pub(crate) const IMAGE: &str = "hearth-providers-test:2";
 
 pub(crate) struct Cluster {
     pub(crate) client: bollard::Docker,
@@ -79,7 +79,16 @@ impl Cluster {
 
     /// Ids of this cluster's containers in whatever state.
     pub(crate) async fn containers(&self) -> Vec<String> {
-        let filters = HashMap::from([("label", vec![format!("hearth.cluster={}", self.id)])]);
+        self.labelled("hearth.cluster").await
+    }
+
+    /// Ids of this cluster's network sandboxes in whatever state.
+    pub(crate) async fn sandboxes(&self) -> Vec<String> {
+        self.labelled("hearth.sandbox.cluster").await
+    }
+
+    async fn labelled(&self, label: &str) -> Vec<String> {
+        let filters = HashMap::from([("label", vec![format!("{label}={}", self.id)])]);
         let options = ListContainersOptionsBuilder::new()
             .all(true)
             .filters(&filters)
@@ -113,7 +122,7 @@ impl Cluster {
     /// Removes what the test made.
     pub(crate) async fn finish(self) {
         self.stop.cancel();
-        for id in self.containers().await {
+        for id in [self.containers().await, self.sandboxes().await].concat() {
             let options = RemoveContainerOptionsBuilder::new().force(true).build();
             let _ = self.client.remove_container(&id, Some(options)).await;
         }
@@ -182,6 +191,44 @@ pub(crate) async fn empty_registry() -> (SocketAddr, JoinSet<()>) {
         }
     });
     (address, serving)
+}
+
+/// A proxy for the engine that hides the process ids of containers, as if they ran on another machine. Returns its URL.
+/// Dropping the tasks closes all connections, as the death of a node does.
+pub(crate) async fn proxy() -> (String, JoinSet<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let url = format!("tcp://{}", listener.local_addr().expect("it is bound"));
+    let mut serving = JoinSet::new();
+    serving.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((client, _)) = listener.accept().await {
+            connections.spawn(relay(client));
+        }
+    });
+    (url, serving)
+}
+
+async fn relay(mut client: TcpStream) -> std::io::Result<()> {
+    let mut engine = UnixStream::connect(host().trim_start_matches("unix://")).await?;
+    client.set_nodelay(true)?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_engine, mut to_engine) = engine.split();
+    let answers = async {
+        let mut bytes = Vec::with_capacity(1 << 16);
+        while from_engine.read_buf(&mut bytes).await? > 0 {
+            if let Some(at) = bytes.windows(6).position(|it| it == b"\"Pid\":") {
+                // Clients ignore a field of another name.
+                bytes[at + 1] = b'_';
+            }
+            to_client.write_all(&bytes).await?;
+            bytes.clear();
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = tokio::io::copy(&mut from_client, &mut to_engine) => ended.map(drop),
+        ended = answers => ended,
+    }
 }
 
 /// Loopback with a port that is free now.

@@ -68,6 +68,7 @@ fn answer(head: &str, body: &str) -> (&'static str, String) {
     match command {
         "headers" => ("200 OK", head.to_owned()),
         "env" => ("200 OK", std::env::vars().map(|(name, value)| format!("{name}={value}\n")).collect()),
+        "read" => ("200 OK", std::fs::read_to_string(rest).expect("the file is text")),
         "pid" => ("200 OK", std::process::id().to_string()),
         "fail" => ("500 Internal Server Error", rest.to_owned()),
         "print" => {

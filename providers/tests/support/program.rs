@@ -12,6 +12,9 @@ use providers::{Launch, LaunchSpec};
 
 /// Compiles the test function once and returns its path.
 pub(crate) fn build() -> PathBuf {
+    // `cargo test` runs tests as threads of one process.
+    static BUILDING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _building = BUILDING.lock();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/function.rs");
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let built = directory.join("function");

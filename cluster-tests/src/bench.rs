@@ -8,14 +8,17 @@ mod cell;
 mod checks;
 mod cold;
 mod cores;
+mod crun;
 mod emit;
 mod footprint;
+mod frozen;
 mod function;
 mod http;
 mod lambda;
 mod load;
 mod loss;
 mod machine;
+mod native;
 mod nginx;
 mod part;
 mod processor_time;
@@ -96,6 +99,14 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&cold::NAMES, async |report| {
         cold::measure(selection, report).await
+    })
+    .await?;
+    run.part(&native::NAMES, async |report| {
+        native::measure(selection, report).await
+    })
+    .await?;
+    run.part(&frozen::NAMES, async |report| {
+        frozen::measure(selection, report).await
     })
     .await?;
     run.part(&loss::NAMES, async |report| {

@@ -123,6 +123,12 @@ impl Record {
         self.set("scaling", "idleSeconds", json!(seconds))
     }
 
+    /// Has its idle instances frozen.
+    #[must_use]
+    pub fn freeze(self) -> Self {
+        self.set("scaling", "freeze", json!(true))
+    }
+
     /// Sets the format of its events.
     #[must_use]
     pub fn event_format(mut self, format: &str) -> Self {

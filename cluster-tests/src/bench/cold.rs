@@ -23,11 +23,15 @@ use crate::sandbox::Sandbox;
 
 const COLD: &str = "cold_start";
 const PLAIN: &str = "cold_start_beside_plain_container";
+const NO_SPARES: &str = "cold_start_no_spares";
 
 /// The rows of this part.
-pub(super) const NAMES: [&str; 2] = [COLD, PLAIN];
+pub(super) const NAMES: [&str; 3] = [COLD, PLAIN, NO_SPARES];
 
-const RUNS: usize = 9;
+pub(super) const RUNS: usize = 11;
+
+/// The pause before each timed call, in which the machine finishes the work of the one before.
+pub(super) const QUIET_TIME: Duration = Duration::from_millis(300);
 
 const FUNCTION: &str = "cold";
 
@@ -61,11 +65,39 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         std::env::var_os("HEARTH_TEST_DOCKER").is_some(),
         "HEARTH_TEST_DOCKER names no engine: scripts/bench.sh starts one and sets it"
     );
+    let mut rows = Vec::new();
+    let at_most = |ratio| Some(Target::RatioAtMost(ratio));
+    if selection.wants_any(&[COLD, PLAIN]) {
+        let [ours, same, plain] = measure_starts(1).await?;
+        rows.push(Row::compared(COLD, ours, same, "ms", at_most(0.6), RUNS));
+        rows.push(Row::compared(PLAIN, ours, plain, "ms", None, RUNS));
+    }
+    if selection.wants(NO_SPARES) {
+        let [ours, same, _] = measure_starts(0).await?;
+        rows.push(Row::compared(
+            NO_SPARES,
+            ours,
+            same,
+            "ms",
+            at_most(1.1),
+            RUNS,
+        ));
+    }
+    rows.into_iter()
+        .filter(|row| selection.wants(&row.name))
+        .for_each(|row| report.row(row));
+    Ok(())
+}
+
+/// The median milliseconds of a node with so many spare sandboxes, and of the engine with each of [`Bodies`].
+async fn measure_starts(spares: usize) -> anyhow::Result<[f64; 3]> {
     let engine = Engine::suite();
     let sandbox = Sandbox::builder()
         .nodes(1)
         .embedded()
         .engine(engine.clone())
+        .env("HEARTH_CONTAINERS__RUNTIME", "engine")
+        .env("HEARTH_CONTAINERS__SPARE_SANDBOXES", &spares.to_string())
         .start()
         .await;
     let node = sandbox.node(0);
@@ -73,36 +105,28 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     let record = Record::container(FUNCTION, "hello").idle_seconds(1);
     sandbox.register(&record).await;
     let mut api = Api::open(&engine).await?;
-    invoke(&node).await?;
+    // The first container has no sandbox, so copies of it are connected to the bridge.
+    invoke(&node, FUNCTION, "cold").await?;
     let bodies = api.bodies(sandbox.id()).await?;
     let (mut ours, mut same, mut plain) = (Vec::new(), Vec::new(), Vec::new());
     for run in 0..RUNS {
-        api.wait_gone(sandbox.id()).await?;
         // The first start warms the engine's caches for the next, so the order rotates.
         for step in 0..3 {
+            api.wait_idle(sandbox.id(), spares).await?;
+            tokio::time::sleep(QUIET_TIME).await;
             match (run + step) % 3 {
-                0 => ours.push(invoke(&node).await?),
+                0 => ours.push(invoke(&node, FUNCTION, "cold").await?),
                 1 => same.push(api.start(&bodies.same).await?),
                 _ => plain.push(api.start(&bodies.plain).await?),
             }
-            api.wait_gone(sandbox.id()).await?;
         }
     }
-    let (ours, same, plain) = (median(ours), median(same), median(plain));
-    let target = Some(Target::RatioAtMost(1.1));
-    let rows = [
-        Row::compared(COLD, ours, same, "ms", target, RUNS),
-        Row::compared(PLAIN, ours, plain, "ms", None, RUNS),
-    ];
-    rows.into_iter()
-        .filter(|row| selection.wants(&row.name))
-        .for_each(|row| report.row(row));
-    Ok(())
+    Ok([ours, same, plain].map(median))
 }
 
-/// Measures one cold invocation in milliseconds, without the time to connect.
-async fn invoke(node: &Node) -> anyhow::Result<f64> {
-    let body = format!(r#"{{"function_name":"{FUNCTION}","payload":{{"name":"bench"}}}}"#);
+/// Measures one invocation in milliseconds, without the time to connect. `expected` is `cold` or `warm`.
+pub(super) async fn invoke(node: &Node, function: &str, expected: &str) -> anyhow::Result<f64> {
+    let body = format!(r#"{{"function_name":"{function}","payload":{{"name":"bench"}}}}"#);
     let subject = Subject::new(node.functions_address(), "/invoke", body.into());
     let mut client = Client::connect(subject.address, None).await?;
     let begun = Instant::now();
@@ -110,8 +134,8 @@ async fn invoke(node: &Node) -> anyhow::Result<f64> {
     let took = begun.elapsed();
     let start = head.headers.get("x-hearth-start");
     ensure!(
-        head.status.is_success() && start.is_some_and(|start| start == "cold"),
-        "a cold invocation was answered {} {start:?}: {}",
+        head.status.is_success() && start.is_some_and(|start| start == expected),
+        "a {expected} invocation was answered {} {start:?}: {}",
         head.status,
         String::from_utf8_lossy(&body)
     );
@@ -143,8 +167,9 @@ impl Api {
 
     /// Builds the engine requests from a running instance of the node.
     async fn bodies(&mut self, cluster: &str) -> anyhow::Result<Bodies> {
-        let ids = self.ids(cluster).await?;
-        let id = ids.first().context("the node has no instance")?;
+        let instances = self.list("hearth.cluster", cluster).await?;
+        let id = instances.first().and_then(|it| it["Id"].as_str());
+        let id = id.context("the node has no instance")?;
         let path = format!("/containers/{id}/json");
         let inspected = self.call(Method::GET, &path, None).await?;
         let (config, host) = (&inspected["Config"], &inspected["HostConfig"]);
@@ -201,31 +226,29 @@ impl Api {
         Ok(())
     }
 
-    /// Waits until the node has no container, so that no removal overlaps with a measurement.
-    async fn wait_gone(&mut self, cluster: &str) -> anyhow::Result<()> {
+    /// Waits until the node has only its spares, so that no removal or preparation overlaps with a measurement.
+    async fn wait_idle(&mut self, cluster: &str, spares: usize) -> anyhow::Result<()> {
         let give_up = Instant::now() + GONE_WITHIN;
         loop {
-            let ids = self.ids(cluster).await?;
-            if ids.is_empty() {
+            let instances = self.list("hearth.cluster", cluster).await?.len();
+            let sandboxes = self.list("hearth.sandbox.cluster", cluster).await?;
+            let states: Vec<_> = sandboxes.iter().map(|it| &it["State"]).collect();
+            if instances == 0 && states == vec!["running"; spares] {
                 return Ok(());
             }
             ensure!(
                 Instant::now() < give_up,
-                "an instance was not removed after its idle time: {ids:?}"
+                "the node has {instances} instances and the sandboxes {states:?}, expected only {spares} spares"
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    async fn ids(&mut self, cluster: &str) -> anyhow::Result<Vec<String>> {
-        // {"label":["hearth.cluster=…"]}, encoded for a URL.
-        let filters = format!("%7B%22label%22%3A%5B%22hearth.cluster%3D{cluster}%22%5D%7D");
+    async fn list(&mut self, label: &str, value: &str) -> anyhow::Result<Vec<Value>> {
+        // {"label":["LABEL=VALUE"]}, encoded for a URL.
+        let filters = format!("%7B%22label%22%3A%5B%22{label}%3D{value}%22%5D%7D");
         let path = format!("/containers/json?all=true&filters={filters}");
         let listed = self.call(Method::GET, &path, None).await?;
-        let containers = listed.as_array().context("the engine listed nothing")?;
-        let ids = containers
-            .iter()
-            .filter_map(|container| container["Id"].as_str());
-        Ok(ids.map(str::to_owned).collect())
+        serde_json::from_value(listed).context("the engine listed nothing")
     }
 }

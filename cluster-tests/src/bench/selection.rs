@@ -5,7 +5,9 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 
 use super::cell::{COMPARISONS, Cell};
-use super::{alias, aws, checks, cold, emit, footprint, lambda, loss, queues, registry, tls};
+use super::{
+    alias, aws, checks, cold, emit, footprint, frozen, lambda, loss, native, queues, registry, tls,
+};
 
 /// The selected rows, and the length of the measurements.
 #[derive(Debug, Clone)]
@@ -93,6 +95,8 @@ pub fn names() -> Vec<String> {
         .chain(&registry::NAMES)
         .chain(&alias::NAMES)
         .chain(&cold::NAMES)
+        .chain(&native::NAMES)
+        .chain(&frozen::NAMES)
         .chain(&loss::NAMES)
         .chain(&footprint::NAMES);
     names_of_loads()

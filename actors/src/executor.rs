@@ -120,6 +120,8 @@ pub(crate) struct Incarnation {
     mailbox: Mailbox<Message>,
     state: State,
     is_listing: HashSet<Kind>,
+    /// Whether `state` knows the functions. A listing that ended before would remove all instances instead of adopting them.
+    has_registry: bool,
     token: CancellationToken,
     _stops_tasks: DropGuard,
 }
@@ -151,6 +153,7 @@ impl Actor for Executor {
             mailbox,
             state,
             is_listing: HashSet::new(),
+            has_registry: false,
             token,
             _stops_tasks: guard,
         })
@@ -244,6 +247,7 @@ impl Incarnation {
                 }
                 let actions = self.state.on_registry(&registry, now, &placement);
                 // With the registry loaded, instances of an earlier generation can be adopted or removed.
+                self.has_registry = true;
                 self.list_all();
                 actions
             }
@@ -310,12 +314,11 @@ impl Incarnation {
     }
 
     fn list(&mut self, kind: Kind) {
-        let is_loaded = self.args.registry.load().is_loaded;
         if let Some(launch) = self
             .args
             .launchers
             .get(kind)
-            .filter(|launch| is_loaded && launch.is_available())
+            .filter(|launch| self.has_registry && launch.is_available())
             && self.is_listing.insert(kind)
         {
             let (launch, actor) = (Arc::clone(launch), self.mailbox.clone());

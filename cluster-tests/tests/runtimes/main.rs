@@ -2,6 +2,7 @@
 
 mod contracts;
 mod environment;
+mod images;
 mod isolation;
 mod leftovers;
 mod lifecycle;

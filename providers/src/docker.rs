@@ -6,6 +6,7 @@
 mod adopt;
 mod body;
 pub(crate) mod credentials;
+mod diagnostics;
 mod discovery;
 pub(crate) mod engine;
 mod freeze;

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ use super::body::{ContainerParameters, body};
 use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
-use super::{Docker, image, lambda, logs, name, sandbox};
+use super::{Docker, diagnostics, image, lambda, logs, name, sandbox};
 use crate::containers::{PORT_DEFAULT, micros, port, start_failed, start_timeout_error};
 use crate::contract::exit::out_of_memory;
 use crate::contract::lambda::Server;
-use crate::contract::ready::{NotReady, wait_ready};
+use crate::contract::ready::{NotReady, wait_ready_in};
 use crate::contract::stdio::describe_exit;
 use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::RunningInvocations;
@@ -268,7 +269,10 @@ async fn wait_until_ready(
         until - (until.saturating_duration_since(Instant::now()) / 8).min(Duration::from_secs(1));
     let ended = wait_for_exit(docker, id);
     let ready = match route {
-        Route::Bridge(_) => wait_ready(address, until, ended).await,
+        Route::Bridge(_) => {
+            let socket = diagnostics::open(&inspected).await;
+            wait_ready_in(socket.as_ref().map(AsFd::as_fd), address, until, ended).await
+        }
         Route::Loopback => reach::wait_published(address, until, ended).await,
     };
     match ready {

@@ -46,7 +46,7 @@ impl Attributes {
         for (key, value) in pax::records(all_headers).ok_or_else(malformed)? {
             match (key, key.strip_prefix("SCHILY.xattr.")) {
                 (_, Some(name)) if is_kept(name) => {
-                    attributes.extended.push((name.into(), value.into()))
+                    attributes.extended.push((name.into(), value.into()));
                 }
                 ("uid", _) => attributes.uid = owner(whole_number(value)?)?,
                 ("gid", _) => attributes.gid = owner(whole_number(value)?)?,

@@ -234,7 +234,7 @@ fn password_and_identity_token_are_exchanged_for_a_token() {
         std::thread::spawn(move || {
             listener
                 .incoming()
-                .for_each(|connection| answer_with_tokens(&connection.unwrap()))
+                .for_each(|connection| answer_with_tokens(&connection.unwrap()));
         });
         let resolve = async |credentials| connect(dir, "1", credentials).await?.resolve().await;
         for valid in [

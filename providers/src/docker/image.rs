@@ -149,7 +149,7 @@ async fn find(docker: &Docker, image: &str, digest: Option<&str>) -> Result<Opti
             .shared
             .images
             .index()
-            .add(digest.unwrap_or(image), id)
+            .add(digest.unwrap_or(image), id);
     }))
 }
 

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use catalog::{Backup, Catalog, Quotas, Reader, Registry};
 
+use crate::calls::CallMeters;
 use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
+use crate::queries::PeerQueries;
 use crate::scaling_report::ScalingReports;
 use crate::view::View;
 
@@ -28,6 +30,10 @@ pub struct Control {
     pub scaling: ScalingReports,
     /// Rate and concurrency limits; `None` for no limits.
     pub quotas: Option<Quotas>,
+    /// Counts the calls of each function.
+    pub calls: Arc<CallMeters>,
+    /// Connects the monitors of the nodes.
+    pub queries: PeerQueries,
     /// Status and diagnostics.
     pub view: View,
 }

@@ -1,5 +1,6 @@
 //! One node's control plane: four actors, the snapshots they publish, and the warm path that reads them.
 
+pub mod calls;
 pub mod control;
 pub mod executor;
 #[cfg(test)]
@@ -8,6 +9,7 @@ mod function_log;
 pub mod images;
 pub mod invoker;
 pub mod output;
+pub mod queries;
 mod registry_cache;
 mod remotes;
 pub mod router;

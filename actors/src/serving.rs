@@ -12,6 +12,7 @@ use protocol::{FunctionId, Space};
 use crate::images::Images;
 use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
+use crate::queries::PeerQueries;
 use crate::scaling_report::ScalingReports;
 
 /// Answers requests of peers.
@@ -21,6 +22,7 @@ pub struct Serving {
     images: Images,
     output: ClusterOutput,
     scaling: ScalingReports,
+    queries: PeerQueries,
 }
 
 impl Serving {
@@ -29,12 +31,14 @@ impl Serving {
         images: Images,
         output: ClusterOutput,
         scaling: ScalingReports,
+        queries: PeerQueries,
     ) -> Self {
         Self {
             invoker,
             images,
             output,
             scaling,
+            queries,
         }
     }
 }
@@ -51,6 +55,10 @@ impl PeerHandler for Serving {
 
     fn scaling(&self, space: &Space, function_id: &FunctionId) -> NodeScaling {
         self.scaling.read_here(space, function_id)
+    }
+
+    async fn query(&self, query: Bytes) -> Option<Bytes> {
+        self.queries.answer(query).await
     }
 
     async fn logs(

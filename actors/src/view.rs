@@ -12,6 +12,7 @@ use protocol::{FunctionId, Generation, InstanceKey, NodeId, Space, api};
 use tokio::sync::watch;
 
 use crate::executor::Pools;
+use crate::executor::pool::PoolStatus;
 use crate::invoker::Invoker;
 use crate::router::{Announcer, RouteTable};
 use crate::supervisor::actor_table::{Depths, Name};
@@ -101,6 +102,21 @@ impl View {
             store_staleness_seconds: self.parts.store.staleness().as_secs_f64(),
             nodes,
         }
+    }
+
+    /// The pools of this node that have instances, with their functions.
+    pub fn running_pools(&self) -> Vec<(Arc<protocol::Function>, PoolStatus)> {
+        let pools = self.parts.pools.get();
+        let running = pools.pools.values().filter_map(|(pool, registered)| {
+            let status = pool.pool()?.status();
+            (status.open > 0).then(|| (Arc::clone(&registered.function), status))
+        });
+        running.collect()
+    }
+
+    /// The time since the store last answered; zero while it is reachable.
+    pub fn store_staleness(&self) -> std::time::Duration {
+        self.parts.store.staleness()
     }
 
     /// The node's actors.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 /// Our crates from left to right: each may depend on those in earlier groups, but not on those in its own.
-const GROUPS: [&[&str]; 9] = [
+const GROUPS: [&[&str]; 10] = [
     &["protocol"],
     &["config"],
     &["vault", "images", "container"],
@@ -22,6 +22,7 @@ const GROUPS: [&[&str]; 9] = [
     &["catalog"],
     &["actors"],
     &["events"],
+    &["monitor"],
     &["gateway"],
     &["hearth"],
 ];

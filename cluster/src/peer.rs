@@ -89,6 +89,12 @@ pub trait PeerClient: Send + Sync + fmt::Debug + 'static {
         deadline: Deadline,
     ) -> Result<NodeScaling, Error>;
 
+    /// Sends a query to the peer's monitor, and returns its answer.
+    ///
+    /// # Errors
+    /// When no response came, or the peer's version does not know the query.
+    async fn query(&self, peer: &Peer, query: Bytes, deadline: Deadline) -> Result<Bytes, Error>;
+
     /// Reads the output of a function's instances on the peer, one JSON object per line; with `follow` until dropped.
     ///
     /// # Errors
@@ -113,6 +119,9 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
 
     /// Reports how this node scales a function.
     fn scaling(&self, space: &Space, function_id: &FunctionId) -> NodeScaling;
+
+    /// Answers a query of a peer's monitor; `None` if it is unknown.
+    async fn query(&self, query: Bytes) -> Option<Bytes>;
 
     /// Returns the output of a function's instances on this node.
     async fn logs(

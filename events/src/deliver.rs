@@ -22,6 +22,7 @@ use queue::{Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased,
 use crate::content;
 use crate::destinations::{self, CompletionEvent, CompletionNotice};
 use crate::emit::Emitter;
+use crate::event_log::StepKind;
 use crate::executions::deliver as executions;
 
 /// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
@@ -74,6 +75,8 @@ impl Invocations {
         let request = permitted.and_then(|()| self.request(delivery, event, &function));
         let outcome = match request {
             Ok(request) => {
+                let started = StepKind::Started(request.id.clone());
+                self.emitter.event_log().record(event, delivery, started);
                 self.emitter.invoking(space, function_id, event);
                 let outcome = self.emitter.node().invoke(request).await;
                 let outcome = outcome.map_err(|failed| failed.failure);
@@ -83,6 +86,9 @@ impl Invocations {
         };
         match &outcome {
             Ok(completed) => {
+                self.emitter
+                    .event_log()
+                    .record(event, delivery, StepKind::Delivered);
                 let result = completed.reply.body.expect_whole();
                 self.emitter.invoked(space, function_id, event, result);
             }
@@ -300,6 +306,14 @@ impl Deliver for Invocations {
         let delivery = &leased.delivery;
         if let Origin::Execution(id) = delivery.origin {
             return executions::failed(&self.emitter, delivery, id, failure, outcome).await;
+        }
+        let event = match delivery.origin {
+            Origin::End(_) => CompletionNotice::read(delivery).map(|notice| notice.event),
+            _ => read(delivery),
+        };
+        if let Ok(event) = event {
+            let step = StepKind::of_failure(failure, &outcome);
+            self.emitter.event_log().record(&event, delivery, step);
         }
         if !matches!(outcome, Outcome::DeadLetter { .. }) {
             return outcome;

@@ -21,6 +21,7 @@ mod system;
 pub use system::{About, Outcome};
 
 use crate::destinations::Destinations;
+use crate::event_log::{EventLog, Step, StepKind};
 use crate::executions::Executions;
 use crate::node::{Node, loaded};
 use crate::plugins::{EventSubject, Plugins};
@@ -36,6 +37,7 @@ pub struct Emitter {
     plugins: Plugins,
     /// How destinations are notified.
     destinations: Destinations,
+    event_log: EventLog,
     meters: Meters,
 }
 
@@ -89,6 +91,7 @@ impl Emitter {
             system,
             plugins: Plugins::default(),
             destinations,
+            event_log: EventLog::default(),
             meters: Meters {
                 received: custom("gateway_events_received_total"),
                 processed: custom("gateway_events_processed_total"),
@@ -121,6 +124,11 @@ impl Emitter {
     /// The queue of custom events.
     pub fn queue(&self) -> &dyn Queue {
         self.queue.as_ref()
+    }
+
+    /// The last steps of events.
+    pub fn event_log(&self) -> &EventLog {
+        &self.event_log
     }
 
     /// Adds plugins.
@@ -167,11 +175,18 @@ impl Emitter {
         let registry = loaded(self.node())?;
         let mut deliveries = Vec::new();
         let mut unsubscribed = 0;
+        let mut steps = Vec::new();
         for emission in emissions {
             let before = deliveries.len();
             Self::address(&registry, emission, space, path, &mut deliveries);
             emission.check_readers(&registry, &deliveries[before..])?;
-            unsubscribed += u64::from(deliveries.len() == before);
+            let queued = |delivery| Step::of_delivery(emission.event, delivery, StepKind::Queued);
+            steps.extend(deliveries[before..].iter().map(queued));
+            if deliveries.len() == before {
+                unsubscribed += 1;
+                let space = space.cloned().unwrap_or_else(Space::default_space);
+                steps.push(Step::unmatched(emission.event, space));
+            }
         }
         if !deliveries.is_empty()
             && let Err(failure) = self.enqueue(deliveries).await
@@ -179,6 +194,7 @@ impl Emitter {
             self.meters.dropped.increment(count);
             return Err(failure.into());
         }
+        self.event_log.extend(steps);
         if unsubscribed > 0 {
             self.meters.processed.increment(unsubscribed);
         }

@@ -32,7 +32,13 @@ impl Node for actors::Control {
     }
 
     async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
-        self.invoker.invoke(request).await
+        let meter = self.calls.of(&request.space, &request.function_id);
+        let (id, version) = (request.id.clone(), request.version);
+        let outcome = self.invoker.invoke(request).await;
+        if let Some(meter) = meter {
+            meter.record(id, version, &outcome);
+        }
+        outcome
     }
 
     fn quotas(&self) -> Option<&Quotas> {

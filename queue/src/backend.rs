@@ -12,6 +12,7 @@ use protocol::{
 };
 use tokio::time::Instant;
 
+mod backlog;
 mod books;
 mod clock;
 #[cfg(any(test, feature = "test-util"))]
@@ -27,6 +28,7 @@ pub mod limits;
 pub mod memory;
 mod record;
 
+pub use backlog::Backlog;
 pub use books::{Audit, Books, Change, Counters};
 pub use embedded::EmbeddedQueue;
 pub use etcd::EtcdQueue;
@@ -249,6 +251,9 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
 
     /// How many deliveries of a space wait on this node. Cheap.
     fn waiting_of(&self, space: &Space) -> usize;
+
+    /// The deliveries on this node by function, in any order. Visits each delivery, in memory.
+    fn backlogs(&self) -> Vec<Backlog>;
 
     /// Counts what happened to this node's deliveries, and how many are really in the storage. Expensive.
     ///

@@ -20,12 +20,14 @@ use vault::Vault;
 
 use super::actor_table::{ActorTable, Depths, Name};
 use super::{Args, Handle, Supervisor};
+use crate::calls::CallMeters;
 use crate::control::Control;
 use crate::executor::pool_checks::PoolChecks;
 use crate::executor::{self, Budget, Journal, Launchers, Pools};
 use crate::images::Images;
 use crate::invoker::{self, InFlight, Invoker, Propagate};
 use crate::output::ClusterOutput;
+use crate::queries::PeerQueries;
 use crate::registry_cache;
 use crate::remotes::Remotes;
 use crate::router::announce::{Announce, Announcer};
@@ -243,6 +245,11 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         depths,
         handle: handle.clone(),
     });
+    let queries = PeerQueries {
+        routes: routes.reader(),
+        client: Arc::clone(&parts.client),
+        handler: Arc::default(),
+    };
     let scaling = ScalingReports {
         node_name: Arc::clone(&node_name),
         pools: pools.reader(),
@@ -254,6 +261,7 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         images,
         output.clone(),
         scaling.clone(),
+        queries.clone(),
     ));
     let control = Control {
         node_name,
@@ -263,6 +271,8 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         backup,
         output,
         scaling,
+        calls: Arc::new(CallMeters::new(registry.reader())),
+        queries,
         quotas: parts.quotas,
         view,
     };

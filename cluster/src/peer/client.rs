@@ -208,6 +208,19 @@ impl PeerClient for HttpPeerClient {
         frame::read_scaling(peer, &message)
     }
 
+    async fn query(&self, peer: &Peer, query: Bytes, deadline: Deadline) -> Result<Bytes, Error> {
+        let request = || frame::query_request(query.clone());
+        let deadline = Instant::from_std(deadline.instant());
+        let call = self.call(
+            peer,
+            deadline,
+            frame::QUERY_ANSWER_BYTES_MAX,
+            false,
+            request,
+        );
+        Ok(call.await?.0)
+    }
+
     async fn logs(
         &self,
         peer: &Peer,

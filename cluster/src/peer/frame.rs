@@ -29,6 +29,9 @@ pub(super) const SMALL_BYTES_MAX: usize = 64 * 1024;
 /// The largest report on scaling: room for the 10,000 instances that `scaling.max` allows.
 pub(super) const SCALING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The largest answer to a query, which may have a dead letter with its event.
+pub(super) const QUERY_ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
+
 /// The most bytes that a message adds to its payload.
 pub(super) const FRAME_BYTES_MAX: usize = HEAD_BYTES_MAX + 4;
 
@@ -47,6 +50,7 @@ pub(super) enum Operation {
     ResolveImage,
     Logs,
     Scaling,
+    Query,
 }
 
 /// Why a peer did not call its handler.
@@ -96,12 +100,13 @@ pub(super) struct Scaling {
 }
 
 impl Operation {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Invoke,
         Self::Probe,
         Self::ResolveImage,
         Self::Logs,
         Self::Scaling,
+        Self::Query,
     ];
 
     fn name(self) -> &'static str {
@@ -111,11 +116,12 @@ impl Operation {
             Self::ResolveImage => "resolve-image",
             Self::Logs => "logs",
             Self::Scaling => "scaling",
+            Self::Query => "query",
         }
     }
 
     fn uri(self) -> Uri {
-        static URIS: LazyLock<[Uri; 5]> = LazyLock::new(|| {
+        static URIS: LazyLock<[Uri; 6]> = LazyLock::new(|| {
             Operation::ALL.map(|operation| {
                 let path = format!("/peer/v{PROTOCOL_VERSION}/{}", operation.name());
                 path.parse()
@@ -166,6 +172,11 @@ pub(super) fn may_stream(head: &InvokeHead) -> bool {
 /// Builds a request without a payload.
 pub(super) fn small_request<T: Serialize>(operation: Operation, body: &T) -> Request<Message> {
     request(operation, Message::small(body))
+}
+
+/// Builds the request of a query.
+pub(super) fn query_request(query: Bytes) -> Request<Message> {
+    request(Operation::Query, Message::new(query, Bytes::new()))
 }
 
 /// Builds the request of a probe.
@@ -234,6 +245,11 @@ pub(super) fn read_end(trailers: &HeaderMap) -> Option<Result<(), Failure>> {
 /// Builds a response without a payload.
 pub(super) fn small_response<T: Serialize>(body: &T) -> Response<Message> {
     Response::new(Message::small(body))
+}
+
+/// Builds the response to a query.
+pub(super) fn query_response(answer: Bytes) -> Response<Message> {
+    Response::new(Message::new(answer, Bytes::new()))
 }
 
 /// Builds the response to a probe.

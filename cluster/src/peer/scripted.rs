@@ -327,6 +327,10 @@ impl PeerClient for ScriptedPeer {
         })
     }
 
+    async fn query(&self, peer: &Peer, _: Bytes, _: Deadline) -> Result<Bytes, Error> {
+        Err(refused(peer, self.is_known(&peer.id)))
+    }
+
     async fn logs(
         &self,
         peer: &Peer,

@@ -91,6 +91,9 @@ async fn books_balance(queue: &dyn Queue) {
     let stats = queue.stats();
     assert_eq!(audit.held, (stats.waiting + stats.leased) as u64);
     assert_eq!(queue.waiting_of(&Space::default_space()), stats.waiting);
+    let backlogs = queue.backlogs().into_iter();
+    let queued = backlogs.map(|backlog| backlog.waiting + backlog.leased);
+    assert_eq!(queued.sum::<usize>(), stats.waiting + stats.leased);
 }
 
 /// Deliveries of one function.

@@ -21,8 +21,8 @@ use tokio::sync::Semaphore;
 
 use super::limits::count;
 use super::{
-    Audit, Bound, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
+    Audit, Backlog, Bound, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry,
+    Error, Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
 };
 use super::{clock, record};
 
@@ -396,6 +396,10 @@ impl Queue for EmbeddedQueue {
 
     fn stats(&self) -> Stats {
         self.shared.index().stats()
+    }
+
+    fn backlogs(&self) -> Vec<Backlog> {
+        self.shared.index().lease_table.backlogs()
     }
 
     fn waiting_of(&self, space: &Space) -> usize {

@@ -28,8 +28,8 @@ use super::lease_table::{LeasedEntry, micros};
 use super::limits::{count, room};
 use super::record::{self, Put, Record};
 use super::{
-    Audit, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error, Lease,
-    Leased, Limits, Outcome, Permits, Queue, Stats,
+    Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
+    Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
 };
 
 mod audit;
@@ -329,6 +329,10 @@ impl Queue for EtcdQueue {
 
     fn stats(&self) -> Stats {
         self.shared.state().stats()
+    }
+
+    fn backlogs(&self) -> Vec<Backlog> {
+        self.shared.state().held.lease_table.backlogs()
     }
 
     fn waiting_of(&self, space: &Space) -> usize {

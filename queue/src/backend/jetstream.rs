@@ -27,8 +27,8 @@ use super::clock::Clock;
 use super::lease_table::micros;
 use super::limits::count;
 use super::{
-    Audit, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error, FailureDetector,
-    Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
+    Audit, Backlog, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
+    FailureDetector, Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
 };
 use crate::delivery::log_throttle::LogThrottle;
 
@@ -344,6 +344,10 @@ impl Queue for JetStreamQueue {
 
     fn stats(&self) -> Stats {
         self.shared.held().stats()
+    }
+
+    fn backlogs(&self) -> Vec<Backlog> {
+        self.shared.held().lease_table.backlogs()
     }
 
     fn waiting_of(&self, space: &Space) -> usize {

@@ -6,12 +6,12 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use protocol::Space;
 
 use super::fair_queue::{FairQueue, LaneKey, Usage};
-use super::{Bound, Delivery, DeliveryId, Error, Lease, Limits, Permits, Stats};
+use super::{Backlog, Bound, Delivery, DeliveryId, Error, Lease, Limits, Permits, Stats};
 
 /// One delivery. There may be 100,000 of them, so it is small.
 #[derive(Debug)]
@@ -343,6 +343,16 @@ impl<K: Clone> LeaseTable<K> {
     /// The number of waiting deliveries of a space.
     pub(super) fn waiting_of(&self, space: &Space) -> usize {
         self.lanes.waiting_of(space)
+    }
+
+    /// The deliveries that wait or are leased, by function.
+    pub(super) fn backlogs(&self) -> Vec<Backlog> {
+        let is_open = |entry: &&Entry<K>| !matches!(entry.status, Status::Dead(_));
+        Backlog::sum(self.entries.values().filter(is_open).map(|entry| {
+            let LaneKey { space, function_id } = &entry.lane;
+            let since = UNIX_EPOCH + Duration::from_micros(entry.since);
+            (space, function_id, entry.status == Status::Leased, since)
+        }))
     }
 
     /// The size of the table, without dead letters.

@@ -18,8 +18,8 @@ use super::fair_queue::{FairQueue, LaneKey, Usage};
 pub use super::limits::Limits;
 use super::limits::{count, room};
 use super::{
-    Audit, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error, Lease,
-    Leased, Outcome, Permits, Queue, Stats,
+    Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
+    Lease, Leased, Outcome, Permits, Queue, Stats,
 };
 
 /// The metrics of a queue.
@@ -233,6 +233,22 @@ impl Queue for MemoryQueue {
             leased: state.leased.len(),
             dead: 0,
         }
+    }
+
+    fn backlogs(&self) -> Vec<Backlog> {
+        let state = self.state();
+        let paused = state.paused.iter().map(|paused| &paused.waiting);
+        let waiting = state.lanes.items().chain(paused).map(|item| (item, false));
+        let leased = state.leased.values().map(|leased| (&leased.waiting, true));
+        Backlog::sum(waiting.chain(leased).map(|(item, is_leased)| {
+            let delivery = &item.delivery;
+            (
+                &delivery.space,
+                &delivery.function_id,
+                is_leased,
+                delivery.accepted_at,
+            )
+        }))
     }
 
     fn waiting_of(&self, space: &Space) -> usize {

@@ -106,6 +106,10 @@ impl PeerHandler for Scenario {
         }
     }
 
+    async fn query(&self, query: Bytes) -> Option<Bytes> {
+        (query == "known").then(|| "answer".into())
+    }
+
     async fn logs(
         &self,
         _: &Space,
@@ -425,6 +429,15 @@ async fn images_are_resolved() {
             .unwrap(),
         None
     );
+}
+
+#[tokio::test]
+async fn query_is_answered_or_refused() {
+    let pair = Pair::new();
+    let deadline = Deadline::at((Instant::now() + BOUND).into_std());
+    let ask = |query: &'static str| pair.client.query(&pair.peer, query.into(), deadline);
+    assert!(ask("unknown").await.is_err());
+    assert_eq!(ask("known").await.unwrap(), "answer");
 }
 
 #[tokio::test]

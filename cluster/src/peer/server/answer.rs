@@ -48,6 +48,7 @@ async fn perform(
         Operation::ResolveImage => resolve_image(shared, request).await,
         Operation::Logs => logs(shared, request).await,
         Operation::Scaling => scaling(shared, request).await,
+        Operation::Query => query(shared, request).await,
     }
 }
 
@@ -93,6 +94,15 @@ async fn scaling(
     let Scaling { space, function_id } = read_small(&read(request, SMALL_BYTES_MAX).await?)?;
     let report = shared.handler.scaling(&space, &function_id);
     Ok(frame::small_response(&report).map(AnswerBody::Message))
+}
+
+async fn query(
+    shared: &Shared,
+    request: &mut Request<Incoming>,
+) -> Result<Response<AnswerBody>, Refusal> {
+    let query = read(request, SMALL_BYTES_MAX).await?;
+    let answer = shared.handler.query(query).await.ok_or(Refusal::Unknown)?;
+    Ok(frame::query_response(answer).map(AnswerBody::Message))
 }
 
 async fn logs(

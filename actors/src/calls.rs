@@ -1,0 +1,220 @@
+//! Counts the calls of each function on the node where they enter the cluster, until a sampler takes the counts.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use catalog::{Reader, Registry};
+use config::clock::now_ms;
+use protocol::invocation::StartKind;
+use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
+
+use crate::invoker::{Completed, Failed};
+
+pub mod buckets;
+
+/// The most functions that are counted one by one. Further ones share a meter.
+pub const FUNCTIONS_MAX: usize = 1_000;
+/// The most failures that are kept of a function.
+pub const FAILURES_MAX: usize = 20;
+/// The most characters that are kept of a failure's message.
+const MESSAGE_CHARS_MAX: usize = 600;
+
+/// The full name of a function.
+pub type FunctionKey = (Space, FunctionId);
+
+/// The meters of all functions that were called lately.
+#[derive(Debug)]
+pub struct CallMeters {
+    registry: Reader<Registry>,
+    meters: RwLock<HashMap<FunctionKey, Arc<CallMeter>>>,
+    overflow: Arc<CallMeter>,
+}
+
+/// The calls of one function. A successful local call takes no lock here.
+#[derive(Debug)]
+pub struct CallMeter {
+    durations: [AtomicU32; buckets::COUNT],
+    cold_starts: AtomicU32,
+    details: Mutex<CallDetails>,
+}
+
+/// What is counted of failed and of forwarded calls.
+#[derive(Debug, Default)]
+pub struct CallDetails {
+    /// Failed calls.
+    pub errors: u64,
+    /// The last of them, oldest first.
+    pub failures: VecDeque<FailedCall>,
+    /// Forwarded calls, by the name of the peer.
+    pub forwards: BTreeMap<Arc<str>, u64>,
+}
+
+/// The calls of a function since the previous sample.
+#[derive(Debug, Default)]
+pub struct Sample {
+    /// The number of calls in each of the [`buckets`] that has some.
+    pub durations: Vec<(u8, u64)>,
+    /// Calls that waited for a new instance.
+    pub cold_starts: u64,
+    /// Failed and forwarded calls.
+    pub details: CallDetails,
+}
+
+/// A call that failed.
+#[derive(Debug, Clone)]
+pub struct FailedCall {
+    /// When it ended, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Its id.
+    pub invocation: InvocationId,
+    /// The version that was called.
+    pub version: Option<Version>,
+    /// The node where it failed.
+    pub node: String,
+    /// The error's code.
+    pub code: ErrorCode,
+    /// The beginning of the error's message.
+    pub message: String,
+}
+
+impl CallMeters {
+    pub(crate) fn new(registry: Reader<Registry>) -> Self {
+        Self {
+            registry,
+            meters: RwLock::default(),
+            overflow: Arc::default(),
+        }
+    }
+
+    /// The meter of a function; `None` if it is not registered, so that callers cannot invent names.
+    pub fn of(&self, space: &Space, id: &FunctionId) -> Option<Arc<CallMeter>> {
+        let key = (space.clone(), id.clone());
+        {
+            let meters = self.meters.read().unwrap_or_else(PoisonError::into_inner);
+            if let Some(meter) = meters.get(&key) {
+                return Some(Arc::clone(meter));
+            }
+            self.registry.load().function(space, id)?;
+            if meters.len() >= FUNCTIONS_MAX {
+                return Some(Arc::clone(&self.overflow));
+            }
+        }
+        let mut meters = self.meters.write().unwrap_or_else(PoisonError::into_inner);
+        Some(Arc::clone(meters.entry(key).or_default()))
+    }
+
+    /// Takes the counts of all functions that were called since the last time. Those over [`FUNCTIONS_MAX`] have no key.
+    pub fn take(&self) -> Vec<(Option<FunctionKey>, Sample)> {
+        let meters = self.meters.read().unwrap_or_else(PoisonError::into_inner);
+        let named = meters.iter().map(|(key, meter)| (Some(key), meter));
+        named
+            .chain([(None, &self.overflow)])
+            .filter_map(|(key, meter)| meter.take().map(|sample| (key.cloned(), sample)))
+            .collect()
+    }
+
+    /// Removes the meters that are not wanted, unless a call uses them or their counts were not taken yet.
+    pub fn retain(&self, is_wanted: impl Fn(&FunctionKey) -> bool) {
+        let mut meters = self.meters.write().unwrap_or_else(PoisonError::into_inner);
+        meters.retain(|key, meter| {
+            is_wanted(key) || Arc::strong_count(meter) > 1 || meter.has_calls()
+        });
+    }
+}
+
+impl CallMeter {
+    /// Counts a call that has ended, or whose response has begun to stream.
+    pub fn record(
+        &self,
+        invocation: InvocationId,
+        version: Option<Version>,
+        outcome: &Result<Completed, Box<Failed>>,
+    ) {
+        let failed_call = |node: &str, code, message: &str| FailedCall {
+            at_ms: now_ms(),
+            invocation,
+            version,
+            node: node.to_owned(),
+            code,
+            message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
+        };
+        match outcome {
+            Ok(completed) => {
+                if completed.start == StartKind::Cold {
+                    self.cold_starts.fetch_add(1, Relaxed);
+                }
+                if completed.is_forwarded {
+                    self.count_forward(Arc::clone(&completed.node));
+                }
+                // A function that serves HTTP chooses the status for its client.
+                if completed.reply.status >= 500 {
+                    let message = format!("the function answered {}", completed.reply.status);
+                    self.count_failure(failed_call(
+                        &completed.node,
+                        ErrorCode::FunctionFailed,
+                        &message,
+                    ));
+                }
+                self.count_duration(&completed.phases);
+            }
+            Err(failed) => {
+                let failure = &failed.failure;
+                let node = failure.node.as_deref().unwrap_or_default();
+                if failed.is_forwarded {
+                    self.count_forward(node.into());
+                }
+                self.count_failure(failed_call(node, failure.code, &failure.message));
+                self.count_duration(&failed.phases);
+            }
+        }
+    }
+
+    fn count_duration(&self, phases: &Phases) {
+        let micros = phases.total();
+        self.durations[usize::from(buckets::of(micros))].fetch_add(1, Relaxed);
+    }
+
+    fn count_forward(&self, peer: Arc<str>) {
+        *self.details().forwards.entry(peer).or_default() += 1;
+    }
+
+    fn count_failure(&self, call: FailedCall) {
+        let mut details = self.details();
+        details.errors += 1;
+        if details.failures.len() == FAILURES_MAX {
+            details.failures.pop_front();
+        }
+        details.failures.push_back(call);
+    }
+
+    fn has_calls(&self) -> bool {
+        self.durations.iter().any(|count| count.load(Relaxed) > 0)
+    }
+
+    fn take(&self) -> Option<Sample> {
+        self.has_calls().then(|| Sample {
+            details: std::mem::take(&mut self.details()),
+            cold_starts: self.cold_starts.swap(0, Relaxed).into(),
+            durations: (0..)
+                .zip(&self.durations)
+                .map(|(bucket, count)| (bucket, u64::from(count.swap(0, Relaxed))))
+                .filter(|(_, count)| *count > 0)
+                .collect(),
+        })
+    }
+
+    fn details(&self) -> MutexGuard<'_, CallDetails> {
+        self.details.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Default for CallMeter {
+    fn default() -> Self {
+        Self {
+            durations: [const { AtomicU32::new(0) }; buckets::COUNT],
+            cold_starts: AtomicU32::new(0),
+            details: Mutex::default(),
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Carries queries between the monitors of the nodes. Queries and answers are opaque bytes here.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use catalog::Reader;
+use cluster::PeerClient;
+use protocol::Deadline;
+use tokio::time::Instant;
+
+use crate::router::RouteTable;
+
+/// Answers the queries of peers.
+#[async_trait]
+pub trait QueryHandler: Send + Sync {
+    /// Answers one query; `None` if it does not know it.
+    async fn answer(&self, query: Bytes) -> Option<Bytes>;
+}
+
+/// Sends queries to all peers, and passes theirs to a handler; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct PeerQueries {
+    pub(crate) routes: Reader<RouteTable>,
+    pub(crate) client: Arc<dyn PeerClient>,
+    /// Weak, since the handler sends queries as well.
+    pub(crate) handler: Arc<OnceLock<Weak<dyn QueryHandler>>>,
+}
+
+impl PeerQueries {
+    /// Sets the handler, unless there is one. Until then, queries are refused.
+    pub fn set_handler(&self, handler: Weak<dyn QueryHandler>) {
+        self.handler.get_or_init(|| handler);
+    }
+
+    /// Asks all peers at once. Returns the name of each with its answer, or with the reason why it gave none.
+    pub async fn ask_all(
+        &self,
+        query: &Bytes,
+        timeout: Duration,
+    ) -> Vec<(String, Result<Bytes, String>)> {
+        let routes = self.routes.get();
+        let deadline = Deadline::at((Instant::now() + timeout).into_std());
+        let calls = routes.peers.values().map(|route| async move {
+            let answer = self
+                .client
+                .query(&route.peer, query.clone(), deadline)
+                .await;
+            (
+                route.peer.name.clone(),
+                answer.map_err(|error| error.to_string()),
+            )
+        });
+        futures_util::future::join_all(calls).await
+    }
+
+    pub(crate) async fn answer(&self, query: Bytes) -> Option<Bytes> {
+        self.handler.get()?.upgrade()?.answer(query).await
+    }
+}

@@ -1,0 +1,148 @@
+//! The last steps of events on this node, from their arrival to the end of their deliveries, in a ring of fixed size.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use config::clock::now_ms;
+use protocol::{Event, Failure, FunctionId, InvocationId, Space};
+use queue::{Delivery, DeliveryId};
+
+/// The most steps in the ring. A delivery that succeeds at once has three.
+const STEPS_MAX: usize = 8_192;
+/// The most bytes that are kept of each text of a step.
+const TEXT_BYTES_MAX: usize = 256;
+
+/// The last steps of events.
+#[derive(Debug, Default)]
+pub struct EventLog(Mutex<VecDeque<Step>>);
+
+/// Something that happened to an event.
+#[derive(Debug, Clone)]
+pub struct Step {
+    /// When, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The space of the subscriber, or that which the event was sent to.
+    pub space: Space,
+    /// The event's id.
+    pub event_id: Box<str>,
+    /// The event's type.
+    pub event_type: Box<str>,
+    /// The delivery and its function; `None` for an event without subscribers.
+    pub delivery: Option<(DeliveryId, FunctionId)>,
+    /// What happened.
+    pub kind: StepKind,
+}
+
+/// What happened to an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StepKind {
+    /// It was accepted, and no delivery was queued.
+    Unmatched,
+    /// A delivery was queued.
+    Queued,
+    /// An attempt began.
+    Started(InvocationId),
+    /// The function accepted it.
+    Delivered,
+    /// An attempt failed for this reason, and another one follows.
+    Retrying(Box<str>),
+    /// The delivery was given up for this reason.
+    Failed(Box<str>),
+}
+
+impl EventLog {
+    /// The last steps in a space, newest first: those of one event, or of all.
+    pub fn read(&self, space: &Space, event_id: Option<&str>, len_max: usize) -> Vec<Step> {
+        let event_id = event_id.map(truncate);
+        let is_wanted = |step: &&Step| {
+            step.space == *space && event_id.as_ref().is_none_or(|id| *id == step.event_id)
+        };
+        let steps = self.lock();
+        steps
+            .iter()
+            .rev()
+            .filter(is_wanted)
+            .take(len_max)
+            .cloned()
+            .collect()
+    }
+
+    /// Adds a step of a delivery. System events are left out: they would displace the events that they are about.
+    pub(crate) fn record(&self, event: &Event, delivery: &Delivery, kind: StepKind) {
+        if !event.is_system() {
+            self.extend([Step::of_delivery(event, delivery, kind)]);
+        }
+    }
+
+    pub(crate) fn extend(&self, added: impl IntoIterator<Item = Step>) {
+        let mut steps = self.lock();
+        for step in added {
+            if steps.len() == STEPS_MAX {
+                steps.pop_front();
+            }
+            steps.push_back(step);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Step>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Step {
+    pub(crate) fn unmatched(event: &Event, space: Space) -> Self {
+        Self {
+            at_ms: now_ms(),
+            space,
+            event_id: truncate(&event.id),
+            event_type: truncate(&event.event_type),
+            delivery: None,
+            kind: StepKind::Unmatched,
+        }
+    }
+
+    pub(crate) fn of_delivery(event: &Event, delivery: &Delivery, kind: StepKind) -> Self {
+        Self {
+            delivery: Some((delivery.id, delivery.function_id.clone())),
+            kind,
+            ..Self::unmatched(event, delivery.space.clone())
+        }
+    }
+}
+
+impl StepKind {
+    pub(crate) fn of_failure(failure: &Failure, outcome: &queue::Outcome) -> Self {
+        let reason = truncate(&failure.message);
+        match outcome {
+            queue::Outcome::Retry { .. } => Self::Retrying(reason),
+            _ => Self::Failed(reason),
+        }
+    }
+}
+
+fn truncate(text: &str) -> Box<str> {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ring_keeps_the_newest_steps_and_separates_spaces() {
+        let (log, space) = (EventLog::default(), Space::default_space());
+        let id = |number| format!("{number}{}", "é".repeat(TEXT_BYTES_MAX));
+        log.extend((0..=STEPS_MAX).map(|number| Step {
+            at_ms: 0,
+            space: space.clone(),
+            event_id: truncate(&id(number)),
+            event_type: "a".into(),
+            delivery: None,
+            kind: StepKind::Unmatched,
+        }));
+        assert_eq!(log.read(&space, None, usize::MAX).len(), STEPS_MAX);
+        assert_eq!(log.read(&space, Some(&id(0)), 9).len(), 0);
+        assert_eq!(log.read(&space, Some(&id(1)), 9).len(), 1);
+        assert_eq!(log.read(&"other".parse().unwrap(), None, 9).len(), 0);
+    }
+}

@@ -1,0 +1,186 @@
+//! What each node is doing now, and the sum of all nodes.
+
+use std::collections::BTreeMap;
+
+use actors::calls::FunctionKey;
+use config::clock::now_ms;
+use protocol::time::unix_ms;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{Activity, FunctionActivity, NodeActivity, Placement, QueueDepth};
+use crate::history::{Counts, round};
+use crate::query::Parts;
+use crate::{Monitor, Scope};
+
+/// One node's part of the activity.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeReport {
+    now: Counts,
+    functions: Vec<(FunctionKey, FunctionReport)>,
+    dead_letters: usize,
+    store_staleness_seconds: f64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct FunctionReport {
+    now: Counts,
+    calls_last_hour: u64,
+    errors_last_hour: u64,
+    placement: Placement,
+    queue: Option<QueueDepth>,
+}
+
+impl Monitor {
+    /// The instances on this node.
+    pub(crate) fn placements(&self) -> BTreeMap<FunctionKey, Placement> {
+        let mut placements = BTreeMap::<_, Placement>::new();
+        for (function, status) in self.control.view.running_pools() {
+            let placement = placements
+                .entry((function.space.clone(), function.function_id.clone()))
+                .or_default();
+            placement.warm += status.open - status.frozen;
+            placement.frozen += status.frozen;
+            placement.free_slots += status.free_slots;
+        }
+        placements
+    }
+
+    pub(crate) fn node_report(&self) -> NodeReport {
+        let mut functions = BTreeMap::<_, FunctionReport>::new();
+        for (key, placement) in self.placements() {
+            functions.entry(key).or_default().placement = placement;
+        }
+        let sampled = self.sampled();
+        for (key, series) in &sampled.history.functions {
+            let report = functions.entry(key.clone()).or_default();
+            report.now = sampled.history.now(series);
+            (report.calls_last_hour, report.errors_last_hour) = series.last_hour();
+        }
+        for backlog in &sampled.backlogs {
+            let key = (backlog.space.clone(), backlog.function_id.clone());
+            functions.entry(key).or_default().queue = Some(QueueDepth {
+                waiting: backlog.waiting,
+                running: backlog.leased,
+                oldest_at_ms: unix_ms(backlog.oldest),
+            });
+        }
+        NodeReport {
+            now: sampled.history.now(&sampled.history.total),
+            functions: functions.into_iter().collect(),
+            dead_letters: self.emitter.queue().stats().dead,
+            store_staleness_seconds: self.control.view.store_staleness().as_secs_f64(),
+        }
+    }
+
+    /// Adds what only admins may see.
+    pub(crate) fn add_nodes(&self, activity: &mut Activity, reports: &Parts<NodeReport>) {
+        let mut dead_letters = reports
+            .answers
+            .iter()
+            .map(|(_, report)| report.dead_letters);
+        activity.dead_letters = match self.shares_dead_letters {
+            true => dead_letters.next(),
+            false => Some(dead_letters.sum()),
+        };
+        for member in self.control.view.cluster().nodes {
+            let report = reports
+                .answers
+                .iter()
+                .find(|(name, _)| *name == member.name && member.state != "dead");
+            let mut node = NodeActivity {
+                name: member.name,
+                state: member.state,
+                version: member.version,
+                in_flight: member.in_flight,
+                memory_used_mb: member.memory_used_mb,
+                memory_max_mb: member.memory_max_mb,
+                ..NodeActivity::default()
+            };
+            if let Some((_, report)) = report {
+                let forwards = report
+                    .now
+                    .forwards
+                    .iter()
+                    .filter(|(peer, _)| **peer != node.name);
+                node.forwards_per_second = forwards
+                    .map(|(peer, rate)| (peer.clone(), round(*rate)))
+                    .collect();
+                node.free_slots = report
+                    .functions
+                    .iter()
+                    .map(|(_, function)| function.placement.free_slots)
+                    .sum();
+                node.store_staleness_seconds = round(report.store_staleness_seconds);
+                node.rates = report.now.to_rates();
+            }
+            activity.nodes.push(node);
+        }
+    }
+}
+
+/// Adds up the functions of a scope over all nodes.
+pub(crate) fn merge(reports: &Parts<NodeReport>, scope: &Scope) -> Activity {
+    let mut total = Counts::default();
+    let mut functions = BTreeMap::<_, Vec<_>>::new();
+    for (node, report) in &reports.answers {
+        if *scope == Scope::Cluster {
+            total.add(&report.now);
+        }
+        for (key, function) in report
+            .functions
+            .iter()
+            .filter(|(key, _)| scope.contains(key))
+        {
+            functions
+                .entry(key)
+                .or_default()
+                .push((node.as_str(), function));
+            if *scope != Scope::Cluster {
+                total.add(&function.now);
+            }
+        }
+    }
+    Activity {
+        at_ms: now_ms(),
+        rates: total.to_rates(),
+        functions: functions
+            .iter()
+            .map(|(key, reports)| merge_function(key, reports))
+            .collect(),
+        missing: reports.missing.clone(),
+        ..Activity::default()
+    }
+}
+
+fn merge_function(key: &FunctionKey, reports: &[(&str, &FunctionReport)]) -> FunctionActivity {
+    let all = || reports.iter().map(|(_, report)| report);
+    let mut now = Counts::default();
+    all().for_each(|report| now.add(&report.now));
+    let placements = reports.iter().filter_map(|(node, report)| {
+        let sent: f64 = report.now.forwards.values().sum();
+        let received = now.forwards.get(*node).copied().unwrap_or_default();
+        let placement = Placement {
+            runs_per_second: round((report.now.calls - sent + received).max(0.0)),
+            ..report.placement
+        };
+        let is_used = placement.warm + placement.frozen > 0 || placement.runs_per_second > 0.0;
+        is_used.then(|| ((*node).to_owned(), placement))
+    });
+    FunctionActivity {
+        space: key.0.clone(),
+        function_id: key.1.clone(),
+        rates: now.to_rates(),
+        calls_last_hour: all().map(|report| report.calls_last_hour).sum(),
+        errors_last_hour: all().map(|report| report.errors_last_hour).sum(),
+        nodes: placements.collect(),
+        queue: all()
+            .filter_map(|report| report.queue.clone())
+            .reduce(|left, right| QueueDepth {
+                waiting: left.waiting + right.waiting,
+                running: left.running + right.running,
+                oldest_at_ms: left.oldest_at_ms.min(right.oldest_at_ms),
+            }),
+    }
+}

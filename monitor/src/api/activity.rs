@@ -1,0 +1,163 @@
+//! Calls, instances and queues: now, and over time.
+
+use std::collections::BTreeMap;
+
+use protocol::{FunctionId, Space, Version};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::MissingNode;
+
+/// What the cluster, a space or a function is doing now. Rates are those of the last 10 to 15 seconds.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Activity {
+    /// When it was measured, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// All calls together.
+    pub rates: CallRates,
+    /// The functions with instances, queued work, or calls within the last hour.
+    pub functions: Vec<FunctionActivity>,
+    /// The nodes; empty for a space.
+    pub nodes: Vec<NodeActivity>,
+    /// The number of dead letters; absent for a space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<usize>,
+    /// The nodes that did not report.
+    pub missing: Vec<MissingNode>,
+}
+
+/// The calls in a period.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CallRates {
+    /// All calls.
+    pub calls_per_second: f64,
+    /// Calls that failed, were refused, or were answered with a status of 500 or more.
+    pub errors_per_second: f64,
+    /// The median duration, estimated from buckets; absent without calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub p50_ms: Option<f64>,
+    /// The 99th percentile of the duration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub p99_ms: Option<f64>,
+}
+
+/// What a function and its versions are doing.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FunctionActivity {
+    /// The function's space.
+    pub space: Space,
+    /// The function.
+    pub function_id: FunctionId,
+    /// Its calls now.
+    pub rates: CallRates,
+    /// Its calls in the last hour.
+    pub calls_last_hour: u64,
+    /// Those of them that failed.
+    pub errors_last_hour: u64,
+    /// Where it runs, by the name of the node.
+    pub nodes: BTreeMap<String, Placement>,
+    /// Its queued events and invocations; absent without any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<QueueDepth>,
+}
+
+/// A function on one node.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Placement {
+    /// Instances that are not frozen.
+    pub warm: u32,
+    /// Frozen instances.
+    pub frozen: u32,
+    /// Calls that they could take now.
+    pub free_slots: u32,
+    /// Calls that ran there, whichever node received them.
+    pub runs_per_second: f64,
+}
+
+/// The queued work of a function.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct QueueDepth {
+    /// Deliveries that wait for their turn, their start time or another attempt.
+    pub waiting: usize,
+    /// Deliveries that run.
+    pub running: usize,
+    /// When the oldest was accepted or redriven, in milliseconds since 1970.
+    pub oldest_at_ms: u64,
+}
+
+/// What a node is doing.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeActivity {
+    /// Its name.
+    pub name: String,
+    /// `alive`, `draining`, `silent` or `dead`.
+    pub state: String,
+    /// Hearth's version.
+    pub version: String,
+    /// Invocations in flight.
+    pub in_flight: u32,
+    /// Calls that its instances could take now.
+    pub free_slots: u32,
+    /// Memory reserved for instances, in MiB.
+    pub memory_used_mb: u64,
+    /// Memory that instances may have in all, in MiB.
+    pub memory_max_mb: u64,
+    /// Seconds since the store last answered it; 0 while it does.
+    pub store_staleness_seconds: f64,
+    /// The calls that entered the cluster there.
+    pub rates: CallRates,
+    /// Those of them that it forwarded, by the name of the peer.
+    pub forwards_per_second: BTreeMap<String, f64>,
+}
+
+/// How far a history goes back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum HistoryRange {
+    /// Five minutes, in steps of five seconds.
+    Recent,
+    /// An hour, in steps of a minute.
+    #[default]
+    Hour,
+}
+
+/// The calls over time.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CallHistory {
+    /// When the first step began, in milliseconds since 1970.
+    pub start_ms: u64,
+    /// The length of a step.
+    pub step_ms: u64,
+    /// The steps, oldest first. The last one has not ended.
+    pub steps: Vec<CallRates>,
+    /// The last failed calls, newest first; only in the history of one function.
+    pub failures: Vec<CallFailure>,
+    /// The nodes that did not report.
+    pub missing: Vec<MissingNode>,
+}
+
+/// A call that failed.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CallFailure {
+    /// When, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The invocation's id, by which its logs are found.
+    pub invocation: String,
+    /// The published version that was called.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
+    /// The node where it failed.
+    pub node: String,
+    /// The error code.
+    pub code: String,
+    /// The beginning of the error's message.
+    pub message: String,
+}

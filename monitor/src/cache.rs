@@ -1,0 +1,59 @@
+//! Shares a value among all who ask for it in the same tick.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::OnceCell;
+
+/// The most values of one tick. Further ones are computed for each caller.
+const ENTRIES_MAX: usize = 512;
+
+type Cells<K, V> = HashMap<K, Arc<OnceCell<V>>>;
+
+/// The values of the latest tick.
+#[derive(Debug)]
+pub(crate) struct TickCache<K, V>(Mutex<(u32, Cells<K, V>)>);
+
+impl<K: Hash + Eq, V: Clone> TickCache<K, V> {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    /// Returns the value of a key. Only the first caller of a tick runs `compute`; if it is cancelled, the next one does.
+    pub(crate) async fn get(&self, tick: u32, key: K, compute: impl Future<Output = V>) -> V {
+        self.cell(tick, key).get_or_init(|| compute).await.clone()
+    }
+
+    fn cell(&self, tick: u32, key: K) -> Arc<OnceCell<V>> {
+        let (latest, cells) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if tick > *latest {
+            *latest = tick;
+            cells.clear();
+        }
+        match cells.len() < ENTRIES_MAX {
+            true => Arc::clone(cells.entry(key).or_default()),
+            false => cells.get(&key).cloned().unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn value_is_computed_once_for_each_key_and_tick() {
+        let cache = TickCache::new();
+        let slow = async {
+            tokio::task::yield_now().await;
+            1
+        };
+        assert_eq!(
+            tokio::join!(cache.get(0, "a", slow), cache.get(0, "a", async { 2 })),
+            (1, 1)
+        );
+        assert_eq!(cache.get(0, "b", async { 3 }).await, 3);
+        assert_eq!(cache.get(1, "a", async { 4 }).await, 4);
+    }
+}

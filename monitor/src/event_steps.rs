@@ -1,0 +1,68 @@
+//! What became of events, from the event logs of all nodes.
+
+use events::event_log::{Step, StepKind};
+use protocol::Space;
+
+use crate::Monitor;
+use crate::api::{EventStep, EventSteps};
+use crate::query::Query;
+
+/// The most steps of an answer.
+const STEPS_MAX: usize = 300;
+
+impl Monitor {
+    /// The last steps of the events of a space, or of the event with this id.
+    pub async fn event_steps(&self, space: &Space, id: Option<&str>) -> EventSteps {
+        let query = Query::EventSteps {
+            space: space.clone(),
+            id: id.map(str::to_owned),
+        };
+        let parts = self
+            .gather(query, async { self.event_steps_here(space, id) })
+            .await;
+        let mut steps: Vec<_> = parts
+            .answers
+            .into_iter()
+            .flat_map(|(_, steps)| steps)
+            .collect();
+        // `queued` is added when the queue has confirmed it, which may be after the first attempt began.
+        steps.sort_by_key(|step| (step.at_ms, step.state != "queued"));
+        steps.drain(..steps.len().saturating_sub(STEPS_MAX));
+        EventSteps {
+            steps,
+            missing: parts.missing,
+        }
+    }
+
+    pub(crate) fn event_steps_here(&self, space: &Space, id: Option<&str>) -> Vec<EventStep> {
+        let steps = self.emitter.event_log().read(space, id, STEPS_MAX);
+        steps
+            .into_iter()
+            .rev()
+            .map(|step| to_api(step, &self.control.node_name))
+            .collect()
+    }
+}
+
+fn to_api(step: Step, node: &str) -> EventStep {
+    let (state, invocation, message) = match step.kind {
+        StepKind::Unmatched => ("unmatched", None, None),
+        StepKind::Queued => ("queued", None, None),
+        StepKind::Started(invocation) => ("started", Some(invocation.to_string()), None),
+        StepKind::Delivered => ("delivered", None, None),
+        StepKind::Retrying(reason) => ("retrying", None, Some(reason.into())),
+        StepKind::Failed(reason) => ("failed", None, Some(reason.into())),
+    };
+    let (delivery, function_id) = step.delivery.unzip();
+    EventStep {
+        at_ms: step.at_ms,
+        node: node.to_owned(),
+        event_id: step.event_id.into(),
+        event_type: step.event_type.into(),
+        state: state.to_owned(),
+        delivery: delivery.map(|id| id.to_string()),
+        function_id,
+        invocation,
+        message,
+    }
+}

@@ -1,0 +1,127 @@
+//! Exports the samples as metrics with the labels `space` and `function`.
+
+use std::collections::{BTreeMap, HashMap};
+
+use actors::calls::{FUNCTIONS_MAX, FunctionKey, Sample, buckets};
+use metrics::{Counter, Gauge, counter, gauge};
+use queue::backend::Backlog;
+
+use crate::api::Placement;
+
+/// The bounds of the exported buckets, as powers of two of microseconds: 256 µs to 67 s.
+const BOUND_POWERS: [u32; 16] = [8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24, 26];
+
+/// The series of the first [`FUNCTIONS_MAX`] functions. A series is never removed, so later functions share one with empty labels.
+#[derive(Default)]
+pub(crate) struct Exporter(HashMap<Option<FunctionKey>, Series>);
+
+struct Series {
+    calls: Counter,
+    errors: Counter,
+    cold_starts: Counter,
+    forwards: Counter,
+    /// With their upper bounds in microseconds.
+    durations: Vec<(f64, Counter)>,
+    warm: Gauge,
+    frozen: Gauge,
+    queued: Gauge,
+    oldest: Gauge,
+}
+
+/// The values of the gauges of a series.
+#[derive(Default)]
+struct Levels {
+    warm: u32,
+    frozen: u32,
+    queued: usize,
+    oldest: std::time::Duration,
+}
+
+impl Exporter {
+    pub(crate) fn count_calls(&mut self, samples: &[(Option<FunctionKey>, Sample)]) {
+        for (key, sample) in samples {
+            let key = self.register(key.clone());
+            let series = &self.0[&key];
+            series.errors.increment(sample.details.errors);
+            series.cold_starts.increment(sample.cold_starts);
+            series
+                .forwards
+                .increment(sample.details.forwards.values().sum());
+            for (bucket, count) in &sample.durations {
+                series.calls.increment(*count);
+                let (_, end) = buckets::bounds(*bucket);
+                let covering = series.durations.iter().filter(|(bound, _)| end <= *bound);
+                covering.for_each(|(_, counter)| counter.increment(*count));
+            }
+        }
+    }
+
+    pub(crate) fn set_gauges(
+        &mut self,
+        placements: &BTreeMap<FunctionKey, Placement>,
+        backlogs: &[Backlog],
+    ) {
+        let mut all = HashMap::<_, Levels>::new();
+        for (key, placement) in placements {
+            let levels = all.entry(self.register(Some(key.clone()))).or_default();
+            levels.warm += placement.warm;
+            levels.frozen += placement.frozen;
+        }
+        for backlog in backlogs {
+            let key = (backlog.space.clone(), backlog.function_id.clone());
+            let levels = all.entry(self.register(Some(key))).or_default();
+            levels.queued += backlog.waiting + backlog.leased;
+            levels.oldest = levels
+                .oldest
+                .max(backlog.oldest.elapsed().unwrap_or_default());
+        }
+        for (key, series) in &self.0 {
+            let levels = all.remove(key).unwrap_or_default();
+            series.warm.set(levels.warm);
+            series.frozen.set(levels.frozen);
+            series.queued.set(levels.queued as f64);
+            series.oldest.set(levels.oldest);
+        }
+    }
+
+    /// Returns the key of the series that a function is counted in.
+    fn register(&mut self, key: Option<FunctionKey>) -> Option<FunctionKey> {
+        let has_room = self.0.len() < FUNCTIONS_MAX || self.0.contains_key(&key);
+        let key = key.filter(|_| has_room);
+        self.0
+            .entry(key.clone())
+            .or_insert_with(|| Series::new(key.as_ref()));
+        key
+    }
+}
+
+impl Series {
+    fn new(key: Option<&FunctionKey>) -> Self {
+        let (space, function) = key
+            .map(|(space, id)| (space.to_string(), id.to_string()))
+            .unwrap_or_default();
+        let labels = [("space", space), ("function", function)];
+        let with = |name, value: &str| [&labels[..], &[(name, value.to_owned())]].concat();
+        let bucket = |bound: &str| {
+            counter!(
+                "hearth_function_duration_seconds_bucket",
+                &with("le", bound)
+            )
+        };
+        let bounds = BOUND_POWERS
+            .into_iter()
+            .map(|power| f64::from(power).exp2());
+        let finite = bounds.map(|micros| (micros, bucket(&(micros / 1e6).to_string())));
+        Self {
+            calls: counter!("hearth_function_calls_total", &labels),
+            errors: counter!("hearth_function_errors_total", &labels),
+            cold_starts: counter!("hearth_function_cold_starts_total", &labels),
+            forwards: counter!("hearth_function_forwards_total", &labels),
+            durations: finite.chain([(f64::INFINITY, bucket("+Inf"))]).collect(),
+            warm: gauge!("hearth_function_instances", &with("state", "warm")),
+            frozen: gauge!("hearth_function_instances", &with("state", "frozen")),
+            queued: gauge!("hearth_function_queued", &labels),
+            oldest: gauge!("hearth_function_queued_oldest_seconds", &labels),
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! The calls of the last hour, in two rings of 60 steps for each function. Steps are numbered from 1970, so that those of different
+//! nodes line up. A plain struct without a clock.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+use actors::calls::{FAILURES_MAX, FailedCall, FunctionKey, Sample};
+use serde::{Deserialize, Serialize};
+
+use crate::api::{CallFailure, CallHistory, HistoryRange};
+use crate::query::Parts;
+use crate::{Monitor, Scope};
+
+mod counts;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use counts::{Counts, round};
+
+const STEPS: u64 = 60;
+/// The short steps that count as now, besides the one that has not ended.
+const STEPS_OF_NOW: u64 = 2;
+
+/// The calls that entered the cluster at this node.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// The time of the last sample.
+    at_ms: u64,
+    pub(crate) total: Series,
+    pub(crate) functions: HashMap<FunctionKey, Series>,
+}
+
+/// The calls of one function, or of all.
+#[derive(Debug, Default)]
+pub(crate) struct Series {
+    recent: Ring,
+    hour: Ring,
+    failures: VecDeque<FailedCall>,
+}
+
+/// The steps that had calls, by number.
+#[derive(Debug, Default)]
+struct Ring(BTreeMap<u64, Counts>);
+
+/// One node's part of a history.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct HistoryPart {
+    last_step: u64,
+    /// Calls per second, by step.
+    steps: BTreeMap<u64, Counts>,
+    failures: Vec<CallFailure>,
+}
+
+impl History {
+    /// Adds the samples of one second.
+    pub(crate) fn add(&mut self, at_ms: u64, samples: Vec<(Option<FunctionKey>, Sample)>) {
+        self.at_ms = at_ms;
+        for (key, sample) in samples {
+            let counts = Counts::of(&sample);
+            self.total.add(at_ms, &counts);
+            let Some(key) = key else { continue };
+            let series = self.functions.entry(key).or_default();
+            series.add(at_ms, &counts);
+            series.failures.extend(sample.details.failures);
+            series
+                .failures
+                .drain(..series.failures.len().saturating_sub(FAILURES_MAX));
+        }
+    }
+
+    /// Removes expired steps, and the functions that have no others or were deleted.
+    pub(crate) fn sweep(&mut self, is_registered: impl Fn(&FunctionKey) -> bool) {
+        self.total.expire(self.at_ms);
+        self.functions.retain(|key, series| {
+            series.expire(self.at_ms);
+            !series.hour.0.is_empty() && is_registered(key)
+        });
+    }
+
+    pub(crate) fn has(&self, key: &FunctionKey) -> bool {
+        self.functions.contains_key(key)
+    }
+
+    /// The calls per second of a series now.
+    pub(crate) fn now(&self, series: &Series) -> Counts {
+        let step_ms = HistoryRange::Recent.step_ms();
+        let first = (self.at_ms / step_ms).saturating_sub(STEPS_OF_NOW);
+        let mut sum = Counts::default();
+        for (_, counts) in series.recent.0.range(first..) {
+            sum.add_divided(counts, self.samples_since(first * step_ms) as f64);
+        }
+        sum
+    }
+
+    fn part(&self, scope: &Scope, range: HistoryRange) -> HistoryPart {
+        let selected: Vec<_> = match scope {
+            Scope::Cluster => vec![&self.total],
+            _ => self
+                .functions
+                .iter()
+                .filter_map(|(key, series)| scope.contains(key).then_some(series))
+                .collect(),
+        };
+        let step_ms = range.step_ms();
+        let mut part = HistoryPart {
+            last_step: self.at_ms / step_ms,
+            ..HistoryPart::default()
+        };
+        for series in selected {
+            let ring = match range {
+                HistoryRange::Recent => &series.recent,
+                HistoryRange::Hour => &series.hour,
+            };
+            for (step, counts) in &ring.0 {
+                let seconds = self.samples_since(step * step_ms).min(step_ms / 1_000);
+                part.steps
+                    .entry(*step)
+                    .or_default()
+                    .add_divided(counts, seconds as f64);
+            }
+            if matches!(scope, Scope::Function(..)) {
+                part.failures.extend(series.failures.iter().map(to_api));
+            }
+        }
+        part
+    }
+
+    fn samples_since(&self, start_ms: u64) -> u64 {
+        self.at_ms.saturating_sub(start_ms) / 1_000 + 1
+    }
+}
+
+impl Series {
+    /// The calls and the errors of the last hour.
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the counts of steps are whole numbers"
+    )]
+    pub(crate) fn last_hour(&self) -> (u64, u64) {
+        let steps = self.hour.0.values();
+        steps.fold((0, 0), |(calls, errors), step| {
+            (calls + step.calls as u64, errors + step.errors as u64)
+        })
+    }
+
+    fn add(&mut self, at_ms: u64, counts: &Counts) {
+        for (ring, step) in self.rings(at_ms) {
+            ring.0.entry(step).or_default().add(counts);
+        }
+    }
+
+    /// Also removes steps in the future, which a clock that was set back leaves.
+    fn expire(&mut self, at_ms: u64) {
+        for (ring, last) in self.rings(at_ms) {
+            ring.0
+                .retain(|step, _| (*step..step + STEPS).contains(&last));
+        }
+    }
+
+    fn rings(&mut self, at_ms: u64) -> [(&mut Ring, u64); 2] {
+        [
+            (&mut self.recent, at_ms / HistoryRange::Recent.step_ms()),
+            (&mut self.hour, at_ms / HistoryRange::Hour.step_ms()),
+        ]
+    }
+}
+
+impl HistoryRange {
+    fn step_ms(self) -> u64 {
+        match self {
+            Self::Recent => 5_000,
+            Self::Hour => 60_000,
+        }
+    }
+}
+
+impl Monitor {
+    pub(crate) fn history_here(&self, scope: &Scope, range: HistoryRange) -> HistoryPart {
+        self.sampled().history.part(scope, range)
+    }
+}
+
+/// Adds up the parts of the nodes; the first one is that of this node.
+pub(crate) fn merge(parts: Parts<HistoryPart>, range: HistoryRange) -> CallHistory {
+    // Nodes sample at different moments. A step that only some have begun would look like a drop.
+    let last_steps = || parts.answers.iter().map(|(_, part)| part.last_step);
+    let own = last_steps().next().unwrap_or_default();
+    let last = last_steps()
+        .min()
+        .unwrap_or_default()
+        .max(own.saturating_sub(1));
+    let first = last.saturating_sub(STEPS - 1);
+    let sum = |step| {
+        let mut sum = Counts::default();
+        let counts = parts
+            .answers
+            .iter()
+            .filter_map(|(_, part)| part.steps.get(&step));
+        counts.for_each(|counts| sum.add(counts));
+        sum.to_rates()
+    };
+    let steps = (first..=last).map(sum).collect();
+    let mut failures: Vec<_> = parts
+        .answers
+        .into_iter()
+        .flat_map(|(_, part)| part.failures)
+        .collect();
+    failures.sort_by_key(|failure| std::cmp::Reverse(failure.at_ms));
+    failures.truncate(FAILURES_MAX);
+    CallHistory {
+        start_ms: first * range.step_ms(),
+        step_ms: range.step_ms(),
+        steps,
+        failures,
+        missing: parts.missing,
+    }
+}
+
+fn to_api(call: &FailedCall) -> CallFailure {
+    CallFailure {
+        at_ms: call.at_ms,
+        invocation: call.invocation.to_string(),
+        version: call.version,
+        node: call.node.clone(),
+        code: call.code.to_string(),
+        message: call.message.clone(),
+    }
+}

@@ -1,0 +1,81 @@
+//! Counts of calls that can be added up over functions, nodes and time, which percentiles cannot.
+
+use std::collections::BTreeMap;
+
+use actors::calls::{Sample, buckets};
+use serde::{Deserialize, Serialize};
+
+use crate::api::CallRates;
+
+/// Calls in a period or, once divided by its length, per second.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Counts {
+    pub(crate) calls: f64,
+    pub(crate) errors: f64,
+    /// By the name of the peer.
+    pub(crate) forwards: BTreeMap<String, f64>,
+    /// By bucket.
+    durations: BTreeMap<u8, f64>,
+}
+
+impl Counts {
+    pub(crate) fn of(sample: &Sample) -> Self {
+        let durations = sample
+            .durations
+            .iter()
+            .map(|(bucket, count)| (*bucket, *count as f64));
+        let forwards = sample.details.forwards.iter();
+        Self {
+            calls: durations.clone().map(|(_, count)| count).sum(),
+            errors: sample.details.errors as f64,
+            forwards: forwards
+                .map(|(peer, count)| (peer.to_string(), *count as f64))
+                .collect(),
+            durations: durations.collect(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.add_divided(other, 1.0);
+    }
+
+    pub(crate) fn add_divided(&mut self, other: &Self, divisor: f64) {
+        self.calls += other.calls / divisor;
+        self.errors += other.errors / divisor;
+        for (peer, count) in &other.forwards {
+            *self.forwards.entry(peer.clone()).or_default() += count / divisor;
+        }
+        for (bucket, count) in &other.durations {
+            *self.durations.entry(*bucket).or_default() += count / divisor;
+        }
+    }
+
+    /// Summarizes counts per second.
+    pub(crate) fn to_rates(&self) -> CallRates {
+        CallRates {
+            calls_per_second: round(self.calls),
+            errors_per_second: round(self.errors),
+            p50_ms: self.quantile_ms(0.5),
+            p99_ms: self.quantile_ms(0.99),
+        }
+    }
+
+    /// Interpolates within the bucket that has the quantile.
+    fn quantile_ms(&self, quantile: f64) -> Option<f64> {
+        let mut rank = self.calls * quantile;
+        for (bucket, count) in &self.durations {
+            if rank <= *count {
+                let (start, end) = buckets::bounds(*bucket);
+                return Some(round((start + (end - start) * rank / count) / 1e3));
+            }
+            rank -= count;
+        }
+        None
+    }
+}
+
+/// Rounds to three decimals, which keeps JSON short.
+pub(crate) fn round(value: f64) -> f64 {
+    (value * 1e3).round() / 1e3
+}

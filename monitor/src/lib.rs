@@ -1,0 +1,20 @@
+//! What the cluster is doing: calls, instances, queues, events and dead letters. Each node keeps its own part in bounded memory,
+//! and the node that is asked merges the parts.
+//!
+//! Invariants: nothing is sent between nodes while nobody asks; readers of the same live data share one query; an answer names the
+//! nodes whose part it lacks.
+
+mod activity;
+pub mod api;
+mod cache;
+pub mod dead_letters;
+mod event_steps;
+mod export;
+mod history;
+mod live;
+pub mod matching;
+mod monitor;
+mod query;
+
+pub use live::STREAMS_MAX;
+pub use monitor::{Monitor, Scope};

@@ -1,0 +1,116 @@
+//! The monitor of one node: its state, and the task that samples it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use actors::Control;
+use actors::calls::FunctionKey;
+use config::clock::now_ms;
+use events::Emitter;
+use protocol::{FunctionId, Space};
+use queue::backend::Backlog;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::time::MissedTickBehavior;
+
+use crate::export::Exporter;
+use crate::history::History;
+use crate::live::Live;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Summing up a queue locks it, so each this many deliveries add a sample interval between two sums.
+const DELIVERIES_PER_SAMPLE: usize = 5_000;
+/// Expired history is removed and instances are exported once in this many samples.
+const SAMPLES_PER_SWEEP: usize = 5;
+/// The most searches of dead letters that run at once on a node.
+const SEARCHES_MAX: usize = 2;
+
+/// Reports what the cluster is doing.
+#[derive(Debug)]
+pub struct Monitor {
+    pub(crate) control: Control,
+    pub(crate) emitter: Arc<Emitter>,
+    /// Whether every node's queue has the dead letters of the whole cluster.
+    pub(crate) shares_dead_letters: bool,
+    pub(crate) searches: Semaphore,
+    pub(crate) live: Live,
+    sampled: Mutex<Sampled>,
+}
+
+/// What the sampler keeps.
+#[derive(Debug, Default)]
+pub(crate) struct Sampled {
+    pub(crate) history: History,
+    pub(crate) backlogs: Vec<Backlog>,
+}
+
+/// The part of the cluster that a report covers.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Scope {
+    /// Everything.
+    Cluster,
+    /// The functions of a space.
+    Space(Space),
+    /// One function.
+    Function(Space, FunctionId),
+}
+
+impl Monitor {
+    /// Builds the monitor, which answers the queries of peers from now on.
+    pub fn new(control: Control, emitter: Arc<Emitter>, shares_dead_letters: bool) -> Arc<Self> {
+        let monitor = Arc::new(Self {
+            control,
+            emitter,
+            shares_dead_letters,
+            searches: Semaphore::new(SEARCHES_MAX),
+            live: Live::new(),
+            sampled: Mutex::default(),
+        });
+        let handler = Arc::downgrade(&monitor);
+        monitor.control.queries.set_handler(handler);
+        monitor
+    }
+
+    /// Moves the node's counts into the history and the metrics, until the future is dropped.
+    pub async fn run_sampler(self: Arc<Self>) {
+        let mut exporter = Exporter::default();
+        let mut interval = tokio::time::interval(SAMPLE_INTERVAL);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_sum = 0;
+        for round in 0_usize.. {
+            interval.tick().await;
+            let samples = self.control.calls.take();
+            exporter.count_calls(&samples);
+            self.sampled().history.add(now_ms(), samples);
+            let queue = self.emitter.queue();
+            if round - last_sum > queue.stats().waiting / DELIVERIES_PER_SAMPLE {
+                last_sum = round;
+                let backlogs = queue.backlogs();
+                self.sampled().backlogs = backlogs;
+            }
+            if round.is_multiple_of(SAMPLES_PER_SWEEP) {
+                let placements = self.placements();
+                let mut sampled = self.sampled();
+                exporter.set_gauges(&placements, &sampled.backlogs);
+                let registry = self.control.registry.get();
+                let history = &mut sampled.history;
+                history.sweep(|(space, id)| registry.function(space, id).is_some());
+                self.control.calls.retain(|key| history.has(key));
+            }
+        }
+    }
+
+    pub(crate) fn sampled(&self) -> MutexGuard<'_, Sampled> {
+        self.sampled.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Scope {
+    pub(crate) fn contains(&self, key: &FunctionKey) -> bool {
+        match self {
+            Self::Cluster => true,
+            Self::Space(space) => *space == key.0,
+            Self::Function(space, id) => *space == key.0 && *id == key.1,
+        }
+    }
+}

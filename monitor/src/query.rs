@@ -1,0 +1,103 @@
+//! The queries that monitors send each other, as JSON. A node refuses those that its version does not know.
+
+use std::time::Duration;
+
+use actors::queries::QueryHandler;
+use async_trait::async_trait;
+use bytes::Bytes;
+use protocol::Space;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{HistoryRange, MissingNode};
+use crate::dead_letters::{self, Change, Selection};
+use crate::{Monitor, Scope};
+
+/// How long a peer may take to answer from memory.
+const TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// A query for the part of one node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Query {
+    Activity,
+    History {
+        scope: Scope,
+        range: HistoryRange,
+    },
+    EventSteps {
+        space: Space,
+        id: Option<String>,
+    },
+    SearchDeadLetters {
+        selection: Selection,
+        limit: usize,
+    },
+    ChangeDeadLetters {
+        selection: Selection,
+        change: Change,
+    },
+}
+
+/// The answers of the nodes.
+#[derive(Debug)]
+pub(crate) struct Parts<T> {
+    /// The name of each node that answered, with its answer.
+    pub(crate) answers: Vec<(String, T)>,
+    pub(crate) missing: Vec<MissingNode>,
+}
+
+impl Monitor {
+    /// Asks the peers while `own` computes the answer of this node.
+    pub(crate) async fn gather<T: DeserializeOwned>(
+        &self,
+        query: Query,
+        own: impl Future<Output = T>,
+    ) -> Parts<T> {
+        let timeout = match query {
+            Query::SearchDeadLetters { .. } | Query::ChangeDeadLetters { .. } => {
+                dead_letters::TIME_MAX * 2 + TIMEOUT
+            }
+            _ => TIMEOUT,
+        };
+        let query = encode(&query);
+        let (peers, own) = tokio::join!(self.control.queries.ask_all(&query, timeout), own);
+        let mut parts = Parts {
+            answers: vec![(self.control.node_name.to_string(), own)],
+            missing: Vec::new(),
+        };
+        let decode =
+            |bytes: Bytes| serde_json::from_slice(&bytes).map_err(|error| error.to_string());
+        for (node, answer) in peers {
+            match answer.and_then(decode) {
+                Ok(answer) => parts.answers.push((node, answer)),
+                Err(error) => parts.missing.push(MissingNode { node, error }),
+            }
+        }
+        parts
+    }
+}
+
+#[async_trait]
+impl QueryHandler for Monitor {
+    async fn answer(&self, query: Bytes) -> Option<Bytes> {
+        Some(match serde_json::from_slice(&query).ok()? {
+            Query::Activity => encode(&self.node_report()),
+            Query::History { scope, range } => encode(&self.history_here(&scope, range)),
+            Query::EventSteps { space, id } => {
+                encode(&self.event_steps_here(&space, id.as_deref()))
+            }
+            Query::SearchDeadLetters { selection, limit } => {
+                encode(&self.search_here(&selection, limit).await)
+            }
+            Query::ChangeDeadLetters { selection, change } => {
+                encode(&self.change_here(&selection, change).await)
+            }
+        })
+    }
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value)
+        .expect("the keys of all maps are text or numbers")
+        .into()
+}

@@ -25,6 +25,7 @@ use crate::image::{self, ImageCommand};
 use crate::key::{self, KeyCommand};
 use crate::login::{self, LoginArgs};
 use crate::new::{self, NewArgs};
+use crate::open_console::{self, ConsoleArgs};
 use crate::options::Options;
 use crate::output::{OutputFormat, YamlWriter};
 use crate::ready::{self, ReadyArgs};
@@ -52,6 +53,10 @@ pub enum Command {
     /// Import container images without a registry
     #[command(subcommand)]
     Image(ImageCommand),
+
+    /// Open the console in a browser
+    #[command(after_help = EXIT_CODES)]
+    Console(ConsoleArgs),
 
     /// Manage and invoke functions
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -249,6 +254,7 @@ async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure
             | Command::New(_)
             | Command::Build(_)
             | Command::Ready(_)
+            | Command::Console(_)
             | Command::Context(_)
             | Command::Simulate(_)
             | Command::User(UserCommand::SignUp(_))
@@ -289,6 +295,7 @@ async fn perform(
 ) -> Result<(), Failure> {
     match command {
         Command::New(args) => new::run(options, args, console),
+        Command::Console(args) => open_console::run(options, args, console).await,
         Command::Up(args) => up::run(options, args, console).await,
         Command::Build(args) => build::run(options, args, console).await,
         Command::Function(command) => function::run(options, command, console).await,

@@ -6,7 +6,7 @@ use clap::Command;
 
 /// The headings and their commands, in the order of the help. A command without a group is listed under `UNGROUPED`.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Get started", &["dev", "new", "up"]),
+    ("Get started", &["dev", "new", "up", "console"]),
     (
         "Functions",
         &[

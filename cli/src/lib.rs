@@ -28,6 +28,7 @@ mod key;
 mod login;
 mod manifest;
 mod new;
+mod open_console;
 mod options;
 mod output;
 mod password;

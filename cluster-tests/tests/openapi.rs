@@ -142,7 +142,7 @@ async fn schemathesis_finds_no_undocumented_response() {
     let excluded = LAST
         .map(|operation| ["--exclude-operation-id", operation])
         .concat();
-    // The response with followed logs never ends.
+    // The response with followed logs never ends, and live streams last a minute.
     let config = [
         "--include-tag",
         "config",
@@ -150,6 +150,10 @@ async fn schemathesis_finds_no_undocumented_response() {
         "spaceless",
         "--exclude-operation-id",
         "read_function_logs",
+        "--exclude-operation-id",
+        "follow_cluster",
+        "--exclude-operation-id",
+        "follow_space",
         // This node runs no containers, so it answers with 503.
         "--exclude-operation-id",
         "import_images",

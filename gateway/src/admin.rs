@@ -22,12 +22,16 @@ use utoipa_axum::routes;
 
 use crate::error::Error;
 use crate::surface::Shared;
-use crate::{body, headers, health, openapi};
+use crate::{body, console, headers, health, openapi};
 
+mod access;
+mod activity;
 mod aliases;
 mod backup;
 mod cors;
+mod dead_letter_search;
 mod dead_letters;
+mod event_steps;
 mod event_types;
 pub(crate) mod executions;
 mod filter;
@@ -66,6 +70,11 @@ pub(crate) fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .merge(executions())
         .merge(dead_letters())
         .merge(spaceless::routes())
+        .merge(dead_letter_search::routes())
+        .merge(activity::routes())
+        .merge(event_steps::routes())
+        .merge(access::routes())
+        .merge(console::routes())
         .merge(openapi::routes());
     match debug_kill {
         true => routes.routes(routes!(view::kill_actor)),
@@ -81,7 +90,7 @@ pub(crate) fn router(routes: OpenApiRouter<Arc<Shared>>) -> Router<Arc<Shared>> 
         .paths
         .paths
         .keys()
-        .filter(|path| *path != openapi::PAGE)
+        .filter(|path| ![openapi::PAGE, console::PAGE].contains(&path.as_str()))
     {
         router = router.route(&format!("{path}/"), any(without_slash));
     }

@@ -23,7 +23,7 @@ mod required_access;
 mod signed;
 mod sigv4;
 
-use host::{check_host, own_origins};
+use host::{check_host, is_own_by_name, own_origins};
 pub(crate) use required_access::RequiredAccess;
 pub(crate) use signed::VerifiedCaller;
 
@@ -42,6 +42,8 @@ pub(crate) struct Guard {
     access: Access,
     /// The node's own origins and the listed ones, in lower case.
     origins: Vec<String>,
+    /// The schemes and ports of the listeners that serve the node's own pages.
+    page_ports: [(&'static str, u16); 2],
 }
 
 impl Guard {
@@ -63,6 +65,7 @@ impl Guard {
             mode: settings.mode,
             access,
             origins: node_origins.chain(listed).collect(),
+            page_ports: page_servers.map(|(scheme, address)| (scheme, address.port())),
         }
     }
 
@@ -87,7 +90,9 @@ impl Guard {
             .origins
             .iter()
             .any(|known| known.eq_ignore_ascii_case(origin));
-        if is_known && values.next().is_none() {
+        // Without auth, a name proves nothing: its owner can point it at this machine.
+        let is_own = || self.requires_token() && is_own_by_name(origin, headers, &self.page_ports);
+        if (is_known || is_own()) && values.next().is_none() {
             Ok(Some(value))
         } else {
             Err(Error::origin(origin))

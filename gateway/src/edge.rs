@@ -3,13 +3,14 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
 use config::Settings;
 use config::settings::{CertificateFiles, TlsSettings};
 use events::Emitter;
+use monitor::Monitor;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{self, Instant};
@@ -259,6 +260,7 @@ impl Edge {
             invocations: InvocationMeters::new(),
             events: EventMeters::new(),
             emitter,
+            monitor: OnceLock::new(),
             queued_age_max: settings.queue.max_age,
             start_timeout: settings.node.start_timeout,
             tasks: TaskTracker::new(),
@@ -291,6 +293,13 @@ impl Edge {
             reload_interval: settings.tls.reload_interval,
             deletion_interval: settings.auth.deletion_interval,
         }
+    }
+
+    /// Adds the monitor, which the routes of activity, history and events need.
+    #[must_use]
+    pub fn with_monitor(self, monitor: Arc<Monitor>) -> Self {
+        self.shared.monitor.get_or_init(|| monitor);
+        self
     }
 
     /// Adds a separate listener for instances of the node's functions.

@@ -289,6 +289,16 @@ impl Error {
         )
     }
 
+    /// The node has as many live streams as it serves.
+    pub(crate) fn too_many_streams(streams_max: usize) -> Self {
+        let message = format!("{streams_max} live streams are open on this node");
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Overloaded,
+            message,
+        )
+    }
+
     /// `limits.bodies_max` is exhausted.
     pub(crate) fn no_room_for_bodies(bytes_max: u64) -> Self {
         let message = format!(

@@ -12,6 +12,7 @@ use utoipa_axum::routes;
 
 use crate::admin;
 use crate::aws;
+use crate::console;
 use crate::error::Error;
 use crate::invoke;
 use crate::openapi;
@@ -37,6 +38,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
         .merge(owned::routes())
         .merge(admin::executions())
         .merge(openapi::routes())
+        .merge(console::routes())
         .merge(aws::routes())
 }
 

@@ -8,6 +8,7 @@ mod admin;
 mod auth;
 mod aws;
 mod body;
+mod console;
 mod cors;
 mod deletion;
 mod edge;

@@ -317,7 +317,7 @@ fn of_node(json: &str, shared: &Shared, fields: &HeaderMap) -> String {
 }
 
 /// The origins of this node's APIs, with the host name that the client used.
-fn origins(shared: &Shared, fields: &HeaderMap) -> [String; 3] {
+pub(crate) fn origins(shared: &Shared, fields: &HeaderMap) -> [String; 3] {
     let host = fields.get(header::HOST).and_then(|host| host.to_str().ok());
     let host = host.and_then(|host| host.parse::<Authority>().ok());
     let host = host.as_ref().map_or("127.0.0.1", Authority::host);

@@ -1,6 +1,6 @@
 //! One API on one listener: from a request's head to the complete response.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ::events::Emitter;
@@ -14,6 +14,7 @@ use catalog::quotas::Admitted;
 use config::settings::{LambdaSettings, Network};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use hyper::body::Incoming;
+use monitor::Monitor;
 use protocol::{ErrorCode, InvocationId};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -61,6 +62,8 @@ pub(crate) struct Shared {
     pub(crate) events: EventMeters,
     /// Queues events for their subscribers.
     pub(crate) emitter: Arc<Emitter>,
+    /// Reports what the cluster is doing.
+    pub(crate) monitor: OnceLock<Arc<Monitor>>,
     /// How long work may wait in the queue, unless its function says otherwise.
     pub(crate) queued_age_max: Duration,
     /// How long an instance may take to become ready.
@@ -72,6 +75,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// The monitor, unless the edge was built without one.
+    pub(crate) fn monitor(&self) -> Result<&Arc<Monitor>, Error> {
+        self.monitor.get().ok_or_else(Error::plain_not_found)
+    }
+
     /// Reads and changes records.
     pub(crate) fn catalog(&self) -> &Catalog {
         self.node.catalog()

@@ -144,12 +144,16 @@ async fn run_in_process(
     })
 }
 
-/// Prints the addresses of a node's functions, events and config APIs.
+/// Prints the addresses of a node's functions, events and config APIs, and of its console.
 fn print_addresses(name: &str, schemes: [&str; 3], addresses: [SocketAddr; 3]) {
     let [functions, events, config] = addresses;
     print_line(&format!(
         "{name}: functions {}://{functions}  events {}://{events}  config {}://{config}",
         schemes[0], schemes[1], schemes[2]
+    ));
+    print_line(&format!(
+        "{name}: console {}://{config}/console/",
+        schemes[2]
     ));
 }
 

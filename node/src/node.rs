@@ -10,10 +10,12 @@ use cluster::listen::PeerSockets;
 use cluster::peer::client::{self, HttpPeerClient};
 use cluster::peer::server::{self, PeerServer};
 use cluster::{Membership, PeerClient, PeerHandler};
+use config::settings::QueueBackend;
 use config::{Keyring, Settings, Store};
 use events::scheduler;
 use events::{Executions, Scheduler};
 use gateway::{Access, Edge, InnerListener, Listeners};
+use monitor::Monitor;
 use providers::Callers;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -289,6 +291,19 @@ impl Node {
             fire: Arc::clone(&events.emitter) as _,
             clock: config::clock::now_ms,
         });
+        let shares_dead_letters = matches!(
+            settings.queue.backend_for(&settings.store),
+            QueueBackend::Etcd | QueueBackend::JetStream
+        );
+        let monitor = Monitor::new(
+            running.control.clone(),
+            Arc::clone(&events.emitter),
+            shares_dead_letters,
+        );
+        let sampler = Arc::clone(&monitor).run_sampler();
+        tracker.spawn(stop.clone().run_until_cancelled_owned(sampler));
+        let upkeep = metrics.clone().run_upkeep();
+        tracker.spawn(stop.clone().run_until_cancelled_owned(upkeep));
         let edge = Edge::new(
             listeners,
             &settings,
@@ -301,6 +316,7 @@ impl Node {
             metrics.render(),
             metrics.request_context(),
         )
+        .with_monitor(monitor)
         .with_inner(inner, Arc::new(wire::Instances(callers)));
         let edge_shutdown = CancellationToken::new();
         let edge = edge.serve(edge_shutdown.clone(), &tracker);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actors::invoker::Propagate;
 use config::Settings;
@@ -24,6 +25,9 @@ pub mod meters;
 
 /// Targets without logs and spans: the exporter's own traffic must not create spans that are exported in turn.
 const SILENCED_TARGETS: &str = "async_nats=off,hyper=off,h2=off,reqwest=off,tonic=off,tower=off,bollard=off,rustls=off,aws_sigv4=off,chitchat=off,ractor=warn";
+
+/// How often the samples of histograms are moved into their buckets.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Access to metrics and traces for the parts of a node; cheap to clone.
 #[derive(Clone)]
@@ -161,6 +165,14 @@ impl Traces {
 }
 
 impl Metrics {
+    /// Moves the samples of histograms into their buckets, until it is dropped. They would pile up on a node that is not scraped.
+    pub async fn run_upkeep(self) {
+        loop {
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
+            self.prometheus.run_upkeep();
+        }
+    }
+
     /// Returns a function that renders all metrics in Prometheus' text format.
     pub fn render(&self) -> Arc<dyn Fn() -> String + Send + Sync> {
         let prometheus = self.prometheus.clone();

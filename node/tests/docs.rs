@@ -181,6 +181,7 @@ fn every_metric_is_explained() {
         "config",
         "gateway",
         "limits",
+        "monitor",
         "node",
         "plugins",
         "providers",

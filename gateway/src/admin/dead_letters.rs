@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use events::destinations::CompletionNotice;
 use http::StatusCode;
+use monitor::dead_letters::{detail, summary};
+use protocol::Failure;
 use protocol::api::{self, DeadLetters, Errors};
-use protocol::time::unix_ms;
-use protocol::{Event, Failure};
-use queue::{DeliveryId, DlqEntry, Origin};
+use queue::DeliveryId;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use utoipa::IntoParams;
 
 use super::{JsonLine, Query, Segments};
@@ -18,8 +16,8 @@ use crate::error::Error;
 use crate::surface::Shared;
 
 /// The default and the maximum number of dead letters on a page.
-const PAGE_LEN: usize = 100;
-const PAGE_LEN_MAX: usize = 1_000;
+pub(super) const PAGE_LEN: usize = 100;
+pub(super) const PAGE_LEN_MAX: usize = 1_000;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -57,7 +55,7 @@ pub(super) async fn list(
     Ok(JsonLine(api::DeadLetters {
         node: shared.node.name().to_string(),
         next: last.filter(|_| letters.len() >= limit),
-        dead_letters: letters.iter().map(|letter| to_api(letter).0).collect(),
+        dead_letters: letters.iter().map(summary).collect(),
     }))
 }
 
@@ -80,12 +78,7 @@ pub(super) async fn read(
     let stored = shared.emitter.queue().find_in_dlq(parse(&id)?).await;
     let stored = stored.map_err(|error| Failure::from(&error))?;
     let stored = stored.ok_or_else(|| not_found(&shared, &id))?;
-    let (letter, event) = to_api(&stored);
-    let event = event.and_then(|event| {
-        let envelope = String::from_utf8(event.to_envelope().into()).ok()?;
-        RawValue::from_string(envelope).ok()
-    });
-    Ok(JsonLine(api::DeadLetter { event, ..letter }))
+    Ok(JsonLine(detail(&stored)))
 }
 
 /// Redrive a dead letter: deliver its event again.
@@ -140,7 +133,7 @@ fn no_content(
     }
 }
 
-fn parse(id: &str) -> Result<DeliveryId, Error> {
+pub(super) fn parse(id: &str) -> Result<DeliveryId, Error> {
     id.parse()
         .map_err(|error: queue::backend::InvalidDeliveryId| Error::invalid(error.to_string()))
 }
@@ -148,41 +141,4 @@ fn parse(id: &str) -> Result<DeliveryId, Error> {
 fn not_found(shared: &Shared, id: &str) -> Error {
     let node = shared.node.name();
     Error::not_found(format!("node {node} has no dead letter {id}"))
-}
-
-/// Converts a dead letter for a response, and returns its event if that can be read.
-fn to_api(dead: &DlqEntry) -> (api::DeadLetter, Option<Event>) {
-    let DlqEntry {
-        delivery, reason, ..
-    } = dead;
-    let notice =
-        matches!(delivery.origin, Origin::End(_)).then(|| CompletionNotice::read(delivery));
-    let (destination, event) = match notice {
-        Some(Ok(notice)) => (Some(notice.destination), Some(notice.event)),
-        Some(Err(_)) => (None, None),
-        None => (None, rmp_serde::from_slice(&delivery.event).ok()),
-    };
-    let event_text = |field: fn(&Event) -> &String| event.as_ref().map(field).cloned();
-    let letter = api::DeadLetter {
-        id: delivery.id.to_string(),
-        position: dead.position,
-        space: delivery.space.clone(),
-        function_id: delivery.function_id.clone(),
-        subscription_id: match &delivery.origin {
-            Origin::Subscription(id) => Some(id.to_string()),
-            Origin::Execution(_) | Origin::End(_) => None,
-        },
-        destination,
-        event_id: event_text(|event| &event.id).unwrap_or_default(),
-        event_type: event_text(|event| &event.event_type).unwrap_or_default(),
-        accepted_at_ms: unix_ms(delivery.accepted_at),
-        died_at_ms: unix_ms(dead.died_at),
-        attempts: dead.attempts,
-        code: reason.code.to_string(),
-        message: reason.message.clone(),
-        status: reason.answered.as_ref().map(|answered| answered.status),
-        answer: String::from_utf8_lossy(&dead.answer).into_owned(),
-        event: None,
-    };
-    (letter, event)
 }

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use http::uri::Authority;
 use http::{HeaderMap, Uri, header};
 
 use crate::error::Error;
@@ -21,15 +22,29 @@ pub(super) fn own_origins(scheme: &str, address: SocketAddr) -> Vec<String> {
     if !address.ip().is_unspecified() && !hosts.contains(&own_host) {
         hosts.push(own_host);
     }
-    // A browser leaves out the port that the scheme implies.
-    let port = match (scheme, port) {
-        ("http", 80) | ("https", 443) => String::new(),
-        _ => format!(":{port}"),
-    };
     hosts
         .into_iter()
-        .map(|host| format!("{scheme}://{host}{port}"))
+        .map(|host| origin_of(scheme, &host, port))
         .collect()
+}
+
+/// Whether an origin is that of one of the node's pages, at the host name that the request itself was sent to.
+pub(super) fn is_own_by_name(origin: &str, headers: &HeaderMap, pages: &[(&str, u16)]) -> bool {
+    let host = headers.get(header::HOST).map(|host| host.as_bytes());
+    let Some(Ok(authority)) = host.map(Authority::try_from) else {
+        return false;
+    };
+    pages.iter().any(|(scheme, port)| {
+        origin.eq_ignore_ascii_case(&origin_of(scheme, authority.host(), *port))
+    })
+}
+
+/// A browser leaves out the port that the scheme implies.
+fn origin_of(scheme: &str, host: &str, port: u16) -> String {
+    match (scheme, port) {
+        ("http", 80) | ("https", 443) => format!("{scheme}://{host}"),
+        _ => format!("{scheme}://{host}:{port}"),
+    }
 }
 
 pub(super) fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), Error> {
@@ -138,6 +153,27 @@ mod tests {
             "[::1]x",
         ] {
             check(host, false);
+        }
+    }
+
+    #[test]
+    fn origin_by_name_needs_the_requests_host_and_a_port_with_pages() {
+        let headers = HeaderMap::from_iter([(header::HOST, "ops.example:4001".parse().unwrap())]);
+        let pages = [("https", 443), ("https", 4001)];
+        for (origin, expected) in [
+            ("https://ops.example", true),
+            ("https://OPS.example:4001", true),
+            ("https://ops.example:4000", false),
+            ("http://ops.example:4001", false),
+            ("https://other.example:4001", false),
+            ("https://ops.example.other.example", false),
+            ("null", false),
+        ] {
+            assert_eq!(
+                is_own_by_name(origin, &headers, &pages),
+                expected,
+                "{origin}"
+            );
         }
     }
 

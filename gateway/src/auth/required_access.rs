@@ -6,6 +6,7 @@ use http::Method;
 use protocol::Space;
 
 use crate::aws;
+use crate::console;
 use crate::edge::Listener;
 use crate::invoke;
 
@@ -50,6 +51,7 @@ fn functions_api_access(method: &Method, path: &str) -> RequiredAccess {
         "/" => RequiredAccess::Credential,
         invoke::PATH => RequiredAccess::Any(Scope::Invoke),
         _ if path.starts_with("/docs/") => RequiredAccess::Nothing,
+        _ if is_under(path, console::PAGE) => RequiredAccess::Nothing,
         _ if aws::is_path(path) => aws_access(method, path),
         _ => match (path.strip_prefix("/api/v1"), space_access(method, path)) {
             (Some(rest), _) => user_api_access(method, rest),
@@ -90,7 +92,8 @@ fn config_api_access(method: &Method, path: &str) -> RequiredAccess {
         "/v1/status" | "/v1/ready" => RequiredAccess::Nothing,
         "/docs" | "/openapi.json" => RequiredAccess::Nothing,
         _ if path.starts_with("/docs/") => RequiredAccess::Nothing,
-        "/v1/spaces" => RequiredAccess::Credential,
+        _ if is_under(path, console::PAGE) => RequiredAccess::Nothing,
+        "/v1/spaces" | "/v1/access" => RequiredAccess::Credential,
         // The paths from before there were spaces.
         _ if is_under(path, "/v1/functions") || is_under(path, "/v1/subscriptions") => {
             RequiredAccess::Space(Space::default_space(), scope(method))

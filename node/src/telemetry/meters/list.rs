@@ -51,6 +51,7 @@ const ACTORS: &[&str] = &["registry_cache", "executor", "router"];
 
 /// Spaces are not known at the start, so these series appear with their first event.
 const OF_SPACE_AND_TYPE: &[(&str, &[&str])] = &[("space", &[]), ("type", &[])];
+const OF_FUNCTION: &[(&str, &[&str])] = &[("space", &[]), ("function", &[])];
 
 /// All metrics. Those with the prefix `gateway_` have the names and labels of the serverless Event Gateway.
 pub const METERS: &[Meter] = &[
@@ -121,6 +122,55 @@ pub const METERS: &[Meter] = &[
             "hearth_registry_swap_seconds",
             &[("records", RECORDS)],
             "histogram of the time from a change reported by the store to the snapshot that calls use",
+        )
+    },
+    counter(
+        "hearth_function_calls_total",
+        OF_FUNCTION,
+        "calls and delivery attempts that entered the cluster at this node. Functions after the first 1,000 share series with empty labels",
+    ),
+    counter(
+        "hearth_function_errors_total",
+        OF_FUNCTION,
+        "those that failed, were refused, or were answered with a status of 500 or more",
+    ),
+    counter(
+        "hearth_function_cold_starts_total",
+        OF_FUNCTION,
+        "those that a new instance answered",
+    ),
+    counter(
+        "hearth_function_forwards_total",
+        OF_FUNCTION,
+        "those that were forwarded to another node",
+    ),
+    counter(
+        "hearth_function_duration_seconds_bucket",
+        &[("space", &[]), ("function", &[]), ("le", &[])],
+        "those that took at most `le` seconds, for `histogram_quantile`",
+    ),
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(
+            "hearth_function_instances",
+            &[("space", &[]), ("function", &[]), ("state", &[])],
+            "instances on this node: `warm` or `frozen`",
+        )
+    },
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(
+            "hearth_function_queued",
+            OF_FUNCTION,
+            "deliveries that wait or run in this node's queue",
+        )
+    },
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(
+            "hearth_function_queued_oldest_seconds",
+            OF_FUNCTION,
+            "age of the oldest of them, including a requested delay",
         )
     },
     counter(

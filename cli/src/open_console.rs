@@ -1,0 +1,65 @@
+//! `hearth console`: opens the console of a node in a browser.
+
+use std::process::{Command, Stdio};
+
+use clap::Args;
+use serde_json::json;
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::Options;
+
+/// The program that opens a URL in the user's browser.
+const OPENER: &str = if cfg!(target_os = "macos") {
+    "open"
+} else {
+    "xdg-open"
+};
+
+/// Arguments of `hearth console`.
+#[derive(Debug, Clone, Args)]
+pub struct ConsoleArgs {
+    /// Only print the address, as when the output is no terminal
+    #[arg(long)]
+    no_browser: bool,
+}
+
+/// Prints the address of the console, and opens it. The address has no credential, since browsers keep their history.
+///
+/// # Errors
+/// When the node cannot be reached.
+pub(crate) async fn run(
+    options: &Options,
+    args: &ConsoleArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    Api::config(options)?
+        .call(Call::get(&["v1", "status"]))
+        .await?;
+    let mut url = format!("{}/console/", options.api.origin().ascii_serialization());
+    if let Some(space) = &options.selected_space {
+        url = format!("{url}#/overview?space={space}");
+    }
+    if options.json {
+        return Ok(console.json(&json!({ "url": url }).to_string())?);
+    }
+    console.text(&url)?;
+    if args.no_browser || !console.is_terminal {
+        return Ok(());
+    }
+    // Not waited for: it may run as long as the browser does.
+    let opened = Command::new(OPENER)
+        .arg(&url)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    if let Err(error) = opened {
+        writeln!(
+            console.err,
+            "warning: cannot run {OPENER}: {error}; open the address in a browser"
+        )?;
+    }
+    Ok(())
+}

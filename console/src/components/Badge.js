@@ -1,0 +1,17 @@
+import { html } from '../lib/html.js';
+
+const TONES = Object.entries({
+  good: ['live', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded'],
+  info: ['frozen', 'queued', 'started', 'admin'],
+  warn: ['reconnecting', 'draining', 'silent', 'retrying', 'warning'],
+  bad: ['dead', 'failing', 'failed', 'critical'],
+});
+
+/**
+ * A state, as a word and a colour.
+ * @param {{ state: string }} props
+ */
+export function Badge({ state }) {
+  const tone = TONES.find(([, states]) => states.includes(state))?.[0] ?? 'muted';
+  return html`<span class="badge ${tone}">${state}</span>`;
+}

@@ -1,0 +1,61 @@
+import { html } from '../lib/html.js';
+import { useState } from '../vendor/hooks.js';
+import { Time } from './Time.js';
+
+/**
+ * One figure: its value now, and its history. Pointing at a step shows the value of that step.
+ * @param {object} props
+ * @param {string} props.title
+ * @param {keyof Api['CallRates']} props.figure
+ * @param {(value?: number | null) => string} props.format
+ * @param {string} [props.tone]
+ * @param {Api['CallRates']} props.now
+ * @param {Api['CallHistory']} props.history
+ */
+export function Chart({ title, figure, format, tone = 'info', now, history }) {
+  const [pointed, setPointed] = useState(/** @type {number | null} */ (null));
+  const values = history.steps.map((step) => step[figure]);
+  const last = values.length - 1;
+  const peak = Math.max(...values.map((value) => value ?? 0));
+  const { line, area } = outline(values, peak || 1);
+
+  /** @param {PointerEvent & { currentTarget: Element }} event */
+  function point({ clientX, currentTarget }) {
+    const { left, width } = currentTarget.getBoundingClientRect();
+    setPointed(Math.round(((clientX - left) / width) * last));
+  }
+
+  return html`
+    <figure class="card chart ${tone}">
+      <figcaption class="muted">
+        ${title}${pointed !== null && html` at <${Time} at=${history.startMs + pointed * history.stepMs} />`}
+        <strong>${format(pointed === null ? now[figure] : values[pointed])}</strong>
+      </figcaption>
+      <small class="scale">peak ${format(peak || null)}</small>
+      <svg viewBox="0 0 ${last} 1" preserveAspectRatio="none" role="img" aria-label="${title} over time"
+        onPointerMove=${point} onPointerLeave=${() => setPointed(null)}>
+        <path class="area" d=${area} />
+        <path class="line" d=${line} />
+        ${pointed !== null && html`<path class="line muted" d="M${pointed},0V1" />`}
+      </svg>
+      <small class="row spread"><${Time} at=${history.startMs} /><span>now</span></small>
+    </figure>
+  `;
+}
+
+/**
+ * The paths of a line and of the area below it, with gaps where there is no value.
+ * @param {(number | null | undefined)[]} values
+ * @param {number} top
+ */
+function outline(values, top) {
+  let [line, area] = ['', ''];
+  values.forEach((value, x) => {
+    if (value == null) return;
+    const corner = `${x},${(1 - value / top).toFixed(3)}`;
+    const isFirst = values[x - 1] == null;
+    line += `${isFirst ? `M${corner}` : ''}L${corner}`;
+    area += `${isFirst ? `M${x},1` : ''}L${corner}${values[x + 1] == null ? 'V1Z' : ''}`;
+  });
+  return { line, area };
+}

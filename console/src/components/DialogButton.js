@@ -1,0 +1,45 @@
+import { plain } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { useLayoutEffect, useRef, useState } from '../vendor/hooks.js';
+import { Form } from './Form.js';
+import { announce } from './Toast.js';
+
+/**
+ * A button that opens a form in a modal dialog. The form exists only while it is open, so what was typed is not kept.
+ * @param {object} props
+ * @param {string} props.label
+ * @param {string} [props.title]
+ * @param {string} [props.submit]
+ * @param {'primary' | 'danger'} [props.tone]
+ * @param {(fields: Fields) => Promise<string>} props.onSubmit returns the message of its success
+ * @param {Children} props.children
+ */
+export function DialogButton({ label, title = label, submit = label, tone, onSubmit, children }) {
+  const [isOpen, setOpen] = useState(false);
+  const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
+  useLayoutEffect(() => dialog.current?.showModal(), [isOpen]);
+  const close = () => dialog.current?.close();
+
+  /** @param {Fields} fields */
+  async function finish(fields) {
+    const message = await onSubmit(fields);
+    close();
+    announce(message);
+  }
+
+  const cancel = html`<button type="button" onClick=${close}>Cancel</button>`;
+  return html`
+    <button class=${tone} title=${plain(title)} aria-haspopup="dialog" onClick=${() => setOpen(true)}>${label}</button>
+    ${
+      isOpen &&
+      html`
+      <dialog ref=${dialog} aria-label=${plain(title)} onClose=${() => setOpen(false)}>
+        <${Form} submit=${submit} danger=${tone === 'danger'} onSubmit=${finish} buttons=${cancel}>
+          <h2>${plain(title)}</h2>
+          ${children}
+        <//>
+      </dialog>
+    `
+    }
+  `;
+}

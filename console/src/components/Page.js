@@ -1,0 +1,31 @@
+import { plain } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { useLayoutEffect, useRef } from '../vendor/hooks.js';
+import { Badge } from './Badge.js';
+import { ErrorNotice } from './ErrorNotice.js';
+import { MissingNodes } from './MissingNodes.js';
+
+/**
+ * The frame of a page. Its heading takes the focus, so that a screen reader announces the new page.
+ * @param {{ title: string, about?: Children, actions?: Children, live?: Live, children: Children }} props
+ */
+export function Page({ title, about, actions, live, children }) {
+  const heading = useRef(/** @type {HTMLElement | null} */ (null));
+  useLayoutEffect(() => {
+    document.title = `${plain(title)} · Hearth`;
+    heading.current?.focus();
+  }, [title]);
+  const state = live?.error ? 'reconnecting' : live?.activity ? 'live' : 'connecting';
+  return html`
+    <div class="row spread">
+      <div>
+        <h1 tabindex="-1" ref=${heading}>${plain(title)}</h1>
+        <p class="muted">${typeof about === 'string' ? plain(about) : about}</p>
+      </div>
+      <div class="row">${live && html`<${Badge} state=${state} />`}${actions}</div>
+    </div>
+    <${ErrorNotice} error=${live?.error} />
+    <${MissingNodes} nodes=${live?.activity?.missing} />
+    ${children}
+  `;
+}

@@ -1,0 +1,128 @@
+// Requests to the node's APIs. The credential is a variable of this module, and is stored nowhere else.
+
+import { Store } from './store.js';
+
+/** @typedef {{ api?: keyof ORIGINS, method?: string, body?: unknown, headers?: Fields, signal?: AbortSignal }} Options */
+
+const TIMEOUT_MS = 60_000;
+
+const [functions, events, config] = (document.documentElement.dataset.apis ?? '')
+  .split(' ')
+  .map((url) => new URL(url).origin);
+// At any other address, the page came through a proxy, which routes by path.
+const ORIGINS = [functions, config].includes(location.origin)
+  ? { functions, events, config }
+  : { functions: location.origin, events, config: location.origin };
+
+/** What the user may see; `null` if they have to sign in, `undefined` until that is known. */
+export const access = new Store(/** @type {Api['CallerAccess'] | null | undefined} */ (undefined));
+
+/** @type {{ token: string, refreshToken?: string, renewal?: Promise<void> } | undefined} */
+let credential;
+
+/** A response with an error status. */
+export class ApiError extends Error {
+  /**
+   * @param {number} status
+   * @param {string} body
+   */
+  constructor(status, body) {
+    super(body || `The node answered ${status}.`);
+    this.status = status;
+    try {
+      const { error, errors } = JSON.parse(body);
+      this.message = error ?? errors[0].message;
+    } catch {
+      // Proxies and unknown paths answer with plain text.
+    }
+  }
+}
+
+/** @param {typeof credential} next */
+export function setCredential(next) {
+  credential = next;
+}
+
+export const hasCredential = () => Boolean(credential);
+
+/** Whether a user has signed in with a password, which managing API keys requires. */
+export const hasUserSession = () => Boolean(credential?.refreshToken);
+
+/**
+ * Sends a request, and renews an expired session. A body that is a string is sent as it is.
+ * @param {string} path
+ * @param {Options} options
+ */
+export async function send(path, options = {}) {
+  const used = credential;
+  const response = await sendOnce(path, options);
+  if (!used || response.status !== 401 || !response.headers.has('x-hearth-error')) return response;
+  // A refresh token is valid once, so concurrent requests share one renewal.
+  await (used.renewal ??= renew(used));
+  return credential ? sendOnce(path, options) : response;
+}
+
+/**
+ * Like `send`, but throws for an error status.
+ * @param {string} path
+ * @param {Options} [options]
+ */
+export async function sendChecked(path, options) {
+  const response = await send(path, options);
+  if (!response.ok) throw new ApiError(response.status, await response.text());
+  return response;
+}
+
+/**
+ * Sends a request and returns the JSON of its response.
+ * @param {string} method
+ * @param {string} path
+ * @param {unknown} [body]
+ * @param {Fields} [headers]
+ */
+export async function request(method, path, body, headers) {
+  const response = await sendChecked(path, { method, body, headers });
+  return response.status === 204 ? undefined : response.json();
+}
+
+/**
+ * @param {string} path
+ * @param {Options} options
+ */
+async function sendOnce(path, { api, method, body, headers, signal = AbortSignal.timeout(TIMEOUT_MS) }) {
+  const origin = ORIGINS[api ?? (path.startsWith('/v1/') ? 'config' : 'functions')];
+  try {
+    return await fetch(origin + path, {
+      method,
+      signal,
+      credentials: 'omit',
+      cache: 'no-store',
+      body: typeof body === 'string' ? body : JSON.stringify(body),
+      headers: {
+        ...(body !== undefined && { 'content-type': 'application/json' }),
+        ...(credential && { authorization: `Bearer ${credential.token}` }),
+        ...headers,
+      },
+    });
+  } catch (cause) {
+    throw new Error(`No answer from ${origin}.`, { cause });
+  }
+}
+
+/** @param {NonNullable<typeof credential>} expired */
+async function renew(expired) {
+  const { refreshToken } = expired;
+  try {
+    const response =
+      refreshToken && (await sendOnce('/api/v1/users/refresh', { method: 'POST', body: { refreshToken } }));
+    if (response && !response.ok && response.status !== 401) throw new ApiError(response.status, await response.text());
+    const renewed = response && response.ok ? await response.json() : undefined;
+    if (credential !== expired) return;
+    credential = renewed;
+    if (!renewed) access.set(null);
+  } catch (error) {
+    // The session may still be valid: the next request tries again.
+    expired.renewal = undefined;
+    throw error;
+  }
+}

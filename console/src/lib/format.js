@@ -1,0 +1,62 @@
+// Numbers, times and foreign text, as people read them.
+
+const NUMBER = new Intl.NumberFormat('en', { maximumSignificantDigits: 3 });
+/** @type {Intl.DateTimeFormatOptions} */
+const CLOCK = { hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23', timeZoneName: 'short' };
+const TIME = new Intl.DateTimeFormat('en', CLOCK);
+const DATE_AND_TIME = new Intl.DateTimeFormat('en', { ...CLOCK, year: 'numeric', month: 'short', day: 'numeric' });
+
+/** Characters that reorder or hide text. */
+const CONTROLS = /(?![\t\n\r])[\p{Cc}\p{Bidi_Control}]/gu;
+
+/**
+ * Text of a user or a function, cut to a length that is quick to lay out, with control characters made visible.
+ * @param {string} text
+ */
+export function plain(text, lengthMax = 300) {
+  const shown = text
+    .slice(0, lengthMax)
+    .replace(CONTROLS, (control) => `\\u${control.charCodeAt(0).toString(16).padStart(4, '0')}`);
+  return text.length > lengthMax ? `${shown}… (${formatCount(text.length - lengthMax, 'more character')})` : shown;
+}
+
+/**
+ * @param {number} count
+ * @param {string} [noun] in the singular
+ */
+export const formatCount = (count, noun) =>
+  count.toLocaleString('en') + (noun ? ` ${noun}${count === 1 ? '' : 's'}` : '');
+
+/** @param {number | null} [rate] */
+export const formatRate = (rate) => NUMBER.format(Number((rate ?? 0).toFixed(2)));
+
+/** @param {number | null} [ms] */
+export function formatDuration(ms) {
+  if (ms == null) return '–';
+  if (ms < 1000) return `${NUMBER.format(Math.max(ms, 0))} ms`;
+  if (ms < 120_000) return `${NUMBER.format(ms / 1000)} s`;
+  return ms < 7_200_000 ? `${Math.round(ms / 60_000)} min` : `${Math.round(ms / 3_600_000)} h`;
+}
+
+/**
+ * A time with its zone, and with its date unless that is today.
+ * @param {Date} date
+ */
+export const formatTime = (date) =>
+  (date.toDateString() === new Date().toDateString() ? TIME : DATE_AND_TIME).format(date);
+
+/** @param {unknown} value */
+export const formatJson = (value) => JSON.stringify(value, null, 2);
+
+/**
+ * Parses what the user typed; `undefined` for nothing.
+ * @param {string} label the field, for the error
+ * @param {string} text
+ */
+export function parseJson(label, text) {
+  try {
+    return text.trim() ? JSON.parse(text) : undefined;
+  } catch (cause) {
+    throw new Error(`${label} is not valid JSON: ${/** @type {Error} */ (cause).message}`, { cause });
+  }
+}

@@ -1,0 +1,60 @@
+// What the pages say about a function.
+
+/** A function is failing if at least this share of its calls does. */
+const FAILING_SHARE = 0.05;
+
+/** @param {Api['CallRates']} rates */
+export const errorShare = (rates) => Math.min(1, rates.callsPerSecond && rates.errorsPerSecond / rates.callsPerSecond);
+
+/** @param {Api['FunctionActivity']} [activity] */
+export function functionState(activity) {
+  if (!activity) return 'idle';
+  if (errorShare(activity.rates) >= FAILING_SHARE) return 'failing';
+  if (activity.rates.callsPerSecond > 0) return 'active';
+  const placements = Object.values(activity.nodes);
+  if (placements.some(({ warm }) => warm > 0)) return 'warm';
+  return placements.some(({ frozen }) => frozen > 0) ? 'frozen' : 'idle';
+}
+
+/** @param {Api['Placement']} placement */
+export const describeInstances = ({ warm, frozen }) =>
+  [warm && `${warm} warm`, frozen && `${frozen} frozen`].filter(Boolean).join(', ');
+
+/**
+ * What a function runs: its image, command or address.
+ * @param {Api['Function']} record
+ * @returns {string}
+ */
+export function describeSource(record) {
+  const provider = /** @type {Record<string, any>} */ (record.provider);
+  return provider.image ?? provider.command?.join(' ') ?? provider.url ?? provider.arn ?? record.type;
+}
+
+/**
+ * The settings of a record by their paths, such as `limits.memoryMb`.
+ * @param {object} record
+ * @returns {Fields}
+ */
+export function flattenSettings(record, prefix = '') {
+  const entries = Object.entries(record).flatMap(([name, value]) => {
+    if (!prefix && ['space', 'functionId', 'version'].includes(name)) return [];
+    if (value && typeof value === 'object' && !Array.isArray(value))
+      return Object.entries(flattenSettings(value, `${prefix}${name}.`));
+    return [[prefix + name, typeof value === 'string' ? value : JSON.stringify(value)]];
+  });
+  return Object.fromEntries(entries);
+}
+
+/**
+ * The settings in which two records differ.
+ * @param {object} from
+ * @param {object} to
+ * @returns {Fields}
+ */
+export function changedSettings(from, to) {
+  const [before, after] = [flattenSettings(from), flattenSettings(to)];
+  const changed = Object.keys({ ...before, ...after }).filter((name) => before[name] !== after[name]);
+  return Object.fromEntries(
+    changed.map((name) => [name, `${before[name] ?? 'not set'} → ${after[name] ?? 'not set'}`]),
+  );
+}

@@ -1,0 +1,35 @@
+// Paths of the API, and addresses of pages.
+
+import { isAdmin } from './session.js';
+
+/** @typedef {Record<string, string | number | undefined>} Query */
+
+/** @param {string[]} segments */
+const join = (segments) => segments.map(encodeURIComponent).join('/');
+
+/**
+ * Appends the parameters that have a value.
+ * @param {string} path
+ * @param {Query} query
+ */
+export function withQuery(path, query) {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== '');
+  return given.length ? `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}` : path;
+}
+
+/** @param {string[]} segments the space, and what is below it */
+export const spacePath = (...segments) => `/v1/spaces/${join(segments)}`;
+
+/**
+ * The most that the user may monitor: the cluster for admins, otherwise the space.
+ * @param {string} space
+ */
+export const widestPath = (space) => (isAdmin() ? '/v1/cluster' : spacePath(space));
+
+/**
+ * The address of a page.
+ * @param {string} space
+ * @param {string[]} segments
+ * @param {Query} [query]
+ */
+export const pageUrl = (space, segments, query) => withQuery(`#/${join(segments)}`, { space, ...query });

@@ -1,0 +1,40 @@
+import { useEffect, useState } from '../vendor/hooks.js';
+import { sendChecked } from './api.js';
+
+/**
+ * Reads a path of the API, and again after each `intervalMs` while the page is visible.
+ * @param {string} path
+ * @param {number} [intervalMs]
+ * @returns {Resource<any>}
+ */
+export function useResource(path, intervalMs) {
+  const [state, setState] = useState({ path });
+  const [round, setRound] = useState(0);
+  useEffect(() => {
+    let isCurrent = true;
+    let timer = 0;
+    const schedule = () => (timer = setTimeout(() => (document.hidden ? schedule() : load()), intervalMs));
+    async function load() {
+      const result = await read(path);
+      if (!isCurrent) return;
+      setState((last) => ({ ...(last.path === path && last), path, ...result }));
+      if (intervalMs) schedule();
+    }
+    load();
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+    };
+  }, [path, intervalMs, round]);
+  return { ...(state.path === path && state), reload: () => setRound((last) => last + 1) };
+}
+
+/** @param {string} path */
+async function read(path) {
+  try {
+    const response = await sendChecked(path);
+    return { data: await response.json(), etag: response.headers.get('etag'), error: undefined };
+  } catch (error) {
+    return { error };
+  }
+}

@@ -1,0 +1,25 @@
+// Signing in and out.
+
+import { access, hasUserSession, request, send, setCredential } from './api.js';
+
+export const isAdmin = () => Boolean(access.value?.admin);
+
+/** Asks the node what the user may see. */
+export async function loadAccess() {
+  access.set(await request('GET', '/v1/access'));
+}
+
+/** @param {Fields} fields a token, or email and password */
+export async function signIn({ token, email, password }) {
+  setCredential(token ? { token: token.trim() } : await request('POST', '/api/v1/users/login', { email, password }));
+  await loadAccess();
+}
+
+/** Ends the session. Loading the page again clears its memory, also if the node does not answer. */
+export async function signOut() {
+  try {
+    if (hasUserSession()) await send('/api/v1/users/logout', { method: 'POST', signal: AbortSignal.timeout(3000) });
+  } finally {
+    location.reload();
+  }
+}

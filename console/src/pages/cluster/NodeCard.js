@@ -1,0 +1,43 @@
+import { Badge } from '../../components/Badge.js';
+import { Bar } from '../../components/Bar.js';
+import { FunctionLink } from '../../components/FunctionLink.js';
+import { formatCount, formatDuration, formatRate, plain } from '../../lib/format.js';
+import { describeInstances } from '../../lib/functions.js';
+import { html } from '../../lib/html.js';
+
+/**
+ * A node with the functions that run on it.
+ * @param {{ node: Api['NodeActivity'], functions: Api['FunctionActivity'][] }} props
+ */
+export function NodeCard({ node, functions }) {
+  const isDown = node.state === 'dead' || node.state === 'silent';
+  const items = functions
+    .filter(({ nodes }) => Object.hasOwn(nodes, node.name))
+    .map(
+      ({ space, functionId, nodes }) => html`
+        <li class="row spread" key="${space}/${functionId}">
+          <${FunctionLink} space=${space} functionId=${functionId} withSpace />
+          <small>${describeInstances(nodes[node.name]) || 'no instance'} · ${formatRate(nodes[node.name].runsPerSecond)}/s</small>
+        </li>
+      `,
+    );
+  const staleMs = node.storeStalenessSeconds * 1000;
+  const load = html`
+    <div>
+      <p>${formatRate(node.rates.callsPerSecond)} calls/s received · ${formatCount(node.freeSlots, 'free slot')}</p>
+      <small>${formatCount(node.memoryUsedMb)} of ${formatCount(node.memoryMaxMb)} MiB</small>
+      <${Bar} share=${node.memoryUsedMb / node.memoryMaxMb} />
+    </div>
+    ${staleMs > 0 && html`<p class="notice warn">No answer from the config store for ${formatDuration(staleMs)}.</p>`}
+    ${items.length ? html`<ul class="list">${items}</ul>` : html`<p class="muted">No function runs here.</p>`}
+  `;
+  return html`
+    <section class="card stack node ${isDown ? 'down' : ''}" aria-label="Node ${plain(node.name)}">
+      <div class="row spread" aria-live="polite" aria-atomic="true">
+        <h2>${plain(node.name)}</h2>
+        <${Badge} state=${node.state} />
+      </div>
+      ${isDown ? html`<p class="muted">It does not answer. Calls go to the other nodes.</p>` : load}
+    </section>
+  `;
+}

@@ -1,0 +1,41 @@
+import { DeleteButton } from '../../components/DeleteButton.js';
+import { DialogButton } from '../../components/DialogButton.js';
+import { request } from '../../lib/api.js';
+import { formatCount } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+
+/**
+ * Redrives or deletes the dead letters that match a filter.
+ * @param {{ which?: string, count?: number, path: string, filter: Api['DeadLetterFilter'], onDone: () => void }} props
+ */
+export function DeadLetterActions({ which = '', count, path, filter, onDone }) {
+  if (!count) return null;
+
+  /**
+   * A request has a time limit, so it is repeated while it makes progress.
+   * @param {string} action
+   * @param {string} done
+   */
+  async function change(action, done) {
+    for (let total = 0; ;) {
+      /** @type {Api['DeadLettersChanged']} */
+      const { changed, remaining, missing } = await request('POST', `${path}/${action}`, filter);
+      total += changed;
+      if (remaining > 0 && changed > 0) continue;
+      const problems = missing.map(({ node, error }) => ` Node ${node}: ${error}.`).join('');
+      const message = `${formatCount(total, 'dead letter')} ${done}.${problems}`;
+      if (problems && total < (count ?? 0)) throw new Error(message);
+      onDone();
+      return message;
+    }
+  }
+
+  const name = formatCount(count, 'dead letter');
+  return html`
+    <${DialogButton} label=${`Redrive ${which}`.trim()} title="Redrive ${name}" submit="Redrive"
+      onSubmit=${() => change('redrive', 'queued again')}>
+      <p>Each is delivered again, to the function as it is now. Fix the cause first.</p>
+    <//>
+    <${DeleteButton} label=${`Delete ${which}`.trim()} name=${name} target=${() => change('delete', 'deleted')} />
+  `;
+}

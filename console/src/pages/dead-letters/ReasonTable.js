@@ -1,0 +1,37 @@
+import { Card } from '../../components/Card.js';
+import { FunctionLink } from '../../components/FunctionLink.js';
+import { Table } from '../../components/Table.js';
+import { formatCount } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+import { pageUrl, spacePath } from '../../lib/paths.js';
+import { isAdmin } from '../../lib/session.js';
+import { DeadLetterActions } from './DeadLetterActions.js';
+
+/** @param {{ reasons: Api['DeadLetterReason'][], untilMs: number, onDone: () => void }} props */
+export function ReasonTable({ reasons, untilMs, onDone }) {
+  /** @param {Api['DeadLetterReason']} reason */
+  const filterOf = (reason) => ({ function: reason.functionId, code: reason.code });
+  /** @type {Column<Api['DeadLetterReason']>[]} */
+  const columns = [
+    { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} withSpace=${isAdmin()} />` },
+    {
+      title: 'Reason',
+      cell: (row) => html`<a href=${pageUrl(row.space, ['dead-letters'], filterOf(row))}>${row.code}</a>`,
+    },
+    { title: 'Example', kind: 'wide', cell: (row) => row.message },
+    { title: 'Count', kind: 'number', cell: (row) => formatCount(row.count) },
+    {
+      title: 'Actions',
+      kind: 'actions',
+      cell: (row) => html`
+        <${DeadLetterActions} count=${row.count} path=${spacePath(row.space, 'dead-letters')}
+          filter=${{ ...filterOf(row), untilMs }} onDone=${onDone} />
+      `,
+    },
+  ];
+  return html`
+    <${Card} title="By reason">
+      <${Table} label="Reasons" columns=${columns} rows=${reasons} keys=${['space', 'functionId', 'code']} />
+    <//>
+  `;
+}

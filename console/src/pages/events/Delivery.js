@@ -1,0 +1,42 @@
+import { Badge } from '../../components/Badge.js';
+import { Card } from '../../components/Card.js';
+import { Time } from '../../components/Time.js';
+import { formatDuration, plain } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+import { pageUrl } from '../../lib/paths.js';
+
+/** @type {Fields} */
+const TITLES = {
+  unmatched: 'Arrived, and nothing was queued',
+  queued: 'Arrived and queued',
+  started: 'Attempt started',
+  retrying: 'Attempt failed',
+  delivered: 'Delivered',
+  failed: 'Given up',
+};
+
+/**
+ * The steps of an event on its way to one function.
+ * @param {{ space: string, steps: Api['EventStep'][] }} props
+ */
+export function Delivery({ space, steps }) {
+  const { functionId, delivery, state } = steps[steps.length - 1];
+  const items = steps.map(
+    ({ state, atMs, node, invocation, message }) => html`
+      <li>
+        <div class="row">
+          <strong>${TITLES[state] ?? state}</strong>
+          <span class="muted"><${Time} at=${atMs} /> · +${formatDuration(atMs - steps[0].atMs)} · ${plain(node)}</span>
+          ${functionId && invocation && html`<a href=${pageUrl(space, ['functions', functionId, 'logs'], { invocation })}>Its logs</a>`}
+          ${delivery && state === 'failed' && html`<a href=${pageUrl(space, ['dead-letters', delivery])}>Dead letter</a>`}
+        </div>
+        ${message && html`<p>${plain(message)}</p>`}
+      </li>
+    `,
+  );
+  return html`
+    <${Card} title=${functionId ? `To ${functionId}` : 'No delivery'} actions=${html`<${Badge} state=${state} />`}>
+      <ol class="timeline">${items}</ol>
+    <//>
+  `;
+}

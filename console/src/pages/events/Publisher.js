@@ -1,0 +1,73 @@
+import { Card } from '../../components/Card.js';
+import { Field } from '../../components/Field.js';
+import { Form } from '../../components/Form.js';
+import { announce } from '../../components/Toast.js';
+import { request, sendChecked } from '../../lib/api.js';
+import { parseJson } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+import { pageUrl, spacePath } from '../../lib/paths.js';
+import { useState } from '../../vendor/hooks.js';
+import { Matches } from './Matches.js';
+
+/**
+ * Publishes a CloudEvent, or only compares it with the subscriptions.
+ * @param {{ space: string, onPublished: () => void }} props
+ */
+export function Publisher({ space, onPublished }) {
+  const [result, setResult] = useState(/** @type {{ id?: string, matches?: Api['EventMatch'][] }} */ ({}));
+
+  /** @param {Fields} fields */
+  async function publish({ type, data, path, extra, dryRun }) {
+    parseJson('The data', data);
+    const attributes = {
+      id: randomId(),
+      source: '/console',
+      datacontenttype: 'application/json',
+      ...parseJson('The list of attributes', extra),
+    };
+    const { subscriptions: matches } = await request('POST', spacePath(space, 'events', 'match'), {
+      eventType: type,
+      path,
+      attributes,
+    });
+    setResult({ matches });
+    if (dryRun) return;
+    // The data is sent as it was typed: parsing would round large numbers.
+    const body = `{"data":${data.trim() || 'null'},${JSON.stringify({ ...attributes, specversion: '1.0', type }).slice(1)}`;
+    const headers = { space, 'content-type': 'application/cloudevents+json' };
+    await sendChecked(path.split('/').map(encodeURIComponent).join('/'), {
+      api: 'events',
+      method: 'POST',
+      body,
+      headers,
+    });
+    setResult({ matches, id: attributes.id });
+    announce(`Published ${type}.`);
+    onPublished();
+  }
+
+  const follow = result.id && html`<a href=${pageUrl(space, ['events', result.id])}>Follow this event</a>`;
+  return html`
+    <div class="columns">
+      <${Card} title="Publish an event">
+        <${Form} submit="Publish" onSubmit=${publish} buttons=${html`<button name="dryRun" value="yes">Only check</button>`}>
+          <${Field} label="Type" name="type" placeholder="order.placed" required />
+          <${Field} label="Data (JSON)" name="data" rows="3" defaultValue="{}" />
+          <details>
+            <summary>Path and attributes</summary>
+            <div class="stack">
+              <${Field} label="Path" name="path" defaultValue="/" />
+              <${Field} label="Attributes (JSON)" name="extra" placeholder='{"source": "/shop", "subject": "42"}' />
+            </div>
+          </details>
+        <//>
+      <//>
+      <${Card} title="Who gets it" actions=${follow}><${Matches} space=${space} matches=${result.matches} /><//>
+    </div>
+  `;
+}
+
+/** Pages without TLS lack `crypto.randomUUID`. */
+function randomId() {
+  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
+}

@@ -1,0 +1,50 @@
+import { Card } from '../../components/Card.js';
+import { Table } from '../../components/Table.js';
+import { Time } from '../../components/Time.js';
+import { Traffic } from '../../components/Traffic.js';
+import { formatRate } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+import { pageUrl } from '../../lib/paths.js';
+
+/** @type {Column<Api['Placement'] & { node: string }>[]} */
+const PLACEMENT_COLUMNS = [
+  { title: 'Node', cell: (row) => row.node },
+  { title: 'Warm', kind: 'number', cell: (row) => row.warm },
+  { title: 'Frozen', kind: 'number', cell: (row) => row.frozen },
+  { title: 'Free slots', kind: 'number', cell: (row) => row.freeSlots },
+  { title: 'Calls/s', kind: 'number', cell: (row) => formatRate(row.runsPerSecond) },
+];
+
+/** @param {import('./FunctionPage.js').TabProps} props */
+export function ActivityTab({ space, id, live }) {
+  const placements = Object.entries(live.activity?.functions[0]?.nodes ?? {}).map(([node, placement]) => ({
+    node,
+    ...placement,
+  }));
+  /** @type {Column<Api['CallFailure']>[]} */
+  const failureColumns = [
+    { title: 'Time', cell: (row) => html`<${Time} at=${row.atMs} />` },
+    { title: 'Cause', kind: 'wide', cell: (row) => row.message },
+    { title: 'Code', cell: (row) => row.code },
+    { title: 'Version', cell: (row) => row.version ?? 'current' },
+    { title: 'Node', cell: (row) => row.node },
+    {
+      title: 'Logs',
+      kind: 'actions',
+      cell: ({ invocation }) => html`<a href=${pageUrl(space, ['functions', id, 'logs'], { invocation })}>Its logs</a>`,
+    },
+  ];
+  return html`
+    <${Traffic} live=${live} />
+    <${Card} title="Last failures">
+      <${Table} label="Last failures" columns=${failureColumns} rows=${live.history?.failures} keys=${['invocation', 'atMs']} step=${5}>
+        <p class="muted">No call has failed lately.</p>
+      <//>
+    <//>
+    <${Card} title="Instances">
+      <${Table} label="Instances" columns=${PLACEMENT_COLUMNS} rows=${live.activity && placements} keys=${['node']}>
+        <p class="muted">None is running. <a href=${pageUrl(space, ['functions', id, 'call'])}>Call the function</a> to try it.</p>
+      <//>
+    <//>
+  `;
+}

@@ -1,0 +1,61 @@
+import { Badge } from '../../components/Badge.js';
+import { Page } from '../../components/Page.js';
+import { Pending } from '../../components/Pending.js';
+import { plain } from '../../lib/format.js';
+import { describeSource, functionState } from '../../lib/functions.js';
+import { html } from '../../lib/html.js';
+import { useLive } from '../../lib/live.js';
+import { pageUrl, spacePath } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+import { ActivityTab } from './ActivityTab.js';
+import { CallTab } from './CallTab.js';
+import { LogsTab } from './LogsTab.js';
+import { SettingsTab } from './SettingsTab.js';
+import { SubscriptionsTab } from './SubscriptionsTab.js';
+import { VersionsTab } from './VersionsTab.js';
+
+/**
+ * What every tab gets: the route, the function's path in the API, and its record.
+ * @typedef {Route & { path: string, record: Api['Function'], etag: string, reload: () => void, live: Live }} TabProps
+ */
+
+const TABS = [
+  { name: 'activity', title: 'Activity', view: ActivityTab },
+  { name: 'logs', title: 'Logs', view: LogsTab },
+  { name: 'call', title: 'Call', view: CallTab },
+  { name: 'versions', title: 'Versions', view: VersionsTab },
+  { name: 'subscriptions', title: 'Subscriptions', view: SubscriptionsTab },
+  { name: 'settings', title: 'Settings', view: SettingsTab },
+];
+
+/** @param {Route} route */
+export function FunctionPage(route) {
+  const { space, id } = route;
+  const path = spacePath(space, 'functions', id);
+  const live = useLive(spacePath(space), { functionId: id, withHistory: true });
+  /** @type {Resource<Api['Function']>} */
+  const resource = useResource(path);
+  const { data: record, etag, reload } = resource;
+  const tab = TABS.find(({ name }) => name === route.tab) ?? TABS[0];
+  const links = TABS.map(
+    ({ name, title }) => html`
+      <a href=${pageUrl(space, ['functions', id, name])} aria-current=${name === tab.name ? 'page' : undefined}
+        onClick=${reload}>${title}</a>
+    `,
+  );
+  const about =
+    record &&
+    html`<${Badge} state=${functionState(live.activity?.functions[0])} /> ${record.type} · ${plain(describeSource(record), 100)}`;
+  return html`
+    <${Page} title=${id} about=${about} live=${live}>
+      <${Pending} resource=${resource} />
+      ${
+        record &&
+        html`
+        <nav class="tabs" aria-label="Function">${links}</nav>
+        <${tab.view} ...${{ ...route, path, record, etag, reload, live }} />
+      `
+      }
+    <//>
+  `;
+}

@@ -1,0 +1,79 @@
+import { Card } from '../../components/Card.js';
+import { ErrorNotice } from '../../components/ErrorNotice.js';
+import { Search } from '../../components/Search.js';
+import { html } from '../../lib/html.js';
+import { withQuery } from '../../lib/paths.js';
+import { followLines } from '../../lib/stream.js';
+import { useEffect, useLayoutEffect, useRef, useState } from '../../vendor/hooks.js';
+import { LogEntry } from './LogEntry.js';
+
+const KEPT_LINES_MAX = 5000;
+const SHOWN_LINES_MAX = 300;
+const RENDER_INTERVAL_MS = 250;
+
+/**
+ * The output of a function as it is written. It scrolls along unless the user has scrolled up.
+ * @param {{ path: string, invocation?: string }} props
+ */
+export function Logs({ path, invocation }) {
+  const [isPaused, setPaused] = useState(false);
+  const [search, setSearch] = useState('');
+  const { lines, error } = useLogLines(withQuery(`${path}/logs`, { follow: 'true', invocation }), isPaused);
+  const box = useRef(/** @type {HTMLElement | null} */ (null));
+  const wasAtEnd = !box.current || box.current.scrollHeight - box.current.scrollTop - box.current.clientHeight < 40;
+  useLayoutEffect(() => {
+    if (wasAtEnd) box.current?.scrollTo(0, box.current.scrollHeight);
+  });
+  const matching = search ? lines.filter(({ text }) => text.toLowerCase().includes(search.toLowerCase())) : lines;
+  const actions = html`
+    <${Search} label="Filter lines" onChange=${setSearch} />
+    <button onClick=${() => setPaused(!isPaused)}>${isPaused ? 'Resume' : 'Pause'}</button>
+  `;
+  return html`
+    <${Card} title="Logs" actions=${actions}>
+      <${ErrorNotice} error=${error} />
+      <div class="logs" ref=${box} role="log" aria-label="Logs" aria-live="off" tabindex="0">
+        ${matching.slice(-SHOWN_LINES_MAX).map((line) => html`<${LogEntry} key=${line} line=${line} />`)}
+        ${matching.length === 0 && html`<span class="muted">No lines. What the function prints appears here.</span>`}
+      </div>
+      ${matching.length > SHOWN_LINES_MAX && html`<small>The last ${SHOWN_LINES_MAX} lines. Filter to find earlier ones.</small>`}
+    <//>
+  `;
+}
+
+/**
+ * The last lines of all nodes, by time.
+ * @param {string} path
+ * @param {boolean} isPaused
+ */
+function useLogLines(path, isPaused) {
+  const [state, setState] = useState(/** @type {{ lines: LogLine[], error?: Error }} */ ({ lines: [] }));
+  useEffect(() => {
+    if (isPaused) return;
+    /** @type {LogLine[]} */
+    let lines = [];
+    let timer = 0;
+    function show() {
+      timer = 0;
+      setState({ lines });
+    }
+    const stop = followLines(path, {
+      // Each connection begins with the stored lines.
+      onOpen() {
+        lines = [];
+        timer ||= setTimeout(show, RENDER_INTERVAL_MS);
+      },
+      onError: (error) => setState({ lines, error }),
+      onLines(texts) {
+        const added = texts.filter(Boolean).map((text) => JSON.parse(text));
+        lines = [...lines, ...added].sort((left, right) => left.at_ms - right.at_ms).slice(-KEPT_LINES_MAX);
+        timer ||= setTimeout(show, RENDER_INTERVAL_MS);
+      },
+    });
+    return () => {
+      stop();
+      clearTimeout(timer);
+    };
+  }, [path, isPaused]);
+  return state;
+}

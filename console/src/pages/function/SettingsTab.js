@@ -1,0 +1,52 @@
+import { Card } from '../../components/Card.js';
+import { DeleteButton } from '../../components/DeleteButton.js';
+import { DialogButton } from '../../components/DialogButton.js';
+import { Facts } from '../../components/Facts.js';
+import { Field } from '../../components/Field.js';
+import { ApiError, request } from '../../lib/api.js';
+import { formatJson, parseJson } from '../../lib/format.js';
+import { flattenSettings } from '../../lib/functions.js';
+import { html } from '../../lib/html.js';
+import { pageUrl } from '../../lib/paths.js';
+
+/** Credentials of other clouds, which are shown only in the editor. */
+const CREDENTIAL = /^provider\.(awsSecretAccessKey|awsSessionToken|functionKey|key|serviceAccountKey\.private_key)$/;
+
+/** @param {import('./FunctionPage.js').TabProps} props */
+export function SettingsTab({ space, id, path, record, etag, reload }) {
+  /** @param {Fields} fields */
+  async function save({ text, keep }) {
+    const changed = parseJson('The record', text);
+    const unchanged = { 'if-match': etag };
+    try {
+      if (keep) await request('POST', `${path}/versions`, { description: 'Before an edit in the console' }, unchanged);
+      await request('PUT', path, changed, unchanged);
+    } catch (cause) {
+      if (!(cause instanceof ApiError && cause.status === 412)) throw cause;
+      throw new Error('Someone else has changed this function. Cancel, and choose “Settings” to see how.', { cause });
+    }
+    reload();
+    return `Saved ${id}.`;
+  }
+
+  const settings = Object.entries(flattenSettings(record)).map(([name, value]) => [
+    name,
+    CREDENTIAL.test(name) ? 'hidden' : value,
+  ]);
+  const actions = html`
+    <${DialogButton} label="Edit" title="Edit ${id}" submit="Save" tone="primary" onSubmit=${save}>
+      <${Field} label="Record (JSON)" name="text" rows="18" defaultValue=${formatJson(record)} required
+        hint="Common fields: provider.env, limits.memoryMb, limits.timeoutMs, limits.concurrency, scaling.min, scaling.max." />
+      <label><input type="checkbox" name="keep" defaultChecked /> Keep the previous settings as a version</label>
+    <//>
+    <${DeleteButton} name=${id} target=${path} onDone=${() => location.assign(pageUrl(space, ['functions']))}>
+      Its versions and aliases are deleted with it.
+    <//>
+  `;
+  return html`
+    <${Card} title="Settings" actions=${actions}>
+      <${Facts} facts=${Object.fromEntries(settings)} />
+      <small>Settings that are not listed have their defaults.</small>
+    <//>
+  `;
+}

@@ -1,0 +1,30 @@
+import { Badge } from '../../components/Badge.js';
+import { FunctionLink } from '../../components/FunctionLink.js';
+import { Table } from '../../components/Table.js';
+import { formatCount, formatDuration, formatRate } from '../../lib/format.js';
+import { describeInstances, functionState } from '../../lib/functions.js';
+import { html } from '../../lib/html.js';
+
+/** @typedef {{ space: string, functionId: string, activity?: Api['FunctionActivity'] }} Row */
+
+/** @param {{ rows?: Row[], withSpace?: boolean, children: Children }} props */
+export function FunctionTable({ rows, withSpace, children }) {
+  /** @type {Column<Row>[]} */
+  const columns = [
+    { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} withSpace=${withSpace} />` },
+    { title: 'State', cell: (row) => html`<${Badge} state=${functionState(row.activity)} />` },
+    { title: 'Instances', kind: 'wide', cell: instancesByNode },
+    { title: 'Calls/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.callsPerSecond) },
+    { title: 'Errors/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.errorsPerSecond) },
+    { title: 'p50', kind: 'number', cell: (row) => formatDuration(row.activity?.rates.p50Ms) },
+    { title: 'p99', kind: 'number', cell: (row) => formatDuration(row.activity?.rates.p99Ms) },
+    { title: 'Calls, 1 h', kind: 'number', cell: (row) => formatCount(row.activity?.callsLastHour ?? 0) },
+  ];
+  return html`<${Table} label="Functions" columns=${columns} rows=${rows} keys=${['space', 'functionId']}>${children}<//>`;
+}
+
+/** @param {Row} row */
+function instancesByNode({ activity }) {
+  const used = Object.entries(activity?.nodes ?? {}).filter(([, { warm, frozen }]) => warm + frozen > 0);
+  return used.map(([node, placement]) => `${describeInstances(placement)} on ${node}`).join(' · ') || '–';
+}

@@ -1,0 +1,44 @@
+import { Card } from '../../components/Card.js';
+import { Empty } from '../../components/Empty.js';
+import { Page } from '../../components/Page.js';
+import { Pending } from '../../components/Pending.js';
+import { Search } from '../../components/Search.js';
+import { functionState } from '../../lib/functions.js';
+import { html } from '../../lib/html.js';
+import { useLive } from '../../lib/live.js';
+import { spacePath } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+import { useState } from '../../vendor/hooks.js';
+import { FunctionTable } from './FunctionTable.js';
+import { NewFunction } from './NewFunction.js';
+
+/** @param {Route} route */
+export function FunctionsPage({ space }) {
+  const live = useLive(spacePath(space));
+  /** @type {Resource<Api['Functions']>} */
+  const list = useResource(spacePath(space, 'functions'), 30_000);
+  const [search, setSearch] = useState('');
+  const activities = new Map(live.activity?.functions.map((entry) => [entry.functionId, entry]));
+  const rows = list.data?.functions.flatMap((record) => {
+    const { functionId = '' } = record;
+    const activity = activities.get(functionId);
+    const text = [functionId, record.type, functionState(activity)].join(' ').toLowerCase();
+    return text.includes(search.trim().toLowerCase()) ? [{ space, functionId, activity }] : [];
+  });
+  const empty = search
+    ? html`<${Empty} title="No function matches">Search by name, type or state.<//>`
+    : html`
+        <${Empty} title="No functions yet" command="hearth new --lang python hello && cd hello && hearth up">
+          Choose “New function” if you have an image, or start from a template:
+        <//>
+      `;
+  return html`
+    <${Page} title="Functions" about="Space ${space}" live=${live} actions=${html`<${NewFunction} space=${space} />`}>
+      <${Card}>
+        <${Search} label="Search by name, type or state" onChange=${setSearch} />
+        <${Pending} resource=${list} />
+        <${FunctionTable} rows=${rows}>${empty}<//>
+      <//>
+    <//>
+  `;
+}

@@ -1,0 +1,57 @@
+import { Card } from '../../components/Card.js';
+import { DeleteButton } from '../../components/DeleteButton.js';
+import { DialogButton } from '../../components/DialogButton.js';
+import { Empty } from '../../components/Empty.js';
+import { Field } from '../../components/Field.js';
+import { Page } from '../../components/Page.js';
+import { Pending } from '../../components/Pending.js';
+import { Table } from '../../components/Table.js';
+import { Time } from '../../components/Time.js';
+import { request } from '../../lib/api.js';
+import { html } from '../../lib/html.js';
+import { spacePath } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+
+/** @param {Route} route */
+export function SecretsPage({ space }) {
+  /** @type {Resource<Api['Secrets']>} */
+  const list = useResource(spacePath(space, 'secrets'));
+
+  /** @param {Fields} fields */
+  async function save({ name, value }) {
+    await request('PUT', spacePath(space, 'secrets', name), { value });
+    list.reload();
+    return `Saved ${name}.`;
+  }
+
+  /** @param {string} [name] */
+  const fields = (name) => html`
+    <${Field} label="Name" name="name" defaultValue=${name} readOnly=${Boolean(name)} required />
+    <${Field} label="Value" name="value" rows="3" hint="It is never shown again. Functions that use it get new instances." required />
+  `;
+  /** @type {Column<Api['Secret']>[]} */
+  const columns = [
+    { title: 'Secret', cell: (row) => row.name },
+    { title: 'Used by', cell: (row) => row.functions.join(', ') || '–' },
+    { title: 'Last set', cell: (row) => html`<${Time} at=${row.updatedAt} />` },
+    {
+      title: 'Actions',
+      kind: 'actions',
+      cell: ({ name }) => html`
+        <${DialogButton} label="Replace" title="Replace ${name}" submit="Save" onSubmit=${save}>${fields(name)}<//>
+        <${DeleteButton} name=${name} target=${spacePath(space, 'secrets', name)} onDone=${list.reload} />
+      `,
+    },
+  ];
+  const actions = html`<${DialogButton} label="Set secret" submit="Save" tone="primary" onSubmit=${save}>${fields()}<//>`;
+  return html`
+    <${Page} title="Secrets" about="Space ${space}" actions=${actions}>
+      <${Card}>
+        <${Pending} resource=${list} />
+        <${Table} label="Secrets" columns=${columns} rows=${list.data?.secrets} keys=${['name']}>
+          <${Empty} title="No secrets yet">Set one, then name it in <code>provider.secrets</code> of a function.<//>
+        <//>
+      <//>
+    <//>
+  `;
+}

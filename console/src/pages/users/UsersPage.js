@@ -1,0 +1,71 @@
+import { Badge } from '../../components/Badge.js';
+import { Card } from '../../components/Card.js';
+import { DeleteButton } from '../../components/DeleteButton.js';
+import { DialogButton } from '../../components/DialogButton.js';
+import { Empty } from '../../components/Empty.js';
+import { Field } from '../../components/Field.js';
+import { Page } from '../../components/Page.js';
+import { Pending } from '../../components/Pending.js';
+import { Table } from '../../components/Table.js';
+import { Time } from '../../components/Time.js';
+import { request } from '../../lib/api.js';
+import { html } from '../../lib/html.js';
+import { pageUrl, withQuery } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+
+const ROLES = ['member', 'admin'];
+
+/** @param {Route} route */
+export function UsersPage({ space, query }) {
+  /** @type {Resource<Api['Users']>} */
+  const list = useResource(withQuery('/v1/users', { after: query.after }));
+
+  /** @param {Api['User']} [user] the one to change */
+  const saver = (user) => async (/** @type {Fields} */ fields) => {
+    const body = { ...fields, password: fields.password || undefined };
+    const { email } = await (user
+      ? request('PATCH', `/v1/users/${user.id}`, body)
+      : request('POST', '/v1/users', body));
+    list.reload();
+    return `Saved ${email}.`;
+  };
+
+  /** @type {Column<Api['User']>[]} */
+  const columns = [
+    { title: 'User', cell: (user) => user.email },
+    { title: 'Role', cell: (user) => html`<${Badge} state=${user.state === 'active' ? user.role : user.state} />` },
+    { title: 'Member of', cell: (user) => user.spaces.join(', ') || '–' },
+    { title: 'Created', cell: (user) => html`<${Time} at=${user.createdAtMs} />` },
+    {
+      title: 'Actions',
+      kind: 'actions',
+      cell: (user) => html`
+        <${DialogButton} label="Edit" title="Edit ${user.email}" submit="Save" onSubmit=${saver(user)}>
+          <${Field} label="Role" name="role" options=${ROLES} defaultValue=${user.role} />
+          <${Field} label="New password" name="password" type="password" autocomplete="new-password" hint="Leave it empty to keep the password." />
+        <//>
+        <${DeleteButton} name=${user.email} target="/v1/users/${user.id}" onDone=${list.reload}>
+          The user's keys, and everything in the user's own space, are deleted as well.
+        <//>
+      `,
+    },
+  ];
+  const newButton = html`
+    <${DialogButton} label="New user" submit="Create" tone="primary" onSubmit=${saver()}>
+      <${Field} label="Email" name="email" required />
+      <${Field} label="Password" name="password" type="password" autocomplete="new-password" hint="At least 8 characters." required />
+      <${Field} label="Role" name="role" options=${ROLES} />
+    <//>
+  `;
+  return html`
+    <${Page} title="Users" about="Everyone who can sign in" actions=${newButton}>
+      <${Card}>
+        <${Pending} resource=${list} />
+        <${Table} label="Users" columns=${columns} rows=${list.data?.users} keys=${['id']}>
+          <${Empty} title="No users yet">Create one, then add it to the members of a space.<//>
+        <//>
+        ${list.data?.next && html`<a href=${pageUrl(space, ['users'], { after: list.data.next })}>Next page</a>`}
+      <//>
+    <//>
+  `;
+}

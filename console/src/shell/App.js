@@ -1,0 +1,24 @@
+import { Pending } from '../components/Pending.js';
+import { access } from '../lib/api.js';
+import { html } from '../lib/html.js';
+import { loadAccess } from '../lib/session.js';
+import { useStore } from '../lib/store.js';
+import { SignInPage } from '../pages/sign-in/SignInPage.js';
+import { useEffect, useState } from '../vendor/hooks.js';
+import { Brand } from './Brand.js';
+import { Shell } from './Shell.js';
+
+/** Shows the console, or the sign-in page if the node wants a credential. */
+export function App() {
+  const caller = useStore(access);
+  const [error, setError] = useState();
+  const connect = () => loadAccess().catch((error) => (error.status === 401 ? access.set(null) : setError(error)));
+  useEffect(() => void connect(), []);
+  if (caller) return html`<${Shell} caller=${caller} />`;
+  return html`
+    <main class="sign-in stack">
+      <${Brand} />
+      ${caller === null ? html`<${SignInPage} />` : html`<${Pending} resource=${{ error, reload: connect }} />`}
+    </main>
+  `;
+}

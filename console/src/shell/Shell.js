@@ -1,0 +1,36 @@
+import { Page } from '../components/Page.js';
+import { Toast } from '../components/Toast.js';
+import { html } from '../lib/html.js';
+import { useRoute } from '../lib/route.js';
+import { Sidebar } from './Sidebar.js';
+import { PAGES } from './pages.js';
+
+/**
+ * The navigation, and the page that the address names.
+ * @param {{ caller: Api['CallerAccess'] }} props
+ */
+export function Shell({ caller }) {
+  const route = useRoute(firstSpace(caller));
+  const pages = PAGES.filter((page) => caller.admin || !page.isForAdmins);
+  const page = pages.find(({ name }) => name === route.page);
+  const view = ((route.id && page?.detail) || page)?.view;
+  const notFound = html`<${Page} title="No such page" about="It does not exist, or it is for admins." />`;
+  return html`
+    <div class="shell">
+      <${Sidebar} pages=${pages} route=${route} caller=${caller} />
+      <main class="stack" key="${route.space}/${route.page}/${route.id}">
+        ${view ? html`<${view} ...${route} />` : notFound}
+      </main>
+    </div>
+    <${Toast} />
+  `;
+}
+
+/**
+ * Prefers a shared space to a user's own.
+ * @param {Api['CallerAccess']} caller
+ */
+function firstSpace({ admin, spaces }) {
+  if (spaces.includes('default')) return 'default';
+  return spaces.find((space) => !space.startsWith('u-')) ?? ((!admin && spaces[0]) || 'default');
+}

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use base64::Engine;
@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use container::seccomp::Profile;
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::cold::QUIET_TIME;
 use crate::record::example;

@@ -267,7 +267,7 @@ async fn wait_until_ready(
     // Ends a little before the deadline, to leave time to read why it failed.
     let until =
         until - (until.saturating_duration_since(Instant::now()) / 8).min(Duration::from_secs(1));
-    let ended = wait_for_exit(docker, id);
+    let ended = Box::pin(wait_for_exit(docker, id));
     let ready = match route {
         Route::Bridge(_) => {
             let socket = diagnostics::open(&inspected).await;

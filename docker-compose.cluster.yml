@@ -6,6 +6,7 @@
 #   HEARTH_BIND        the address that clients reach the nodes at (127.0.0.1)
 #   HEARTH_USER        the nodes' user and group; it owns .dev/ (65532:65532)
 #   DOCKER_GROUP       the group that may use the engine's socket (0)
+#   COMPOSE_PROFILES   `monitoring` adds Prometheus at 127.0.0.1:9090 and Grafana at 127.0.0.1:3300, with the files of deploy/
 version: "3.8"
 
 x-node: &node
@@ -107,5 +108,38 @@ services:
       interval: 2s
       timeout: 5s
 
+  prometheus:
+    profiles: [monitoring]
+    image: prom/prometheus:v3.5.0
+    network_mode: host
+    # The owner of the token.
+    user: ${HEARTH_USER:-65532:65532}
+    restart: unless-stopped
+    command:
+      - --config.file=/etc/prometheus/prometheus.yml
+      - --storage.tsdb.path=/prometheus
+      - --web.listen-address=127.0.0.1:9090
+    volumes:
+      - ./deploy/prometheus:/etc/prometheus:ro
+      - ./.dev/admin-token:/run/secrets/hearth-token:ro
+      - ./.dev/prometheus:/prometheus
+
+  grafana:
+    profiles: [monitoring]
+    image: grafana/grafana:12.1.0
+    network_mode: host
+    restart: unless-stopped
+    depends_on: [prometheus]
+    environment:
+      GF_SERVER_HTTP_ADDR: 127.0.0.1
+      # Its default port is that of the functions API.
+      GF_SERVER_HTTP_PORT: "3300"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/cluster.json
+    volumes:
+      - ./deploy/grafana/provisioning:/etc/grafana/provisioning:ro
+      - ./deploy/grafana/dashboards:/etc/grafana/dashboards:ro
+      - grafana:/var/lib/grafana
+
 volumes:
+  grafana:
   etcd:

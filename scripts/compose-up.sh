@@ -17,7 +17,7 @@ docker version >/dev/null || {
 secret() {
   [ -s "$1" ] || (umask 077 && head -c 32 /dev/urandom | base64 >"$1")
 }
-mkdir -p .dev
+mkdir -p .dev/prometheus
 secret .dev/cluster-secret
 secret .dev/admin-token
 

@@ -1,0 +1,29 @@
+# promtool test rules rules.test.yml
+rule_files: [rules.yml]
+
+tests:
+  - interval: 1m
+    external_labels: { hearth_docs: docs }
+    input_series:
+      - { series: 'hearth_function_calls_total{space="shop", function="pay"}', values: 0+100x20 }
+      - { series: 'hearth_function_errors_total{space="shop", function="pay"}', values: 0+10x20 }
+      - { series: 'hearth_function_calls_total{space="shop", function="list"}', values: 0+100x20 }
+      - { series: 'hearth_function_errors_total{space="shop", function="list"}', values: 0+1x20 }
+      - { series: 'hearth_engine_up{instance="n1"}', values: 1 1 0+0x18 }
+      # A node that never had an engine.
+      - { series: 'hearth_engine_up{instance="n2"}', values: 0+0x20 }
+    alert_rule_test:
+      - alertname: HearthFunctionFailing
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, space: shop, function: pay }
+            exp_annotations:
+              summary: Over 5% of the calls of shop/pay fail
+              runbook_url: docs/troubleshooting.md#errors
+      - alertname: HearthEngineDown
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: n1 }
+            exp_annotations:
+              summary: The container engine of n1 has stopped answering
+              runbook_url: docs/troubleshooting.md#a-dependency-is-unavailable

@@ -1,0 +1,113 @@
+# Alerts for nodes that are scraped as the job `hearth`. Runbook links begin with the external label `hearth_docs`: see prometheus.yml.
+groups:
+  - name: hearth
+    rules:
+      - alert: HearthNodeDown
+        expr: up{job="hearth"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.instance }} does not answer"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-dependency-is-unavailable"
+
+      - alert: HearthStoreUnreachable
+        expr: hearth_store_staleness_seconds > 30
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.instance }} cannot reach the config store"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-dependency-is-unavailable"
+
+      - alert: HearthEngineDown
+        expr: hearth_engine_up == 0 and max_over_time(hearth_engine_up[1d]) == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The container engine of {{ $labels.instance }} has stopped answering"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-dependency-is-unavailable"
+
+      - alert: HearthFunctionFailing
+        expr: |
+          sum by (job, space, function) (rate(hearth_function_errors_total[5m]))
+            / sum by (job, space, function) (rate(hearth_function_calls_total[5m])) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Over 5% of the calls of {{ $labels.space }}/{{ $labels.function }} fail"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#errors"
+
+      - alert: HearthInstancesLost
+        expr: increase(hearth_instances_lost_total[10m]) > 5
+        labels: { severity: warning }
+        annotations:
+          summary: "Instances on {{ $labels.instance }} keep dying"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#why-a-function-ended"
+
+      - alert: HearthQueueBehind
+        expr: |
+          max by (job, space, function) (hearth_function_queued_oldest_seconds) > 900
+            and sum by (job, space, function) (delta(hearth_function_queued[15m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The queue of {{ $labels.space }}/{{ $labels.function }} is old and growing"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#events-do-not-arrive"
+
+      - alert: HearthEventsRefused
+        expr: increase(gateway_events_dropped_total{type="custom"}[5m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The queue of {{ $labels.instance }} refuses events"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#events-do-not-arrive"
+
+      - alert: HearthDeadLetters
+        expr: sum by (job) (increase(hearth_queue_deliveries_total{change="dead_lettered"}[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Deliveries were given up"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#events-do-not-arrive"
+
+      - alert: HearthQueueDrift
+        expr: hearth_queue_drift != 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "The queue of {{ $labels.instance }} differs from its counts"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#queue-drift"
+
+      - alert: HearthQueueNotAudited
+        expr: increase(hearth_queue_audits_total{outcome="done"}[10m]) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The queue of {{ $labels.instance }} cannot be checked"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-dependency-is-unavailable"
+
+      - alert: HearthScheduleMissed
+        expr: increase(hearth_schedule_slots_total{outcome="missed"}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A schedule did not fire"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-schedule-does-not-fire"
+
+      - alert: HearthWrongClusterSecret
+        expr: increase(hearth_gossip_dropped_total{reason="key"}[5m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} gets gossip with another secret"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#other-nodes"
+
+      - alert: HearthActorRestarted
+        expr: increase(hearth_actor_restarts_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "An actor of {{ $labels.instance }} was restarted"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#log-messages"
+
+      - alert: HearthCertificateExpires
+        expr: hearth_tls_certificate_end_seconds - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 14 days"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#clients"

@@ -29,3 +29,9 @@ cut -d ' ' -f 1 <<<"$sums" | uniq | while read -r sum; do
   echo
   cat "${same[0]}"
 done
+
+for file in console/src/vendor/*.LICENSE; do
+  printf '\n%s\n\n' '--------------------------------------------------------------------------------'
+  printf '%s, in the console\n\n' "$(basename "$file" .LICENSE)"
+  cat "$file"
+done

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Format, clippy and docs of the workspace and of the examples, the scripts, and the dependencies where cargo-deny is there.
+# Format, clippy and docs of the workspace and of the examples, the console, the scripts, and the dependencies where cargo-deny is there.
 #
 # usage: scripts/lint.sh
 set -euo pipefail
@@ -18,6 +18,7 @@ for manifest in examples/*/Cargo.toml; do
   [ ! -e "$folder/src/http.rs" ] || cmp examples/hello/src/http.rs "$folder/src/http.rs"
 done
 
+scripts/console.sh
 make --no-print-directory shellcheck
 if cargo deny --version >/dev/null 2>&1; then
   cargo deny --log-level error check bans licenses sources

@@ -13,7 +13,8 @@ export function Page({ title, about, actions, live, children }) {
   const heading = useRef(/** @type {HTMLElement | null} */ (null));
   useLayoutEffect(() => {
     document.title = `${plain(title)} · Hearth`;
-    heading.current?.focus();
+    // Arrow keys in the list of spaces change the page at each step.
+    if (!(document.activeElement instanceof HTMLSelectElement)) heading.current?.focus();
   }, [title]);
   const state = live?.error ? 'reconnecting' : live?.activity ? 'live' : 'connecting';
   return html`

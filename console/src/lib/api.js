@@ -3,6 +3,7 @@
 import { Store } from './store.js';
 
 /** @typedef {{ api?: keyof ORIGINS, method?: string, body?: unknown, headers?: Fields, signal?: AbortSignal }} Options */
+/** @typedef {{ token: string, refreshToken?: string, renewal?: Promise<void> }} Session */
 
 const TIMEOUT_MS = 60_000;
 
@@ -17,7 +18,7 @@ const ORIGINS = [functions, config].includes(location.origin)
 /** What the user may see; `null` if they have to sign in, `undefined` until that is known. */
 export const access = new Store(/** @type {Api['CallerAccess'] | null | undefined} */ (undefined));
 
-/** @type {{ token: string, refreshToken?: string, renewal?: Promise<void> } | undefined} */
+/** @type {Session | undefined} */
 let credential;
 
 /** A response with an error status. */
@@ -38,7 +39,7 @@ export class ApiError extends Error {
   }
 }
 
-/** @param {typeof credential} next */
+/** @param {Session} next */
 export function setCredential(next) {
   credential = next;
 }
@@ -90,6 +91,8 @@ export async function request(method, path, body, headers) {
  * @param {Options} options
  */
 async function sendOnce(path, { api, method, body, headers, signal = AbortSignal.timeout(TIMEOUT_MS) }) {
+  // A browser resolves such a segment, and the request would reach another record.
+  if (/\/\.\.?(\/|\?|$)/.test(path)) throw new Error('The names “.” and “..” cannot be used in a browser.');
   const origin = ORIGINS[api ?? (path.startsWith('/v1/') ? 'config' : 'functions')];
   try {
     return await fetch(origin + path, {
@@ -109,7 +112,7 @@ async function sendOnce(path, { api, method, body, headers, signal = AbortSignal
   }
 }
 
-/** @param {NonNullable<typeof credential>} expired */
+/** @param {Session} expired */
 async function renew(expired) {
   const { refreshToken } = expired;
   try {

@@ -49,6 +49,19 @@ export const formatTime = (date) =>
 export const formatJson = (value) => JSON.stringify(value, null, 2);
 
 /**
+ * Indents JSON, unless that would change it, as it does with large numbers.
+ * @param {string} text
+ */
+export function indentJson(text) {
+  try {
+    const value = JSON.parse(text);
+    return JSON.stringify(value) === text ? formatJson(value) : text;
+  } catch {
+    return text;
+  }
+}
+
+/**
  * Parses what the user typed; `undefined` for nothing.
  * @param {string} label the field, for the error
  * @param {string} text

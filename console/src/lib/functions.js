@@ -6,6 +6,12 @@ const FAILING_SHARE = 0.05;
 /** @param {Api['CallRates']} rates */
 export const errorShare = (rates) => Math.min(1, rates.callsPerSecond && rates.errorsPerSecond / rates.callsPerSecond);
 
+/**
+ * Also finds a function that is called too rarely to be failing now.
+ * @param {Api['FunctionActivity']} activity
+ */
+export const hasFailedLately = ({ errorsLastHour, callsLastHour }) => errorsLastHour / callsLastHour >= FAILING_SHARE;
+
 /** @param {Api['FunctionActivity']} [activity] */
 export function functionState(activity) {
   if (!activity) return 'idle';

@@ -108,7 +108,7 @@ pub struct NodeActivity {
     pub memory_used_mb: u64,
     /// Memory that instances may have in all, in MiB.
     pub memory_max_mb: u64,
-    /// Seconds since the store last answered it; 0 while it does.
+    /// Seconds since the store last answered it.
     pub store_staleness_seconds: f64,
     /// The calls that entered the cluster there.
     pub rates: CallRates,

@@ -4,6 +4,7 @@ import { FunctionLink } from '../../components/FunctionLink.js';
 import { formatCount, formatDuration, formatRate, plain } from '../../lib/format.js';
 import { describeInstances } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
+import { hasLostStore } from '../../lib/nodes.js';
 
 /**
  * A node with the functions that run on it.
@@ -28,7 +29,7 @@ export function NodeCard({ node, functions }) {
       <small>${formatCount(node.memoryUsedMb)} of ${formatCount(node.memoryMaxMb)} MiB</small>
       <${Bar} share=${node.memoryUsedMb / node.memoryMaxMb} />
     </div>
-    ${staleMs > 0 && html`<p class="notice warn">No answer from the config store for ${formatDuration(staleMs)}.</p>`}
+    ${hasLostStore(node) && html`<p class="notice warn">No answer from the config store for ${formatDuration(staleMs)}.</p>`}
     ${items.length ? html`<ul class="list">${items}</ul>` : html`<p class="muted">No function runs here.</p>`}
   `;
   return html`

@@ -32,9 +32,11 @@ export function Publisher({ space, onPublished }) {
     });
     setResult({ matches });
     if (dryRun) return;
-    // The data is sent as it was typed: parsing would round large numbers.
-    const body = `{"data":${data.trim() || 'null'},${JSON.stringify({ ...attributes, specversion: '1.0', type }).slice(1)}`;
-    const headers = { space, 'content-type': 'application/cloudevents+json' };
+    // In binary mode: by these headers, the node recognizes the preflight of an event.
+    const { datacontenttype, ...named } = { ...attributes, specversion: '1.0', type };
+    const encoded = Object.entries(named).map(([name, value]) => [`ce-${name}`, encodeURI(String(value))]);
+    const headers = { space, 'content-type': datacontenttype, ...Object.fromEntries(encoded) };
+    const body = data.trim() || 'null';
     await sendChecked(path.split('/').map(encodeURIComponent).join('/'), {
       api: 'events',
       method: 'POST',

@@ -6,7 +6,7 @@ import { Form } from '../../components/Form.js';
 import { Payload } from '../../components/Payload.js';
 import { announce } from '../../components/Toast.js';
 import { send } from '../../lib/api.js';
-import { parseJson } from '../../lib/format.js';
+import { indentJson, parseJson } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { useState } from '../../vendor/hooks.js';
 import { Logs } from './Logs.js';
@@ -30,7 +30,7 @@ export function CallTab({ space, id, path }) {
     // The payload is sent as it was typed: parsing would round large numbers.
     const body = `{"space":${JSON.stringify(space)},"function_name":${name},"payload":${payload.trim() || 'null'}}`;
     const response = await send('/invoke', { method: 'POST', body, signal: AbortSignal.timeout(TIMEOUT_MS) });
-    setResult({ response, text: await response.text() });
+    setResult({ response, text: indentJson(await response.text()) });
     announce(`The call ended with status ${response.status}.`);
   }
 

@@ -1,12 +1,12 @@
 import { Badge } from '../../components/Badge.js';
 import { Card } from '../../components/Card.js';
 import { formatCount, formatDuration, plain } from '../../lib/format.js';
-import { errorShare, functionState } from '../../lib/functions.js';
+import { errorShare, functionState, hasFailedLately } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
+import { hasLostStore } from '../../lib/nodes.js';
 import { pageUrl } from '../../lib/paths.js';
 
 const QUEUE_AGE_MS_MAX = 300_000;
-const STALENESS_SECONDS_MAX = 10;
 const MEMORY_SHARE_MAX = 0.9;
 
 /**
@@ -40,7 +40,7 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
         text: `Node ${node.name} is ${node.state}`,
         url,
       };
-    } else if (node.storeStalenessSeconds > STALENESS_SECONDS_MAX) {
+    } else if (hasLostStore(node)) {
       yield { level: 'critical', text: `Node ${node.name} cannot reach the config store`, url };
     } else if (node.memoryUsedMb > node.memoryMaxMb * MEMORY_SHARE_MAX) {
       yield { level: 'warning', text: `Node ${node.name} has little memory left for instances`, url };
@@ -48,14 +48,18 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
   }
   for (const entry of functions) {
     const name = entry.space === space ? entry.functionId : `${entry.space}/${entry.functionId}`;
+    const url = pageUrl(entry.space, ['functions', entry.functionId]);
     if (functionState(entry) === 'failing') {
       const detail = `${Math.round(errorShare(entry.rates) * 100)}% of its calls`;
       yield {
         level: 'critical',
         text: `${name} is failing`,
         detail,
-        url: pageUrl(entry.space, ['functions', entry.functionId]),
+        url,
       };
+    } else if (hasFailedLately(entry)) {
+      const detail = `${formatCount(entry.errorsLastHour)} of ${formatCount(entry.callsLastHour, 'call')}`;
+      yield { level: 'warning', text: `${name} failed in the last hour`, detail, url };
     }
     if (entry.queue && atMs - entry.queue.oldestAtMs > QUEUE_AGE_MS_MAX) {
       const detail = `the oldest for ${formatDuration(atMs - entry.queue.oldestAtMs)}`;

@@ -1,0 +1,24 @@
+import js from '@eslint/js';
+import globals from 'globals';
+
+const MARKUP = '/innerHTML|outerHTML|insertAdjacentHTML|dangerouslySetInnerHTML/';
+
+export default [
+  { ignores: ['src/vendor'] },
+  js.configs.recommended,
+  { languageOptions: { globals: globals.browser }, rules: { eqeqeq: ['error', 'smart'], 'prefer-const': 'error' } },
+  { files: ['*.js', 'tests/**'], languageOptions: { globals: globals.node } },
+  {
+    files: ['src/**'],
+    rules: {
+      'no-restricted-syntax': [
+        'error',
+        { selector: `Identifier[name=${MARKUP}], TemplateElement[value.raw=${MARKUP}]`, message: 'Text stays text.' },
+        {
+          selector: 'Identifier[name=/^(localStorage|sessionStorage|indexedDB|cookie)$/]',
+          message: 'The session stays in memory.',
+        },
+      ],
+    },
+  },
+];

@@ -1,0 +1,145 @@
+// Every page under load: accessibility, size, and text that looks like markup.
+//
+// With SCREENSHOTS=DIRECTORY, each page is checked and saved in all four looks. Otherwise the looks take turns.
+
+import assert from 'node:assert/strict';
+import axe from 'axe-core';
+import { button, finish, link, openConsole, see, signIn, submitDialog, visit } from './support/browser.js';
+import { SPACE, addUser, api, invoke, keepBusy, nodes, openShop, record, settle } from './support/cluster.js';
+import { eventually, step } from './support/wait.js';
+
+const { SCREENSHOTS } = process.env;
+const LOOKS = [1280, 390].flatMap((width) => ['light', 'dark'].map((colorScheme) => ({ width, colorScheme })));
+const MARKUP = '<img src=x onerror=window.injected=1><script>window.injected=1</script>';
+const FOREIGN = `${MARKUP}\u202egnp.exe\u200f`;
+
+await openShop();
+const ada = await addUser('ada@example.com', 'admin');
+await api('PUT', `${SPACE}/members/${ada.id}`);
+await api('PUT', `${SPACE}/secrets/db-password`, { value: 'hunter2' });
+await api('POST', `${SPACE}/schedules`, { scheduleId: 'nightly', cron: '0 3 * * *', functionId: 'catalog' });
+await api('POST', `${nodes[0].functions}/invoke`, { function_name: 'send-receipt', async: true, delay_seconds: 3600 });
+const [letter] = (await api('GET', `${SPACE}/dead-letters`)).deadLetters;
+keepBusy(200);
+const page = await openConsole(nodes[0].config);
+await page.evaluate(axe.source);
+let checks = 0;
+
+async function check(name, text) {
+  await see(page.getByRole('main'), text);
+  await page.mouse.move(0, 0);
+  for (const { width, colorScheme } of SCREENSHOTS ? LOOKS : [LOOKS[checks % LOOKS.length]]) {
+    const look = `${name.replaceAll('/', '-')}-${width}-${colorScheme}`;
+    await page.setViewportSize({ width, height: 800 });
+    await page.emulateMedia({ colorScheme });
+    if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${look}.png`, fullPage: true, caret: 'initial' });
+    const violations = await page.evaluate(async () => {
+      const results = await window.axe.run({ preload: false, resultTypes: ['violations'] });
+      return results.violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
+    });
+    assert.deepEqual(violations, [], look);
+    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${look} is too wide`);
+    checks++;
+  }
+}
+
+await check('sign-in', 'Email');
+await signIn(page, ada.email);
+
+await step('first view', async () => {
+  const sizes = await page.evaluate(() => performance.getEntries().flatMap((entry) => entry.transferSize ?? []));
+  const bytes = sizes.reduce((sum, size) => sum + size);
+  assert.ok(bytes > 10_000 && bytes < 150_000, `${bytes} bytes`);
+  return `${bytes} bytes in ${sizes.length} responses`;
+});
+
+await step('axe-core finds no violation', async () => {
+  await button(page, '5 minutes').click();
+  await visit(page, 'events');
+  await page.getByLabel('Type').fill('order.placed');
+  await button(page, 'Publish').click();
+  await see(page, 'Follow this event');
+  await check('events', 'source is /console, the filter expects /warehouse');
+  await link(page, 'Follow this event').click();
+  await see(page, /^Delivered$/);
+  await check('event', 'Given up');
+  await visit(page, 'functions/send-receipt/call');
+  await button(page, 'Call function').click();
+  await see(page, 'Status 200');
+  await see(page.getByLabel('Phases'), 'run');
+  await check('functions/call', 'received {}');
+  await visit(page, `dead-letters/${letter.id}`);
+  await check('dead-letter', '1042');
+  await button(page, 'Delete').click();
+  await check('dialog', 'to confirm');
+  for (const [path, text] of Object.entries({
+    queues: 'send-receipt',
+    'dead-letters': 'By reason',
+    schedules: 'nightly',
+    secrets: 'db-password',
+    members: ada.email,
+    spaces: 'Settings of default',
+    users: ada.email,
+    keys: 'No keys yet',
+    functions: 'failing',
+    'functions/checkout/logs': 'cannot connect',
+    'functions/checkout/versions': 'prod',
+    'functions/checkout/subscriptions': 'order.placed',
+    'functions/checkout/settings': 'db-old',
+    'functions/checkout': 'database unavailable',
+    cluster: 'catalog',
+    overview: 'Traffic',
+  })) {
+    await visit(page, path);
+    await check(path, text);
+  }
+  return `${checks} views`;
+});
+
+await step('markup, direction marks and long lines stay text', async () => {
+  const echo = record('echo', { DATABASE: 'db-old', ECHO: FOREIGN, DELAY_MS: '50' });
+  await api('POST', `${SPACE}/functions`, { ...echo, metadata: { [FOREIGN]: FOREIGN } });
+  await api('POST', `${SPACE}/functions/echo/versions`, { description: FOREIGN });
+  await api('POST', `${SPACE}/subscriptions`, { event: 'echo', functionId: 'echo', delivery: { attempts: 1 } });
+  await settle();
+  const data = FOREIGN + 'x'.repeat(1_000_000);
+  await invoke(nodes[0], 'echo', data);
+  const headers = { 'content-type': 'application/cloudevents+json' };
+  await api('POST', nodes[0].events, { specversion: '1.0', id: FOREIGN, source: '/', type: 'echo', data }, { headers });
+  const id = await eventually(async () => (await api('GET', `${SPACE}/dead-letters?function=echo`)).deadLetters[0].id);
+  await visit(page, 'keys');
+  await submitDialog(page, 'New key', { Name: '<img src=x>\u202e' });
+
+  // Processor time, which a busy machine does not stretch.
+  const devtools = await page.context().newCDPSession(page);
+  await devtools.send('Performance.enable', { timeDomain: 'threadTicks' });
+  const busyMs = async () =>
+    1000 * (await devtools.send('Performance.getMetrics')).metrics.find(({ name }) => name === 'TaskDuration').value;
+  const paths = [
+    'keys',
+    'functions/echo',
+    'functions/echo/logs',
+    'functions/echo/versions',
+    'functions/echo/settings',
+    'dead-letters',
+    `dead-letters/${id}`,
+    `events/${encodeURIComponent(FOREIGN)}`,
+  ];
+  let slowestMs = 0;
+  for (const path of paths) {
+    const before = await busyMs();
+    await visit(page, path);
+    await see(page.locator('.card'), '<img src=x');
+    const text = await page.getByRole('main').innerText();
+    slowestMs = Math.max(slowestMs, (await busyMs()) - before);
+    assert.ok(text.includes('\\u202e') && !text.includes('\u202e') && text.length < 20_000, path);
+    assert.equal(await page.locator('main img, main script').count(), 0, path);
+    assert.ok(await page.evaluate(() => !window.injected && document.documentElement.scrollWidth <= innerWidth), path);
+    if (SCREENSHOTS)
+      await page.screenshot({ path: `${SCREENSHOTS}/foreign-${paths.indexOf(path)}.png`, caret: 'initial' });
+  }
+  assert.ok(slowestMs < 1500, `${slowestMs} ms`);
+  return `${paths.length} pages, the slowest took ${Math.round(slowestMs)} ms of processor time`;
+});
+
+await finish();

@@ -1,0 +1,17 @@
+// The function of the tests. It answers with its payload after DELAY_MS, or fails because of its DATABASE.
+
+import { createServer } from 'node:http';
+import { text } from 'node:stream/consumers';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+const { PORT, DATABASE, DELAY_MS = 0, ECHO } = process.env;
+
+createServer(async (request, response) => {
+  const payload = await text(request);
+  const isBroken = DATABASE === 'db-old';
+  console.log(`received ${payload}`);
+  if (isBroken) console.error(`cannot connect to ${DATABASE}: connection refused`);
+  await sleep(DELAY_MS * (1 + Math.random()));
+  response.statusCode = isBroken ? 500 : 200;
+  response.end(isBroken && !ECHO ? 'database unavailable' : payload);
+}).listen(PORT, '127.0.0.1');

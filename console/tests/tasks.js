@@ -1,0 +1,130 @@
+// What operators and members do in the console.
+
+import assert from 'node:assert/strict';
+import { button, finish, link, openConsole, see, signIn, submitDialog, visit } from './support/browser.js';
+import { PASSWORD, SPACE, addUser, api, invoke, keepBusy, nodes, openShop } from './support/cluster.js';
+import { eventually, step } from './support/wait.js';
+
+await openShop();
+await addUser('ada@example.com', 'admin');
+const homeName = (await invoke(nodes[0], 'catalog')).headers.get('x-hearth-node');
+const home = nodes.find(({ name }) => name === homeName);
+const survivors = nodes.filter((node) => node !== home);
+keepBusy(200);
+const page = await openConsole(survivors[0].config);
+await signIn(page, 'ada@example.com');
+
+/** Runs a task from the overview, and counts its clicks. */
+async function task(name, clicksMax, run) {
+  await visit(page, 'overview');
+  await page.evaluate(() => {
+    window.clicks = 0;
+    window.onpointerdown = () => void window.clicks++;
+  });
+  await step(name, async () => {
+    await run();
+    const clicks = await page.evaluate(() => window.clicks);
+    assert.ok(clicks <= clicksMax, `${clicks} clicks`);
+    return `${clicks} click(s)`;
+  });
+}
+
+await task('find out why a function fails, and roll it back', 5, async () => {
+  await link(page, 'checkout is failing').click();
+  await link(page.getByRole('row', { name: 'database unavailable' }), 'Its logs').click();
+  await see(page, 'cannot connect to db-old');
+  await link(page, 'Versions').click();
+  await button(page, 'Roll back to this').click();
+  await see(page, 'db-old → db-main');
+  await button(page.getByRole('dialog'), 'Roll back').click();
+  await see(page, 'has the settings of version 1');
+  for (const node of nodes) await eventually(async () => assert.ok((await invoke(node, 'checkout')).ok));
+});
+
+await step('roll back an alias, and delete a selected dead letter', async () => {
+  await submitDialog(page, 'Roll back');
+  await see(page, 'prod now calls version 1');
+  await visit(page, 'dead-letters');
+  await page.getByRole('checkbox').first().check();
+  await submitDialog(page, 'Delete selected', { 'to confirm': '1 dead letter' });
+  await see(page, '5 dead letters');
+});
+
+await task('redrive dead letters after the fix', 3, async () => {
+  const { deadLetters } = await api('GET', `${SPACE}/dead-letters`);
+  await link(page, 'Events were not delivered').click();
+  await submitDialog(page, 'Redrive all');
+  await see(page, '5 dead letters queued again');
+  await see(page, 'No dead letters');
+  for (const { id, eventId } of deadLetters) {
+    await eventually(async () => {
+      const { steps } = await api('GET', `${SPACE}/events?id=${eventId}`);
+      assert.equal(steps.findLast(({ delivery }) => delivery === id).state, 'delivered');
+    });
+  }
+});
+
+await step('edit a function, and keep its previous settings', async () => {
+  const path = `${SPACE}/functions/send-receipt`;
+  const changed = { ...(await api('GET', path)), metadata: { team: 'billing' } };
+  await visit(page, 'functions/send-receipt/settings');
+  await submitDialog(page, 'Edit', { Record: JSON.stringify(changed) });
+  await see(page, 'metadata.team');
+  assert.equal((await api('GET', `${path}/versions/1`)).function.metadata, undefined);
+});
+
+await step('a secret is not shown again, and deleting it takes its name', async () => {
+  await visit(page, 'secrets');
+  await submitDialog(page, 'Set secret', { Name: 'db-password', Value: 'hunter2' });
+  await button(page, 'Delete').press('Enter');
+  await page.getByLabel('to confirm').fill('db');
+  await page.keyboard.press('Enter');
+  await see(page, 'Nothing was deleted');
+  await page.keyboard.press('Escape');
+  assert.equal(await page.evaluate(() => document.activeElement.textContent), 'Delete');
+  assert.doesNotMatch(await page.content(), /hunter2/);
+  await submitDialog(page, 'Delete', { 'to confirm': 'db-password' });
+  await see(page, 'No secrets yet');
+});
+
+await step('create a schedule, a subscription, a limit, a key, a user and a member', async () => {
+  for (const [path, opener, fields, shown] of [
+    ['schedules', 'New schedule', { Name: 'report', When: '12h', Function: 'catalog' }, 'every 12h'],
+    ['functions/catalog/subscriptions', 'New subscription', { Event: 'stock.low' }, 'stock.low'],
+    ['spaces', 'Edit', { Functions: '77' }, /^77$/],
+    ['keys', 'New key', { Name: 'deploy' }, /^hk_/],
+    ['users', 'New user', { Email: 'bob@example.com', Password: PASSWORD }, 'bob@example.com'],
+    ['members', 'Add member', { Email: 'bob@example.com' }, 'bob@example.com'],
+  ]) {
+    await visit(page, path);
+    await submitDialog(page, opener, fields);
+    await see(page.getByRole('main'), shown);
+  }
+});
+
+await step('a member sees the space and no nodes; the session is only in memory, and can be revoked', async () => {
+  const member = await openConsole(survivors[0].functions);
+  await signIn(member, 'bob@example.com');
+  await link(member, 'catalog').waitFor();
+  assert.equal(await member.getByText(/^(Cluster|Users|Nodes)$/).count(), 0);
+  assert.deepEqual(await member.context().storageState(), { cookies: [], origins: [] });
+  assert.equal(await member.evaluate(() => sessionStorage.length), 0);
+  const { members } = await api('GET', `${SPACE}/members`);
+  await api('DELETE', `${survivors[0].config}/v1/users/${members[0].id}`);
+  await visit(member, 'functions');
+  await see(member, 'You stay signed in');
+  await member.close();
+});
+
+await task('see a node die and its work move', 1, async () => {
+  const card = ({ name }) => page.getByRole('region', { name: `Node ${name}` });
+  await link(page, 'Cluster').click();
+  await link(card(home), 'catalog').waitFor();
+  process.kill(home.pid, 'SIGKILL');
+  await see(card(home), /^(silent|dead)$/);
+  assert.equal(await card(home).getByRole('link').count(), 0);
+  const moved = card(survivors[0]).or(card(survivors[1])).getByRole('listitem').filter({ hasText: 'catalog' });
+  await see(moved, /warm|frozen/);
+});
+
+await finish();

@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Installs the console's tools as locked in console/, unless they are there already, and checks its types, lints and format.
+#
+# usage: scripts/console.sh
+set -euo pipefail
+cd "$(dirname "$0")/../console"
+
+locked=$(cat package.json package-lock.json | sha256sum)
+if [ "$(cat node_modules/locked 2>/dev/null)" != "$locked" ]; then
+  npm ci --ignore-scripts --loglevel=error
+  printf '%s\n' "$locked" >node_modules/locked
+fi
+npm run --silent check

@@ -105,6 +105,9 @@ for group in "${groups[@]}"; do
       need libtool has libtoolize
       need python3-venv has_venv
       need chromium has chromium
+      need prometheus has prometheus
+      # In a package of its own on newer releases; see resolve_names.
+      need promtool has promtool
       ;;
     bench)
       need nginx-light has nginx
@@ -136,6 +139,8 @@ resolve_names() {
   for package in "${missing[@]}"; do
     if [ "$package" = docker-cli ] && ! apt-cache show docker-cli >/dev/null 2>&1; then
       package=docker.io
+    elif [ "$package" = promtool ] && ! apt-cache show promtool 2>/dev/null | grep -q .; then
+      package=prometheus
     fi
     printf '%s\n' "$package"
   done | sort -u

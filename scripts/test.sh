@@ -22,6 +22,7 @@ cargo fmt --all --check
 cargo build --workspace --bins --tests
 scripts/plugins.sh
 scripts/clients.sh
+scripts/console.sh
 scripts/with-engine.sh cargo nextest run --workspace --profile "$profile" "$@"
 # Says nothing when all is well, so that the summary of the tests stays the last word.
 cargo clippy --quiet --workspace --all-targets -- -D warnings

@@ -111,6 +111,11 @@ for group in "${groups[@]}"; do
       ;;
     bench)
       need nginx-light has nginx
+      need haproxy has haproxy
+      need valgrind has valgrind vgdb
+      need strace has strace
+      # What pingora builds its zlib with.
+      need cmake has cmake
       need crun has crun
       need wrk has wrk
       need openssl has openssl

@@ -17,6 +17,7 @@ fi
 
 scripts/deps.sh build test
 cargo fmt --all --check
+cargo fmt --check --manifest-path cluster-tests/pingora/Cargo.toml
 # Built and installed before the engine starts, since its network namespace has no way to a package registry. The binaries come
 # along in the same build as the tests, which run them.
 cargo build --workspace --bins --tests

@@ -8,6 +8,7 @@ mod cell;
 mod checks;
 mod cold;
 mod cores;
+mod costs;
 mod crun;
 mod emit;
 mod footprint;
@@ -20,14 +21,19 @@ mod loss;
 mod machine;
 mod native;
 mod nginx;
+mod nodes;
 mod part;
 mod processor_time;
+mod proxies;
 mod queues;
+mod records;
 mod registry;
 mod report;
+mod scale;
 mod selection;
 mod stream;
 mod tls;
+mod variants;
 mod warm;
 
 pub use function::serve;
@@ -63,6 +69,18 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&selection::names_of_loads(), async |report| {
         warm::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&variants::names(), async |report| {
+        variants::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&scale::NAMES, async |report| {
+        scale::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&costs::names(), async |report| {
+        costs::measure(selection, cores, report).await
     })
     .await?;
     run.part(&checks::NAMES, async |report| {

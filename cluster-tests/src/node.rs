@@ -30,6 +30,8 @@ pub struct NodeOptions {
     pub place: Option<Place>,
     /// The data directory; by default one in that of the sandbox.
     pub data_dir: Option<PathBuf>,
+    /// A command that runs the node, such as a profiler with its arguments.
+    pub wrapper: Vec<String>,
 }
 
 /// The network namespace of a node, and its addresses there.
@@ -57,6 +59,7 @@ pub(crate) struct Launch {
     pub(crate) seeds: Vec<String>,
     pub(crate) token: Option<(String, PathBuf)>,
     pub(crate) place: Option<Place>,
+    pub(crate) wrapper: Vec<String>,
     /// The advertised address for peers, if it is not the one that the node listens on.
     pub(crate) advertised: Option<IpAddr>,
     pub(crate) ports: NodePorts,
@@ -269,14 +272,16 @@ impl Launch {
     }
 
     fn command(&self) -> Command {
-        let mut command = match &self.place {
+        let namespace = self
+            .place
+            .iter()
+            .flat_map(|place| ["ip", "netns", "exec", &place.namespace]);
+        let mut words = namespace.chain(self.wrapper.iter().map(String::as_str));
+        let mut command = match words.next() {
             None => hearth(),
-            Some(place) => {
-                let inside = hearth();
-                let mut command = Command::new("ip");
-                command
-                    .args(["netns", "exec", &place.namespace])
-                    .arg(inside.get_program());
+            Some(program) => {
+                let mut command = Command::new(program);
+                command.args(words).arg(binary());
                 without_settings(&mut command);
                 command
             }

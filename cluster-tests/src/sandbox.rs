@@ -551,6 +551,7 @@ impl Sandbox {
             seeds: Vec::new(),
             token: self.token.clone(),
             place: options.place,
+            wrapper: options.wrapper,
             advertised: None,
             ports: NodePorts::take(&self.ports),
         }

@@ -5,10 +5,12 @@ use bytes::Bytes;
 use super::report::Target;
 
 /// The route of a call to the function.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Way {
     Direct,
     Nginx,
+    Haproxy,
+    Pingora,
     Chain,
     Local,
     Forward,
@@ -36,13 +38,13 @@ pub(super) struct Cell {
     pub(super) load: Load,
 }
 
-/// A comparison of Hearth with nginx, for each cell.
+/// A comparison of Hearth with another proxy.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Comparison {
     pub(super) ours: Way,
     pub(super) reference: Way,
     /// The prefix of its rows' names.
-    prefix: &'static str,
+    pub(super) prefix: &'static str,
 }
 
 /// A warm call that runs on the called node, compared with one nginx.
@@ -66,13 +68,32 @@ pub(super) const HTTP_EVENT: Comparison = Comparison {
     prefix: "http_event",
 };
 
-/// All comparisons.
+/// The comparisons with nginx.
 pub(super) const COMPARISONS: [Comparison; 3] = [WARM, FORWARD, HTTP_EVENT];
 
+/// The comparisons with other proxies, which have no targets.
+const OTHER_PROXIES: [Comparison; 2] = [
+    Comparison {
+        ours: Way::Local,
+        reference: Way::Haproxy,
+        prefix: "warm_haproxy",
+    },
+    Comparison {
+        ours: Way::Local,
+        reference: Way::Pingora,
+        prefix: "warm_pingora",
+    },
+];
+
 impl Way {
-    pub(super) const ALL: [Self; 6] = [
+    /// The routes through nodes.
+    pub(super) const HEARTH: [Self; 3] = [Self::Local, Self::Forward, Self::Event];
+
+    pub(super) const ALL: [Self; 8] = [
         Self::Direct,
         Self::Nginx,
+        Self::Haproxy,
+        Self::Pingora,
         Self::Chain,
         Self::Local,
         Self::Forward,
@@ -83,6 +104,8 @@ impl Way {
         match self {
             Self::Direct => "direct",
             Self::Nginx => "nginx",
+            Self::Haproxy => "haproxy",
+            Self::Pingora => "pingora",
             Self::Chain => "nginx, TLS, nginx",
             Self::Local => "node",
             Self::Forward => "node, TLS, node",
@@ -133,6 +156,16 @@ impl Cell {
 }
 
 impl Comparison {
+    /// All rows: every cell against nginx, and the cells with a target against the other proxies.
+    pub(super) fn rows() -> impl Iterator<Item = (Self, Cell)> {
+        let cells = |comparison| Cell::all().map(move |cell| (comparison, cell));
+        let others = OTHER_PROXIES
+            .into_iter()
+            .flat_map(cells)
+            .filter(|(_, cell)| WARM.target(*cell).is_some());
+        COMPARISONS.into_iter().flat_map(cells).chain(others)
+    }
+
     /// The name of the row.
     pub(super) fn name(self, cell: Cell) -> String {
         let way = self.prefix;
@@ -148,15 +181,12 @@ impl Comparison {
     }
 
     pub(super) fn target(self, cell: Cell) -> Option<Target> {
-        if cell.payload == Payload::Large {
+        if cell.payload == Payload::Large || !matches!(self.reference, Way::Nginx | Way::Chain) {
             return None;
         }
         match (self.ours, cell.load) {
-            (Way::Local, Load::Callers(1)) => Some(Target::RatioAtMost(1.2)),
-            (Way::Forward | Way::Event, Load::Callers(1)) => Some(Target::RatioAtMost(1.3)),
-            (Way::Local | Way::Forward, Load::Callers(64)) => Some(Target::RatioAtLeast(0.8)),
-            (Way::Event, Load::Callers(64)) => Some(Target::RatioAtLeast(0.7)),
-            (Way::Local, Load::Paced) => Some(Target::RatioAtMost(1.5)),
+            (_, Load::Callers(1)) | (Way::Local, Load::Paced) => Some(Target::RatioAtMost(1.0)),
+            (_, Load::Callers(64)) => Some(Target::RatioAtLeast(1.0)),
             _ => None,
         }
     }

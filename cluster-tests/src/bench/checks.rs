@@ -73,8 +73,8 @@ async fn measure_token(selection: &Selection, cores: &Cores) -> anyhow::Result<R
     Cores::pin(cores.servers)?;
     let (open, locked) = (Server::open().await?, Server::locked().await?);
     let plain = open.function(OPEN_SPACE, None).await?;
-    let (space, token) = locked.user().await?;
-    let checked = locked.function(&space, Some(token)).await?;
+    let (user, token) = create_user(&locked.sandbox).await?;
+    let checked = locked.function(&format!("u-{user}"), Some(token)).await?;
     let prepare = async |_| Ok(());
     added(
         (AUTH, Some(AUTH_US_MAX)),
@@ -152,20 +152,6 @@ impl Server {
         Ok(Self { sandbox })
     }
 
-    /// Creates a user and logs in; returns the user's space, and the token as a header.
-    async fn user(&self) -> anyhow::Result<(String, HeaderValue)> {
-        let sandbox = &self.sandbox;
-        let user = json!({ "email": "bench@example.com", "password": "password123" });
-        api(sandbox, Method::POST, "users", None, Some(&user)).await?;
-        let login = api(sandbox, Method::POST, "users/login", None, Some(&user)).await?;
-        let token = login["token"].as_str().context("a login gives a token")?;
-        let me = api(sandbox, Method::GET, "users/me", Some(token), None).await?;
-        let id = me["userId"].as_str().context("a user has an id")?;
-        let mut value = HeaderValue::from_str(&format!("Bearer {token}"))?;
-        value.set_sensitive(true);
-        Ok((format!("u-{id}"), value))
-    }
-
     async fn limit_space(&self, space: &str, limits: &Value) -> anyhow::Result<()> {
         let change = json!({ "limits": limits });
         let path = format!("/v1/spaces/{space}");
@@ -221,6 +207,19 @@ impl Server {
         }
         Ok(subject)
     }
+}
+
+/// Creates a user and logs in; returns the user's id, and the token as a header.
+pub(super) async fn create_user(sandbox: &Sandbox) -> anyhow::Result<(String, HeaderValue)> {
+    let user = json!({ "email": "bench@example.com", "password": "password123" });
+    api(sandbox, Method::POST, "users", None, Some(&user)).await?;
+    let login = api(sandbox, Method::POST, "users/login", None, Some(&user)).await?;
+    let token = login["token"].as_str().context("a login gives a token")?;
+    let me = api(sandbox, Method::GET, "users/me", Some(token), None).await?;
+    let id = me["userId"].as_str().context("a user has an id")?;
+    let mut value = HeaderValue::from_str(&format!("Bearer {token}"))?;
+    value.set_sensitive(true);
+    Ok((id.to_owned(), value))
 }
 
 fn record() -> anyhow::Result<Record> {

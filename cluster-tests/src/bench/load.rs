@@ -21,6 +21,9 @@ use super::stream::{Stream, Tls};
 /// How long calls are made before the measurement, to warm caches and branch predictors.
 const WARM_UP: Duration = Duration::from_millis(150);
 
+/// The time limit of a call whose latency is not measured.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Connections of a paced load. The pace is kept as long as fewer calls are in flight.
 const PACED_CONNECTIONS: usize = 64;
 
@@ -223,6 +226,19 @@ impl Subject {
             headers.insert(AUTHORIZATION, value.clone());
         }
         request
+    }
+
+    /// Makes `count` calls on one connection.
+    pub(super) async fn repeat(
+        &self,
+        client: &mut Client<Stream>,
+        count: u32,
+    ) -> anyhow::Result<()> {
+        for _ in 0..count {
+            let call = tokio::time::timeout(CALL_TIMEOUT, self.call(client));
+            call.await.context("wait for a response")??;
+        }
+        Ok(())
     }
 
     /// Makes one call; returns whether it succeeded.

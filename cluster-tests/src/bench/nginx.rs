@@ -3,19 +3,14 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::Context;
-use nix::sys::signal::Signal;
 
+use super::proxies::{daemon, wait_listening};
 use crate::ports::Ports;
 use crate::process::Process;
-use crate::wait::until;
 
-/// How long nginx may take to stop after SIGTERM.
-const STOP: Duration = Duration::from_secs(3);
-
-/// Two nginx processes with one worker each: `back` proxies to the function, `front` to `back` over TLS.
+/// Two nginx, each a worker without a master process: `back` proxies to the function, `front` to `back` over TLS.
 #[derive(Debug)]
 pub(super) struct Nginx {
     /// The address of one nginx before the function.
@@ -56,6 +51,16 @@ impl Nginx {
         ports: &Ports,
         function: SocketAddr,
     ) -> anyhow::Result<Self> {
+        Self::start_under(&[], dir, ports, function).await
+    }
+
+    /// Starts both under the command `wrapper`, which may be empty.
+    pub(super) async fn start_under(
+        wrapper: &[String],
+        dir: &Path,
+        ports: &Ports,
+        function: SocketAddr,
+    ) -> anyhow::Result<Self> {
         let [single, tls, chain] =
             [(); 3].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take())));
         let (back_dir, front_dir) = (dir.join("nginx-back"), dir.join("nginx-front"));
@@ -75,46 +80,22 @@ impl Nginx {
             "proxy_pass https://up; proxy_ssl_protocols TLSv1.3;",
         );
         let processes = [
-            spawn("nginx-back", &back_dir, &back)?,
-            spawn("nginx-front", &front_dir, &front)?,
+            spawn("nginx-back", &back_dir, &back, wrapper)?,
+            spawn("nginx-front", &front_dir, &front, wrapper)?,
         ];
-        let nginx = Self {
+        wait_listening(&processes[0], single).await;
+        wait_listening(&processes[1], chain).await;
+        Ok(Self {
             single,
             tls,
             chain,
             processes,
-        };
-        for (process, address) in [
-            (&nginx.processes[0], nginx.single),
-            (&nginx.processes[1], nginx.chain),
-        ] {
-            until("nginx listens", Duration::from_secs(10), || async {
-                let status = process.status();
-                assert!(
-                    status.is_none(),
-                    "nginx ended: {status:?}\n{}",
-                    process.log()
-                );
-                tokio::net::TcpStream::connect(address).await.is_ok()
-            })
-            .await;
-        }
-        Ok(nginx)
+        })
     }
-}
 
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        // Its workers outlive a killed master, so the master gets SIGTERM and time to stop them.
-        for process in &self.processes {
-            process.signal(Signal::SIGTERM);
-        }
-        let mut timeout = STOP;
-        let step = Duration::from_millis(10);
-        while self.processes.iter().any(|nginx| nginx.status().is_none()) && !timeout.is_zero() {
-            std::thread::sleep(step);
-            timeout = timeout.saturating_sub(step);
-        }
+    /// The ids of `back` and `front`.
+    pub(super) fn process_ids(&self) -> [i32; 2] {
+        self.processes.each_ref().map(Process::id)
     }
 }
 
@@ -123,7 +104,7 @@ fn configuration(listen: &str, upstream: &str, pass: &str) -> String {
     format!(
         "user root;
 daemon off;
-worker_processes 1;
+master_process off;
 pid nginx.pid;
 error_log error.log warn;
 events {{ worker_connections 4096; }}
@@ -158,9 +139,16 @@ http {{
     )
 }
 
-fn spawn(name: &str, dir: &Path, configuration: &str) -> anyhow::Result<Process> {
+fn spawn(
+    name: &str,
+    dir: &Path,
+    configuration: &str,
+    wrapper: &[String],
+) -> anyhow::Result<Process> {
     std::fs::write(dir.join("nginx.conf"), configuration)?;
-    let mut command = Command::new(program());
+    let words = [wrapper, &[daemon("nginx")]].concat();
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]);
     command.arg("-p").arg(dir);
     command.args(["-c", "nginx.conf", "-e", "error.log"]);
     Ok(Process::spawn(
@@ -168,14 +156,4 @@ fn spawn(name: &str, dir: &Path, configuration: &str) -> anyhow::Result<Process>
         command,
         &dir.join("log"),
     ))
-}
-
-/// On Debian it is in a directory that only root has in its PATH.
-fn program() -> &'static str {
-    let debian = "/usr/sbin/nginx";
-    if Path::new(debian).exists() {
-        debian
-    } else {
-        "nginx"
-    }
 }

@@ -34,7 +34,7 @@ fn parents() -> HashMap<u32, u32> {
 }
 
 /// The processor time of all threads of a process; zero once it has ended.
-fn of_process(id: u32) -> Duration {
+pub(super) fn of_process(id: u32) -> Duration {
     let Ok(threads) = fs::read_dir(format!("/proc/{id}/task")) else {
         return Duration::ZERO;
     };

@@ -260,7 +260,8 @@ impl fmt::Display for Report {
     }
 }
 
-fn table<const N: usize>(
+/// Formats a table whose first `texts` columns are text, and the others figures.
+pub(super) fn table<const N: usize>(
     titles: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
     texts: usize,

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 
-use super::cell::{COMPARISONS, Cell};
+use super::cell::Comparison;
 use super::{
-    alias, aws, checks, cold, emit, footprint, frozen, lambda, loss, native, queues, registry, tls,
+    alias, aws, checks, cold, costs, emit, footprint, frozen, lambda, loss, native, queues,
+    registry, scale, tls, variants,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -88,6 +89,7 @@ pub fn names() -> Vec<String> {
     let fixed = emit::NAMES
         .iter()
         .chain(&aws::NAMES)
+        .chain(&scale::NAMES)
         .chain(&checks::NAMES)
         .chain(&lambda::NAMES)
         .chain(&tls::NAMES)
@@ -101,14 +103,17 @@ pub fn names() -> Vec<String> {
         .chain(&footprint::NAMES);
     names_of_loads()
         .into_iter()
+        .chain(variants::names())
+        .chain(costs::names())
         .chain(fixed.map(|name| (*name).to_owned()))
         .collect()
 }
 
 /// The names of the rows that compare loads.
 pub(super) fn names_of_loads() -> Vec<String> {
-    let loads = COMPARISONS.map(|comparison| Cell::all().map(move |cell| comparison.name(cell)));
-    loads.into_iter().flatten().collect()
+    Comparison::rows()
+        .map(|(comparison, cell)| comparison.name(cell))
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,34 +1,22 @@
-//! Warm calls of functions that do nothing, alternating between six routes: direct, nginx, two nginx, a node, two nodes, an
-//! `http` event.
+//! Warm calls of functions that do nothing, alternating between the routes: direct, through other proxies, and through nodes.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use bytes::Bytes;
-use serde_json::json;
+use anyhow::Context;
 
-use super::cell::{COMPARISONS, Cell, Comparison, Load, Payload, Way};
+use super::cell::{Cell, Comparison, Load, Payload, Way};
 use super::cores::Cores;
-use super::function::{self, Upstream};
+use super::function::Upstream;
 use super::load::{self, Sample, Shape, Subject};
 use super::nginx::Nginx;
+use super::nodes::Nodes;
+use super::proxies::Proxy;
 use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{median, progress};
-use crate::node::{Node, NodeOptions};
 use crate::ports::Ports;
-use crate::record::Record;
 use crate::sandbox::Sandbox;
-
-/// The ids of the function that runs as a process, and of the one that is a webhook.
-const FUNCTION: &str = "bench";
-const WEBHOOK: &str = "webhook";
-
-/// The path that the webhook is subscribed to.
-const PATH: &str = "/hook";
-
-/// Slots of the instance: more than there are callers, so that no call waits for one.
-const SLOTS: u32 = 128;
 
 /// A paced load is half of nginx's maximum rate, and at most this many requests per second.
 const PACED_RATE_MAX: f64 = 2000.0;
@@ -39,10 +27,13 @@ const CALIBRATION: (Duration, usize) = (Duration::from_millis(500), 16);
 /// All servers of this part, which stop when this is dropped.
 #[derive(Debug)]
 struct Servers {
-    sandbox: Sandbox,
+    nodes: Nodes,
+    /// The other proxies that the selected rows need.
+    proxies: HashMap<Way, Proxy>,
     nginx: Nginx,
     function: Upstream,
     _ports: Ports,
+    _dir: tempfile::TempDir,
 }
 
 /// The measurements of a cell: one sample per round for each route.
@@ -70,8 +61,8 @@ pub(super) async fn measure(
     }
     // Everything that this thread starts from now on runs on the servers' core.
     Cores::pin(cores.servers)?;
-    progress("starting the function, two nginx, etcd and two nodes");
-    let servers = Servers::start().await?;
+    progress("starting the function, the proxies, etcd and two nodes");
+    let servers = Servers::start(selection).await?;
     let rates = [
         servers.paced_rate(cores, Payload::Small).await?,
         servers.paced_rate(cores, Payload::Large).await?,
@@ -94,8 +85,8 @@ pub(super) async fn measure(
         "paced loads: {:.0} requests/s of 100 B, {:.0} of 100 KiB",
         rates[0], rates[1]
     ));
-    for comparison in COMPARISONS {
-        for measured in &cells {
+    for (comparison, cell) in Comparison::rows() {
+        for measured in cells.iter().filter(|measured| measured.cell == cell) {
             let name = comparison.name(measured.cell);
             if selection.wants(&name) {
                 report.row(measured.row(&name, comparison));
@@ -108,8 +99,8 @@ pub(super) async fn measure(
 
 /// The routes that the selected rows of a cell need.
 fn ways(selection: &Selection, cell: Cell) -> Vec<Way> {
-    let selected: Vec<_> = COMPARISONS
-        .into_iter()
+    let selected: Vec<_> = Comparison::rows()
+        .filter_map(|(comparison, of_row)| (of_row == cell).then_some(comparison))
         .filter(|comparison| selection.wants(&comparison.name(cell)))
         .collect();
     let is_needed = |way: &Way| {
@@ -195,74 +186,28 @@ impl Measured {
 }
 
 impl Servers {
-    async fn start() -> anyhow::Result<Self> {
-        let ports = Ports::reserve();
-        let nodes = Sandbox::builder()
-            .node(NodeOptions::default())
-            // The second node has no instances, so it forwards every call to the first.
-            .node(NodeOptions {
-                is_process_denied: true,
-                ..NodeOptions::default()
-            });
-        let sandbox = nodes.start().await;
-        let program = function::program()?;
-        let function = Upstream::start(sandbox.dir(), &ports).await?;
+    async fn start(selection: &Selection) -> anyhow::Result<Self> {
+        let (dir, ports) = (tempfile::tempdir()?, Ports::reserve());
+        let function = Upstream::start(dir.path(), &ports).await?;
         let address = function.address();
-        let nginx = Nginx::start(sandbox.dir(), &ports, address).await?;
-        let record = Record::command(FUNCTION, [program.as_str(), "serve"])
-            .concurrency(SLOTS)
-            .max(1);
-        let (_, home) = sandbox.register_warm(&record, json!({})).await;
-        ensure!(
-            home.name() == sandbox.node(0).name(),
-            "the function does not run on the first node"
-        );
-        sandbox
-            .register(&Record::http(WEBHOOK, &format!("http://{address}/")))
-            .await;
-        let subscription = json!({
-            "event": "http",
-            "method": "POST",
-            "path": PATH,
-            "functionId": WEBHOOK,
-        });
-        sandbox.subscribe(&subscription).await;
-        let servers = Self {
-            sandbox,
-            nginx,
+        let is_needed = |way| Cell::all().any(|cell| ways(selection, cell).contains(&way));
+        let mut proxies = HashMap::new();
+        if is_needed(Way::Haproxy) {
+            let proxy = Proxy::haproxy(dir.path(), &ports, address).await?;
+            proxies.insert(Way::Haproxy, proxy);
+        }
+        if is_needed(Way::Pingora) {
+            let proxy = Proxy::pingora(dir.path(), &ports, address).await;
+            proxies.insert(Way::Pingora, proxy);
+        }
+        Ok(Self {
+            nodes: Nodes::start(Sandbox::builder(), address, &[]).await?,
+            nginx: Nginx::start(dir.path(), &ports, address).await?,
+            proxies,
             function,
             _ports: ports,
-        };
-        servers.check().await?;
-        Ok(servers)
-    }
-
-    /// Makes one call on each route, and checks that the response confirms it.
-    async fn check(&self) -> anyhow::Result<()> {
-        for way in Way::ALL {
-            let subject = self.subject(way, Payload::Small);
-            let (head, body) = load::once(&subject).await.context(way.label())?;
-            ensure!(
-                head.status.is_success(),
-                "{}: {} {}",
-                way.label(),
-                head.status,
-                String::from_utf8_lossy(&body)
-            );
-            let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
-            let expected = match way {
-                Way::Direct | Way::Nginx | Way::Chain => (None, None),
-                Way::Local | Way::Event => (Some("local"), Some("warm")),
-                Way::Forward => (Some("forwarded"), Some("warm")),
-            };
-            let actual = (header("x-hearth-route"), header("x-hearth-start"));
-            ensure!(
-                actual == expected,
-                "{}: expected route and start {expected:?}, got {actual:?}",
-                way.label()
-            );
-        }
-        Ok(())
+            _dir: dir,
+        })
     }
 
     async fn paced_rate(&self, cores: &Cores, payload: Payload) -> anyhow::Result<f64> {
@@ -274,26 +219,12 @@ impl Servers {
 
     fn subject(&self, way: Way, payload: Payload) -> Subject {
         let plain = |address| Subject::new(address, "/", payload.bytes());
-        let invoke = |node: Node| {
-            let address = node.functions_address();
-            Subject::new(address, "/invoke", invocation(&payload.bytes()))
-        };
         match way {
             Way::Direct => plain(self.function.address()),
             Way::Nginx => plain(self.nginx.single),
             Way::Chain => plain(self.nginx.chain),
-            Way::Local => invoke(self.sandbox.node(0)),
-            Way::Forward => invoke(self.sandbox.node(1)),
-            Way::Event => {
-                Subject::new(self.sandbox.node(0).events_address(), PATH, payload.bytes())
-            }
+            Way::Haproxy | Way::Pingora => plain(self.proxies[&way].address),
+            Way::Local | Way::Forward | Way::Event => self.nodes.subject(way, payload),
         }
     }
-}
-
-fn invocation(payload: &[u8]) -> Bytes {
-    let mut body = format!(r#"{{"function_name":"{FUNCTION}","payload":"#).into_bytes();
-    body.extend_from_slice(payload);
-    body.push(b'}');
-    body.into()
 }

@@ -14,6 +14,7 @@ use super::load::{self, Subject};
 use crate::node::{Node, NodeOptions};
 use crate::record::Record;
 use crate::sandbox::{Builder, Sandbox};
+use crate::wait::eventually;
 
 /// The ids of the function that runs as a process, and of the one that is a webhook.
 const FUNCTION: &str = "bench";
@@ -78,9 +79,10 @@ impl Nodes {
 
     /// Registers and starts the function, and checks all routes.
     pub(super) async fn warm_up(&self) -> anyhow::Result<()> {
-        self.sandbox.register_warm(&record()?, json!({})).await;
+        self.sandbox.register(&record()?).await;
         for way in Way::HEARTH {
-            self.check(way).await?;
+            // The first call is cold, and under valgrind the first connection between the nodes can fail.
+            eventually("the route works", READY_WITHIN, || self.check(way)).await;
         }
         Ok(())
     }

@@ -175,7 +175,7 @@ impl Monitor {
         let mut visit_page = |page: &[DlqEntry]| {
             page.iter()
                 .filter(|entry| selection.contains(entry))
-                .for_each(&mut visit)
+                .for_each(&mut visit);
         };
         let scan = async {
             let _permit = self.searches.acquire().await;

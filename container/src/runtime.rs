@@ -150,6 +150,8 @@ impl Runtime {
             .arg0("hearth")
             .args([self.init_argument.as_os_str(), resources.id.as_ref()])
             .env_clear()
+            // Otherwise the allocator takes two huge pages, 4 MiB, for a few kilobytes.
+            .env("MIMALLOC_ARENA_EAGER_COMMIT", "0")
             .stdin(stdin.0)
             .stdout(stdout.1)
             .stderr(stderr.1)

@@ -1,6 +1,6 @@
 //! Finds and kills all descendants of this process.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::thread;
 use std::time::Duration;
 
@@ -25,6 +25,24 @@ pub(super) fn kill(group: Pid) {
         }
         thread::sleep(ROUND_PAUSE);
     }
+}
+
+/// The descendants, from the kernel's lists of children. These can miss a process while others exit, but cost nothing for the
+/// machine's other processes.
+pub(super) fn sample() -> Vec<Pid> {
+    if !std::path::Path::new("/proc/thread-self/children").exists() {
+        return all();
+    }
+    let (mut found, mut pending) = (HashSet::new(), vec![getpid()]);
+    while let Some(pid) = pending.pop() {
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+        for thread in threads.into_iter().flatten().flatten() {
+            let list = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            let children = list.split_whitespace().filter_map(|pid| pid.parse().ok());
+            pending.extend(children.map(Pid::from_raw).filter(|pid| found.insert(*pid)));
+        }
+    }
+    found.into_iter().collect()
 }
 
 /// All descendants that are alive. This process is their subreaper, so the chain of parents always leads to it.

@@ -40,7 +40,7 @@ impl Memory {
     /// Measures the memory of all descendants, and returns why they must be killed if it is over the limit.
     pub(super) fn exceeded(&mut self) -> Option<String> {
         let limit_kib = self.limit_mb * 1024;
-        let pids = descendants::all();
+        let pids = descendants::sample();
         // The sum counts pages that processes share more than once, so it only decides whether to measure exactly.
         let resident: u64 = pids
             .iter()

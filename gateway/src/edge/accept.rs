@@ -161,7 +161,7 @@ impl Accepting {
         match surface.certificate.clone() {
             None => {
                 let serving = serve_plain(stream, client, surface, cut);
-                let serving = self.connections.track_future(repolled(serving));
+                let serving = self.connections.track_future(repolled(Box::pin(serving)));
                 self.tracker.spawn(serving);
             }
             Some(certificate) => {
@@ -173,7 +173,7 @@ impl Accepting {
                     cut,
                     self.connections.clone(),
                 );
-                let serving = self.connections.track_future(repolled(serving));
+                let serving = self.connections.track_future(repolled(Box::pin(serving)));
                 self.tracker.spawn(serving);
             }
         }

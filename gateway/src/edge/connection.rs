@@ -8,9 +8,7 @@ use std::time::Duration;
 use http::{Method, Request, Version};
 use http_body::Body;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -21,10 +19,10 @@ use tokio_util::task::TaskTracker;
 use super::client::Sender;
 use super::half_close::{Exchange, Framing, HalfClose};
 use super::head_timer::HeadTimer;
-use super::http2;
 use super::limits::AddressPermit;
 use super::progress::{Progress, Streaming};
 use super::tls::{Certificate, HTTP_2, HandshakeOutcome};
+use super::{http1, http2};
 use crate::body::AnswerBody;
 use crate::error::Error;
 use crate::surface::Surface;
@@ -116,7 +114,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     surface.meters.connections.increment(1.0);
     let (sender, exchange) = (&client.sender, Exchange::default());
     let service = service_fn(|request: Request<Incoming>| {
-        let (surface, streaming, exchange) = (Arc::clone(&surface), &streaming, &exchange);
+        let (surface, streaming, exchange) = (&*surface, &streaming, &exchange);
         let (version, is_head) = (request.version(), request.method() == Method::HEAD);
         exchange.begin();
         async move {
@@ -136,45 +134,26 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             })
         }
     });
-    let mut builder = http1::Builder::new();
     let limits = &surface.shared.limits;
-    let head_timeout = limits.head_timeout;
-    let head_timer = HeadTimer::new(limits.idle_timeout.max(head_timeout));
-    builder
-        .timer(head_timer.clone())
-        .header_read_timeout(head_timeout)
-        // `HalfClose` finds out whether a client that has closed its writing side is gone.
-        .half_close(true)
-        .max_header_size(usize::try_from(limits.head_max.as_u64()).unwrap_or(usize::MAX));
-    let stream = HalfClose::new(stream, exchange.clone());
+    let head_timer = HeadTimer::new(limits.head_timeout, limits.idle_timeout);
     // Cancelled with the listener, or alone when the process runs short of files.
     let close = surface.closing.child_token();
     // Declared before the connection, so that it is dropped after it.
     let _entry = (surface.shared.open_files).enter(Arc::new(head_timer.clone()), close.clone());
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let mut connection = http1::Connection {
+        stream: HalfClose::new(stream, exchange.clone()),
+        service,
+        head_timer,
+        head_bytes_max: usize::try_from(limits.head_max.as_u64()).unwrap_or(usize::MAX),
+        cut: &cut,
+    };
     let closing = async {
         close.cancelled().await;
         if surface.closing.is_cancelled() {
             time::sleep(CLOSE_DELAY).await;
         }
     };
-    let mut closing = pin!(closing);
-    let mut late = pin!(head_timer.late(head_timeout));
-    let (mut is_late, mut is_closing) = (false, false);
-    let outcome = loop {
-        tokio::select! {
-            biased;
-            outcome = connection.as_mut() => break Some(outcome),
-            // The connection is polled next, and ends.
-            () = late.as_mut(), if !is_late => is_late = true,
-            () = closing.as_mut(), if !is_closing => {
-                connection.as_mut().graceful_shutdown();
-                is_closing = true;
-            }
-            () = cut.cancelled(), if is_closing => break None,
-        }
-    };
-    if let Some(Err(error)) = outcome {
+    if let Err(error) = connection.run(pin!(closing)).await {
         tracing::debug!(listener = surface.listener.key(), %error, "client connection failed");
     }
     surface.meters.connections.decrement(1.0);

@@ -10,11 +10,11 @@ use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// The first bytes of every answer's head.
@@ -43,7 +43,14 @@ const AHEAD_MAX: usize = 512;
 
 /// The state of the request that a connection serves; clones share it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Exchange(Arc<AtomicU8>);
+pub(super) struct Exchange(Arc<ExchangeState>);
+
+#[derive(Debug, Default)]
+struct ExchangeState {
+    answer: AtomicU8,
+    /// Whether a write was tried since the last complete flush.
+    is_writing: AtomicBool,
+}
 
 /// No bytes are sent early: there is no request, or its answer is sent whole.
 const WHOLE: u8 = 0;
@@ -68,7 +75,7 @@ pub(super) enum Framing {
 impl Exchange {
     /// Records that a request was read.
     pub(super) fn begin(&self) {
-        self.0.store(UNANSWERED, Ordering::Relaxed);
+        self.0.answer.store(UNANSWERED, Ordering::Relaxed);
     }
 
     /// Records that the answer begins.
@@ -78,11 +85,20 @@ impl Exchange {
             Framing::Chunked => CHUNKED,
             Framing::Unchunked => UNCHUNKED,
         };
-        self.0.store(state, Ordering::Relaxed);
+        self.0.answer.store(state, Ordering::Relaxed);
+    }
+
+    /// Whether all that hyper had to write has reached the socket.
+    pub(super) fn is_flushed(&self) -> bool {
+        !self.0.is_writing.load(Ordering::Relaxed)
+    }
+
+    fn set_writing(&self, is_writing: bool) {
+        self.0.is_writing.store(is_writing, Ordering::Relaxed);
     }
 
     fn state(&self) -> u8 {
-        self.0.load(Ordering::Relaxed)
+        self.0.answer.load(Ordering::Relaxed)
     }
 }
 
@@ -121,6 +137,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> HalfClose<S> {
             ahead: Vec::new(),
             probes: None,
         }
+    }
+
+    pub(super) fn exchange(&self) -> &Exchange {
+        &self.exchange
+    }
+
+    /// Takes back bytes that hyper has read and not parsed.
+    pub(super) fn unread(&mut self, bytes: &[u8]) {
+        self.ahead = [bytes, &self.ahead].concat();
+        self.is_reading = false;
+    }
+
+    /// Waits until the client has sent more or closed, and keeps that for hyper's next read.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub(super) async fn read_ahead(&mut self) {
+        self.is_ended = !matches!(self.stream.read_buf(&mut self.ahead).await, Ok(1..));
     }
 
     /// Checks whether the client has closed its writing side and, if so, whether it is still connected.
@@ -254,6 +288,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HalfClose<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.exchange.set_writing(true);
         let sent = self.head_sent().min(bytes.len());
         if sent < bytes.len() {
             let written = ready!(Pin::new(&mut self.stream).poll_write(context, &bytes[sent..]))?;
@@ -271,6 +306,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HalfClose<S> {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.exchange.set_writing(true);
         if self.probes.is_none() {
             return Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
         }
@@ -284,6 +320,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HalfClose<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+        self.exchange.set_writing(false);
         Poll::Ready(self.watch(context))
     }
 

@@ -1,9 +1,8 @@
-//! The time limit of request heads, as a timer for hyper. A connection uses one timer of the runtime for its whole life: a timer
-//! for each request would be created, registered, removed and freed within microseconds.
+//! The time limit of request heads. hyper uses this as its timer, and so reports when a wait for a head begins and ends. No request
+//! sets a timer of the runtime: it would be created, registered, removed and freed within microseconds.
 //!
-//! The first head of a connection has the limit that hyper was given. hyper also counts an idle connection as waiting for its
-//! next head. That wait has a limit of its own, so that clients which reuse connections for a minute do not send a request on one
-//! that the node is closing.
+//! hyper also counts an idle connection as waiting for its next head. That wait has a limit of its own, so that clients which
+//! reuse connections for a minute do not send a request on one that the node is closing.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -25,76 +24,89 @@ pub(super) struct HeadTimer {
 
 #[derive(Debug)]
 struct Shared {
-    /// How long the connection may wait for its second head, and for each later one.
+    /// How long the connection may wait for its first head, and for each later one.
+    first: Duration,
     idle: Duration,
     /// The current wait for a head; `None` while there is none.
     wait: Mutex<Option<Wait>>,
     has_begun: AtomicBool,
-    is_late: AtomicBool,
 }
 
 /// The wait for one head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Wait {
+pub(super) struct Wait {
     since: Instant,
-    due: Instant,
     is_first: bool,
 }
 
-/// The sleep that hyper polls beside the head. Nothing wakes it: the task that awaits [`HeadTimer::late`] polls the connection
-/// next.
+/// The sleep that hyper holds while it waits for a head. It never ends: the connection's task enforces the limit.
 #[derive(Debug)]
 struct Waiting {
     shared: Arc<Shared>,
 }
 
+/// A connection is idle when two checks in a row find the same wait.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 impl HeadTimer {
-    /// For a new connection, which may be idle for this long between requests.
-    pub(super) fn new(idle: Duration) -> Self {
+    /// The timeout that hyper must be given. The deadlines that it passes are then the beginnings of its waits.
+    pub(super) const HYPER_TIMEOUT: Duration = Duration::ZERO;
+
+    /// For a new connection, with the limits of its first head and of the later ones.
+    pub(super) fn new(first: Duration, idle: Duration) -> Self {
         let shared = Shared {
-            idle,
+            first,
+            idle: idle.max(first),
             wait: Mutex::default(),
             has_begun: AtomicBool::new(false),
-            is_late: AtomicBool::new(false),
         };
         Self {
             shared: Arc::new(shared),
         }
     }
 
-    /// Waits until a head is late. `limit` is the shortest time that one may take, so none is late any earlier.
-    pub(super) async fn late(&self, limit: Duration) {
+    /// Waits until the connection is idle and `is_wanted` holds, and returns its wait; `None` when a head is late before that.
+    pub(super) async fn wait_until_idle(&self, is_wanted: impl Fn() -> bool) -> Option<Wait> {
         loop {
-            let wait = *self.shared.wait();
-            let due = wait.map_or_else(|| Instant::now() + limit, |wait| wait.due);
-            time::sleep_until(due).await;
-            if wait.is_some() && *self.shared.wait() == wait {
-                self.shared.is_late.store(true, Ordering::Relaxed);
-                return;
+            let (wait, now) = (*self.shared.wait(), Instant::now());
+            let due = wait.map_or(now + self.shared.first, |wait| self.due(wait));
+            time::sleep_until(due.min(now + CHECK_INTERVAL)).await;
+            if wait.is_none() || *self.shared.wait() != wait {
+                continue;
             }
+            if Instant::now() >= due {
+                return None;
+            }
+            if is_wanted() {
+                return wait;
+            }
+        }
+    }
+
+    /// Continues a wait after hyper's state was dropped, and returns when it is late. So a head that trickles in gains no time.
+    pub(super) fn resume(&self, wait: Wait) -> Instant {
+        *self.shared.wait() = Some(wait);
+        self.due(wait)
+    }
+
+    fn due(&self, wait: Wait) -> Instant {
+        match wait.is_first {
+            true => wait.since + self.shared.first,
+            false => wait.since + self.shared.idle,
         }
     }
 }
 
 impl rt::Timer for HeadTimer {
-    fn sleep(&self, duration: Duration) -> Pin<Box<dyn rt::Sleep>> {
-        self.sleep_until((Instant::now() + duration).into_std())
+    fn sleep(&self, _duration: Duration) -> Pin<Box<dyn rt::Sleep>> {
+        self.sleep_until(self.now())
     }
 
     #[expect(clippy::disallowed_types, reason = "hyper's own signature")]
     fn sleep_until(&self, deadline: std::time::Instant) -> Pin<Box<dyn rt::Sleep>> {
-        let (since, is_first) = (
-            Instant::now(),
-            !self.shared.has_begun.swap(true, Ordering::Relaxed),
-        );
-        let due = match is_first {
-            true => Instant::from_std(deadline),
-            false => since + self.shared.idle,
-        };
-        *self.shared.wait() = Some(Wait {
-            since,
-            due,
-            is_first,
+        self.shared.wait().get_or_insert_with(|| Wait {
+            since: Instant::from_std(deadline),
+            is_first: !self.shared.has_begun.swap(true, Ordering::Relaxed),
         });
         Box::pin(Waiting {
             shared: Arc::clone(&self.shared),
@@ -120,10 +132,7 @@ impl Future for Waiting {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<()> {
-        match self.shared.is_late.load(Ordering::Relaxed) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        }
+        Poll::Pending
     }
 }
 

@@ -1,4 +1,6 @@
 //! The warm path: reads three snapshots, takes a slot, and calls the instance or a peer. It sends no message to an actor.
+//!
+//! Waits and forwards are boxed: the future of every call is copied, and is as large as its largest branch.
 
 use std::fmt;
 use std::sync::Arc;
@@ -297,7 +299,7 @@ impl Invoker {
             let invocation = &mut invocation();
             return self.run(checkout, registered, invocation, attempt).await;
         }
-        let pool = match self.open_pool(registered, deadline, attempt).await {
+        let pool = match Box::pin(self.open_pool(registered, deadline, attempt)).await {
             Ok(pool) => pool,
             Err(step) => return step,
         };
@@ -317,16 +319,13 @@ impl Invoker {
         attempt.routed();
         match choice {
             Choice::Local | Choice::Wait | Choice::Cold => {
-                self.wait_and_run(&pool, registered, &mut invocation(), attempt)
-                    .await
+                Box::pin(self.wait_and_run(&pool, registered, &mut invocation(), attempt)).await
             }
             Choice::Peer(id) => {
-                self.forward(&id, false, registered, invocation(), attempt)
-                    .await
+                Box::pin(self.forward(&id, false, registered, invocation(), attempt)).await
             }
             Choice::ColdAt(id) => {
-                self.forward(&id, true, registered, invocation(), attempt)
-                    .await
+                Box::pin(self.forward(&id, true, registered, invocation(), attempt)).await
             }
             // The failure of the last attempt says more than that no node is left.
             Choice::Shed(why) => {

@@ -138,9 +138,11 @@ async fn read_and_answer(
         is_trusted,
     };
     let answered = match kind {
-        Kind::Custom(name) => custom::answer(shared, id, &arrival, name).await,
-        Kind::CloudEvents(mode) => custom::answer_cloud_events(shared, id, &arrival, mode).await,
-        Kind::HttpOrTyped(mode) => answer_typed(shared, id, arrival, mode).await,
+        Kind::Custom(name) => Box::pin(custom::answer(shared, id, &arrival, name)).await,
+        Kind::CloudEvents(mode) => {
+            Box::pin(custom::answer_cloud_events(shared, id, &arrival, mode)).await
+        }
+        Kind::HttpOrTyped(mode) => Box::pin(answer_typed(shared, id, arrival, mode)).await,
         Kind::CustomPreflight | Kind::Http => http_event::answer(shared, id, arrival).await,
     };
     answered.map(|answer| answer.map(|body| streamed::hold(body, shared, permit)))

@@ -129,11 +129,8 @@ pub(crate) fn server_timing(phases: &Phases) -> Option<HeaderValue> {
 /// Writes microseconds as milliseconds with three decimals.
 fn push_millis(text: &mut Vec<u8>, micros: u64) {
     push_number(text, micros / 1_000);
-    text.push(b'.');
-    // A digit in front keeps the zeros after it.
-    let start = text.len();
-    push_number(text, 1_000 + micros % 1_000);
-    text.remove(start);
+    let digit = |unit: u64| b'0' + (micros / unit % 10) as u8;
+    text.extend_from_slice(&[b'.', digit(100), digit(10), digit(1)]);
 }
 
 #[cfg(test)]

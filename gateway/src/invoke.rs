@@ -7,7 +7,7 @@ use accounts::{Caller, Scope};
 use actors::invoker::{self, Completed, Failed};
 use base64::Engine;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use hyper::body::Incoming;
 use protocol::api::InvokeRequest;
 use protocol::event::is_json;
@@ -285,7 +285,9 @@ fn explain(body: &[u8]) -> Error {
 /// The unchanged trace context of a request, for a node that records no traces.
 fn incoming_trace(fields: &HeaderMap) -> TraceContext {
     let text = |value: &HeaderValue| value.to_str().ok().map(str::to_owned);
-    let parent = fields.get("traceparent").and_then(text);
+    let parent = fields
+        .get(const { HeaderName::from_static("traceparent") })
+        .and_then(text);
     let state = parent.as_ref().and_then(|_| {
         let states: Vec<_> = fields
             .get_all("tracestate")

@@ -242,7 +242,7 @@ impl Surface {
                     request.extensions_mut().insert(caller);
                 }
                 sender.name_client(&mut request);
-                self.route(&id, request).await
+                Box::pin(self.route(&id, request)).await
             }
         };
         if let Some(rate_limit_status) = &admitted.rate_limit_status {

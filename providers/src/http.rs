@@ -235,15 +235,14 @@ impl Webhook {
             None => {
                 let first = Target::initial(&endpoint.url, call);
                 let events = (&endpoint.events, credential.as_ref());
-                self.client
-                    .call(&first, invocation, events, options)
-                    .await?
+                Box::pin(self.client.call(&first, invocation, events, options)).await?
             }
         };
         if answer.retry_hints.is_some() && redirects != RedirectRule::Return {
             let events = (&endpoint.events, credential.as_ref());
             let target = (Target::initial(&endpoint.url, call), redirects);
-            let followed = self.follow_redirects(answer, invocation, (target, events), options);
+            let followed =
+                Box::pin(self.follow_redirects(answer, invocation, (target, events), options));
             // The function has answered, so it is not called again if the target of the redirect is unreachable.
             answer = followed.await.map_err(|error| match error {
                 Error::Unreachable { why, .. } => Error::Failed {

@@ -137,7 +137,7 @@ impl Invoker {
                     .await
                 {
                     Ok(pool) => {
-                        self.wait_here(&pool, registered, invocation, may_start, attempt)
+                        Box::pin(self.wait_here(&pool, registered, invocation, may_start, attempt))
                             .await
                     }
                     Err(step) => step,

@@ -158,6 +158,11 @@ impl Subscriptions {
         self.events.contains_key(event)
     }
 
+    /// Whether an event of this name can have subscribers, by its name or by a pattern. Much cheaper than looking for them.
+    pub fn may_match(&self, event: &str) -> bool {
+        !self.patterns.is_empty() || self.knows(event)
+    }
+
     /// The typed subscriptions for which an event is queued. Their filters are not applied.
     pub fn async_subscribers<'a>(
         &'a self,

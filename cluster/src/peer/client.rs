@@ -359,7 +359,7 @@ async fn connection(
 ) -> Result<(Connection, bool), Error> {
     match connections.take() {
         Some(connection) => Ok((connection, true)),
-        None => Ok((open(connections, deadline).await?, false)),
+        None => Ok((Box::pin(open(connections, deadline)).await?, false)),
     }
 }
 

@@ -73,8 +73,9 @@ impl Emitter {
     pub fn has_received_subscribers(&self) -> bool {
         let registry = self.node.registry();
         let subscriptions = &registry.subscriptions;
-        let mut named = subscriptions.subscribers(None, Stage::Received.name(), PATH);
-        named.next().is_some()
+        let name = Stage::Received.name();
+        (subscriptions.may_match(name)
+            && subscriptions.subscribers(None, name, PATH).next().is_some())
             || subscriptions.knows(typed_name(Stage::Received))
             || self.plugins.any(Stage::Received, Mode::Async)
     }
@@ -137,6 +138,9 @@ impl Emitter {
         }
         let registry = self.node.registry();
         let subscriptions = &registry.subscriptions;
+        if !subscriptions.may_match(stage.name()) && !subscriptions.knows(typed_name(stage)) {
+            return;
+        }
         let named = subscriptions.subscribers(None, stage.name(), PATH);
         self.notify_subscribers(stage.name(), stage, named, space, || {
             about().write(&event.to_envelope())

@@ -180,6 +180,8 @@ impl Sender {
             true => self.address_value.clone(),
             false => headers::text(&client.address.to_string()),
         };
+        let scheme = if client.is_https { "https" } else { "http" };
+        let forwarded = forwarded(route, address.to_str().unwrap_or_default(), scheme);
         if fields.contains_key(REAL_IP) {
             fields.insert(REAL_IP, address.clone());
         }
@@ -192,13 +194,12 @@ impl Sender {
             }
         };
         fields.insert(FOR, forwarded_for);
-        let scheme = if client.is_https { "https" } else { "http" };
         fields.insert(PROTO, HeaderValue::from_static(scheme));
         match &client.host {
             Some(host) => fields.insert(HOST, headers::text(host)),
             None => fields.remove(HOST),
         };
-        fields.insert(header::FORWARDED, headers::text(&forwarded(route, scheme)));
+        fields.insert(header::FORWARDED, headers::text(&forwarded));
     }
 }
 
@@ -236,9 +237,9 @@ fn requested_host(uri: &Uri, fields: &HeaderMap) -> Option<String> {
 }
 
 /// The route in the form of RFC 7239: `for=192.0.2.7;host=example.com;proto=https, for=10.0.0.1`.
-fn forwarded(route: &Route, scheme: &str) -> String {
+fn forwarded(route: &Route, client_address: &str, scheme: &str) -> String {
     let mut text = String::with_capacity(64);
-    push_node(&mut text, route.client.address);
+    push_node(&mut text, client_address);
     if let Some(host) = &route.client.host {
         text.push_str(";host=");
         push_value(&mut text, host);
@@ -247,16 +248,15 @@ fn forwarded(route: &Route, scheme: &str) -> String {
     text.push_str(scheme);
     for proxy in &route.proxies {
         text.push_str(", ");
-        push_node(&mut text, *proxy);
+        push_node(&mut text, &proxy.to_string());
     }
     text
 }
 
-fn push_node(text: &mut String, address: IpAddr) {
-    text.push_str("for=");
-    match address {
-        IpAddr::V4(address) => text.push_str(&address.to_string()),
-        IpAddr::V6(address) => text.push_str(&format!("\"[{address}]\"")),
+fn push_node(text: &mut String, address: &str) {
+    match address.contains(':') {
+        true => text.extend(["for=\"[", address, "]\""]),
+        false => text.extend(["for=", address]),
     }
 }
 

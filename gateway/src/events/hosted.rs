@@ -2,6 +2,10 @@
 
 /// The first label of a host that matches `eventgateway<letters or dashes>.io` or `slsgateway.com` anywhere.
 pub(super) fn label(host: &str) -> Option<&str> {
+    // Spares nearly all requests the two searches.
+    if !host.contains("gateway") {
+        return None;
+    }
     let is_hosted = host.contains("slsgateway.com")
         || host.match_indices("eventgateway").any(|(at, name)| {
             let rest = &host[at + name.len()..];

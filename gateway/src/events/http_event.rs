@@ -77,7 +77,7 @@ pub(super) async fn answer(
         typed_request.limit(subscription);
     }
     if is_queued {
-        typed_request.queue_request(queued, &payload).await?;
+        Box::pin(typed_request.queue_request(queued, &payload)).await?;
     }
     let rules = found_rules(&registry, matched.as_ref(), scope, &method, &route_path);
     if requested_method.is_some() {

@@ -12,20 +12,23 @@ use crate::surface::Shared;
 /// The headers in the data of an event: all except `host` and those of the connection, with repeated ones joined.
 pub(super) fn event_headers(fields: &HeaderMap, shared: &Shared) -> Vec<(String, String)> {
     let dropped = connection_options(fields);
-    let names = fields
-        .keys()
-        .filter(|name| is_event_header(name, &dropped, shared));
-    names
-        .map(|name| {
-            let values = fields.get_all(name).iter();
-            let values = values.map(|value| String::from_utf8_lossy(value.as_bytes()));
-            let joined = values.reduce(|all, next| format!("{all}, {next}").into());
-            (
-                names::canonical(name),
-                joined.unwrap_or_default().into_owned(),
-            )
-        })
-        .collect()
+    let mut headers: Vec<(String, String)> = Vec::with_capacity(fields.keys_len());
+    let mut previous = None;
+    // The map yields the values of one name in a row.
+    for (name, value) in fields
+        .iter()
+        .filter(|(name, _)| is_event_header(name, &dropped, shared))
+    {
+        let text = value
+            .to_str()
+            .map_or_else(|_| String::from_utf8_lossy(value.as_bytes()), Into::into);
+        match headers.last_mut().filter(|_| previous == Some(name)) {
+            Some((_, joined)) => joined.extend([", ", &*text]),
+            None => headers.push((names::canonical(name), text.into_owned())),
+        }
+        previous = Some(name);
+    }
+    headers
 }
 
 /// Whether the data of an event includes this header. `dropped` are the headers of the connection.

@@ -101,11 +101,21 @@ pub(super) fn write_base64(bytes: &[u8], json: &mut Vec<u8>) {
 
 /// Writes a JSON string.
 pub(super) fn write_text(text: &str, json: &mut Vec<u8>) {
-    serde_json::to_writer(json, text).expect("a text can be written as JSON");
+    // Without an early exit, the check compiles to vector instructions.
+    let needs_escape = |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    if text.bytes().fold(false, needs_escape) {
+        return serde_json::to_writer(json, text).expect("a text can be written as JSON");
+    }
+    json.push(b'"');
+    json.extend_from_slice(text.as_bytes());
+    json.push(b'"');
 }
 
 /// Whether a media type is `application/json` or ends in `+json`, parameters aside.
 pub fn is_json(content_type: &str) -> bool {
+    if content_type == "application/json" {
+        return true;
+    }
     let essence = content_type.split(';').next().unwrap_or("").trim();
     let suffix = essence
         .len()

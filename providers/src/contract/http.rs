@@ -114,7 +114,7 @@ impl Shared {
         } = match exchange.await {
             Ok(exchanged) => exchanged,
             Err(http1::Error::TooLarge) => return Err(too_large(options.bytes_max())),
-            Err(error) => return Err(self.failure(error).await),
+            Err(error) => return Err(Box::pin(self.failure(error)).await),
         };
         if !rule.accepts(answer.status) {
             if is_reusable {

@@ -121,7 +121,7 @@ impl Connection {
         };
         let request_len = self.request.len() + payload.len();
         while sent < request_len {
-            match self.send_rest(payload, sent, &mut parser).await? {
+            match Box::pin(self.send_rest(payload, sent, &mut parser)).await? {
                 Progress::Sent(count) => sent += count,
                 // The other side answers while it still reads.
                 Progress::Answered(answer) if answer.rest.is_some() => {

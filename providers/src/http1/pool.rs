@@ -71,7 +71,7 @@ impl Pool {
                 }
             }
         }
-        let mut connection = Connection::new(connect().await.map_err(Error::NotSent)?);
+        let mut connection = Connection::new(Box::pin(connect()).await.map_err(Error::NotSent)?);
         let (answer, is_reusable) = connection.exchange(head, payload, options).await?;
         Ok(Exchanged {
             answer,

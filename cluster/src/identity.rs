@@ -5,7 +5,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use protocol::time::duration_ms;
 use protocol::{Generation, NodeId};
@@ -167,6 +167,10 @@ fn create_directory(path: &Path) -> Result<(), Error> {
         .map_err(disk_error("create the data directory", path))
 }
 
+/// A process that a killed node was just starting shares the node's lock until it executes its program, so the lock is tried again.
+const LOCK_ATTEMPTS_MAX: u32 = 25;
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
 fn lock(data_dir: &Path) -> Result<File, Error> {
     let path = data_dir.join("lock");
     let file = File::options()
@@ -175,13 +179,16 @@ fn lock(data_dir: &Path) -> Result<File, Error> {
         .write(true)
         .open(&path)
         .map_err(disk_error("open", &path))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(Error::InUse {
-            directory: data_dir.to_owned(),
-        }),
-        Err(TryLockError::Error(source)) => Err(disk_error("lock", &path)(source)),
+    for _ in 0..LOCK_ATTEMPTS_MAX {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_PAUSE),
+            Err(TryLockError::Error(source)) => return Err(disk_error("lock", &path)(source)),
+        }
     }
+    Err(Error::InUse {
+        directory: data_dir.to_owned(),
+    })
 }
 
 fn load_node_id(data_dir: &Path) -> Result<NodeId, Error> {

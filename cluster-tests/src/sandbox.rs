@@ -368,7 +368,7 @@ impl Sandbox {
         node
     }
 
-    /// Waits until every running node is ready, and considers exactly the running ones alive.
+    /// Waits until every running node is ready, considers exactly the running ones alive, and knows their capacity.
     ///
     /// # Panics
     /// When that fails or takes too long.
@@ -385,6 +385,15 @@ impl Sandbox {
                 } else {
                     Err(format!("{alive:?}"))
                 }
+            })
+            .await;
+            // A node gossips before it can run anything. Until its capacity follows, each peer takes itself for a function's home.
+            let what = format!("{} knows the capacity of its peers", node.name());
+            until(&what, READY, || async {
+                node.cluster().await.is_ok_and(|cluster| {
+                    let mut alive = cluster.nodes.iter().filter(|peer| peer.state == "alive");
+                    alive.all(|peer| peer.memory_max_mb > 0)
+                })
             })
             .await;
         }

@@ -39,6 +39,8 @@ async fn trace_covers_forward_cold_start_and_run() {
         let body = json!({ "function_name": "hello", "payload": {} });
         let answer = request.json(&body).send().await.unwrap();
         assert!(answer.status().is_success());
+        let home = sandbox.named(answer.headers()["x-hearth-node"].to_str().unwrap());
+        sandbox.wait_warm("hello", &home).await;
     }
     let names = ["invoke", "forward", "serve", "cold_start", "run"];
     let of_the_trace = eventually(

@@ -3,6 +3,7 @@
 #
 # usage: scripts/bench.sh [ARGUMENT OF THE BENCH...]
 set -euo pipefail
+export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 
 scripts/deps.sh build test bench

@@ -3,6 +3,7 @@
 #
 # usage: scripts/chaos.sh [--minutes N] [--scenarios all|NAME,...] [--seed N]      without either: 5 minutes, and all scenarios
 set -euo pipefail
+export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 
 scripts/deps.sh build test

@@ -3,6 +3,7 @@
 #
 # usage: scripts/console.sh
 set -euo pipefail
+export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/../console"
 
 locked=$(cat package.json package-lock.json | sha256sum)

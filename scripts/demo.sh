@@ -7,6 +7,7 @@
 #
 # usage: scripts/demo.sh [--no-build]
 set -euo pipefail
+export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 # Settings of the caller's own nodes are not for these.

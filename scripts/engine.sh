@@ -14,6 +14,7 @@
 # HEARTH_WORK is the directory it works in (target/engine); another one is another engine. There, docker.sock and docker.pid
 # lead to its socket and its process id. HEARTH_ENGINE_OPTIONS has more options for dockerd, such as --iptables=false.
 set -euo pipefail
+export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 # These would send the client elsewhere.

@@ -4,6 +4,7 @@
 #
 # usage: scripts/test.sh [--all] [NEXTEST ARGUMENT...]      --all: the long tests, too
 set -euo pipefail
+export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 export PATH="$PWD/target/tools/bin:$PATH"
 

@@ -4,6 +4,7 @@
 #
 # usage: scripts/with-engine.sh CMD...
 set -euo pipefail
+export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 export HEARTH_WORK=$PWD/target/test-services
 
@@ -30,5 +31,7 @@ scripts/engine.sh remove 9>&-
 variables=$(scripts/engine.sh start 9>&-)
 eval "$variables"
 scripts/images.sh --docker-host "$HEARTH_TEST_DOCKER"
+# Only the suite and the benchmark install the clients, and need these images.
+[ ! -e target/clients/locked ] || scripts/lambda-images.sh --docker-host "$HEARTH_TEST_DOCKER"
 cd "$OLDPWD"
 "$HEARTH_WORK/../../scripts/engine.sh" exec "$@" 9>&-

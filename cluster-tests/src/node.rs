@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use reqwest::{Client, Method, RequestBuilder};
 
 use crate::ports::Ports;
-use crate::process::Process;
+use crate::process::{Process, disable_aws_metadata};
 use crate::wait::eventually;
 
 /// Options of one node, where it differs from the others of its sandbox.
@@ -332,6 +332,11 @@ impl Launch {
         {
             command.env("HEARTH_CONTAINERS__SPARE_SANDBOXES", "0");
         }
+        // The stand-ins of scripts/lambda-images.sh.
+        command.env("HEARTH_PACKAGES__IMAGE_PREFIX", "hearth-lambda-");
+        // The AWS profiles of the person who runs the tests stay unused.
+        command.env("AWS_CONFIG_FILE", "/dev/null");
+        command.env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null");
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command
     }
@@ -354,6 +359,7 @@ fn without_settings(command: &mut Command) {
             command.env_remove(name);
         }
     }
+    disable_aws_metadata(command);
 }
 
 fn binary() -> PathBuf {

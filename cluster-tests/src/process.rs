@@ -26,6 +26,7 @@ impl Process {
     /// # Panics
     /// When the command cannot be started.
     pub fn spawn(name: &str, mut command: Command, log: &Path) -> Self {
+        disable_aws_metadata(&mut command);
         let mut output = File::options()
             .create(true)
             .append(true)
@@ -149,4 +150,14 @@ fn status_bytes(id: i32, field: &str) -> Option<u64> {
     let kib = status.lines().find_map(|line| line.strip_prefix(field))?;
     let kib: u64 = kib.trim().trim_end_matches("kB").trim().parse().ok()?;
     Some(kib * 1024)
+}
+
+/// Keeps a program from asking this machine's metadata service for AWS credentials, unless the test gives it a server of its own.
+pub(crate) fn disable_aws_metadata(command: &mut Command) {
+    let has_own_server = command.get_envs().any(|(name, value)| {
+        name == "AWS_EC2_METADATA_SERVICE_ENDPOINT" && value.is_some_and(|url| !url.is_empty())
+    });
+    if !has_own_server {
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
+    }
 }

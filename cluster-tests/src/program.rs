@@ -8,6 +8,7 @@ use serde_json::json;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::process::disable_aws_metadata;
 use crate::{Node, Sandbox};
 
 /// How long a program may take on a busy machine.
@@ -96,6 +97,7 @@ pub async fn stdout_of(name: &str, command: Command) -> String {
 /// # Panics
 /// When it cannot be run, or takes too long.
 pub async fn output(name: &str, mut command: Command, bound: Duration) -> Output {
+    disable_aws_metadata(command.as_std_mut());
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(bound, command.output()).await;
     let output = output.unwrap_or_else(|_| panic!("{name} did not end within {bound:?}"));

@@ -24,7 +24,7 @@ use tracing_subscriber::{EnvFilter, Layer, Registry};
 pub mod meters;
 
 /// Targets without logs and spans: the exporter's own traffic must not create spans that are exported in turn.
-const SILENCED_TARGETS: &str = "async_nats=off,hyper=off,h2=off,reqwest=off,tonic=off,tower=off,bollard=off,rustls=off,aws_sigv4=off,chitchat=off,ractor=warn";
+const SILENCED_TARGETS: &str = "async_nats=off,hyper=off,h2=off,reqwest=off,tonic=off,tower=off,bollard=off,rustls=off,aws_=off,chitchat=off,ractor=warn";
 
 /// How often the samples of histograms are moved into their buckets.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,8 +82,12 @@ impl Telemetry {
             .map(|endpoint| Traces::start(settings, endpoint));
         let traces = traces.transpose()?;
         let directives = format!("{SILENCED_TARGETS},{}", settings.logs.level);
-        // bollard logs its requests, which contain the environment of containers: no directive may enable that.
-        let is_safe = filter_fn(|metadata| !metadata.target().starts_with("bollard"));
+        // bollard logs its requests, which contain the environment of containers, and AWS's libraries log responses with
+        // credentials: no directive may enable that.
+        let is_safe = filter_fn(|metadata| {
+            let target = metadata.target();
+            !target.starts_with("bollard") && !target.starts_with("aws_")
+        });
         let filter = EnvFilter::try_new(directives)?.and(is_safe);
         let logs: Box<dyn Layer<Registry> + Send + Sync> = match settings.logs.format {
             LogFormat::Json => tracing_subscriber::fmt::layer()

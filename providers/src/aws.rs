@@ -1,12 +1,15 @@
 //! Functions of the AWS types: an invocation is one signed request to Lambda, Kinesis, Firehose or SQS.
 //!
-//! AWS's SDK is not used: see docs/adr/0040.
+//! [`AwsClient`] and [`S3`] send the node's other requests to AWS. Of AWS's SDK, only signatures and credentials are used: see
+//! docs/adr/0040.
 
+mod client;
 mod credentials;
 mod firehose;
 mod kinesis;
 mod lambda;
 mod refusal;
+mod s3;
 mod sign;
 mod sqs;
 
@@ -16,24 +19,29 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use aws_credential_types::Credentials;
 use bytes::Bytes;
-use config::settings::{AwsSettings, CloudSettings, HttpSettings};
+use config::settings::{CloudSettings, HttpSettings};
 use protocol::function::{AwsCredentials, Provider};
 use protocol::invocation::Body;
 use protocol::{Function, FunctionId, Invocation, Reply, Space};
 use url::Url;
 
-use self::credentials::CredentialSource;
+pub use self::client::{AwsClient, Request, RequestError, Response};
+use self::credentials::NodeCredentials;
+pub use self::s3::S3;
 use crate::cloud::{self, CloudCaller};
 use crate::http::client::{ApiResponse, Client};
 use crate::http::{BuildError, OutboundPolicy};
 use crate::{AnswerLimits, Error, Remote};
+
+/// The region of S3 and STS if neither the settings nor the profile name one.
+const DEFAULT_REGION: &str = "us-east-1";
 
 /// Calls functions of the AWS types.
 #[derive(Debug)]
 pub struct Aws {
     client: Client,
     calls: CloudCaller,
-    credential_source: CredentialSource,
+    credentials: Arc<NodeCredentials>,
     endpoint: Option<String>,
     answer_bytes_max: usize,
 }
@@ -80,16 +88,6 @@ impl Service {
             Self::Sqs => "AWS SQS",
         }
     }
-
-    /// Its default endpoint in a region.
-    fn host(self, region: &str) -> String {
-        // China is a partition of its own: https://docs.aws.amazon.com/general/latest/gr/rande.html
-        let domain = match region.starts_with("cn-") {
-            true => "amazonaws.com.cn",
-            false => "amazonaws.com",
-        };
-        format!("https://{}.{region}.{domain}", self.name())
-    }
 }
 
 impl Call<'_> {
@@ -101,8 +99,7 @@ impl Call<'_> {
 }
 
 impl Aws {
-    /// Makes the provider. If `is_open`, functions of every space may use the settings' credentials. Without a guard it calls any
-    /// endpoint.
+    /// Makes the provider, with the credentials and endpoint of the node's client. Without a guard it calls any endpoint.
     ///
     /// # Errors
     /// As [`crate::http::Webhook::new`].
@@ -110,17 +107,17 @@ impl Aws {
     /// # Panics
     /// When the process has not installed its rustls provider.
     pub fn new(
-        settings: (&HttpSettings, &CloudSettings, &AwsSettings),
-        is_open: bool,
+        settings: (&HttpSettings, &CloudSettings),
+        node: &AwsClient,
         limits: AnswerLimits,
         guard: Option<Arc<OutboundPolicy>>,
     ) -> Result<Self, BuildError> {
-        let (http, cloud, aws) = settings;
+        let (http, cloud) = settings;
         Ok(Self {
             client: Client::new(http, guard)?,
             calls: CloudCaller::new(http, cloud),
-            credential_source: CredentialSource::new(aws, is_open),
-            endpoint: aws.endpoint.clone(),
+            credentials: Arc::clone(&node.credentials),
+            endpoint: node.settings.endpoint.clone(),
             answer_bytes_max: limits.whole,
         })
     }
@@ -143,13 +140,13 @@ impl Aws {
     }
 
     async fn exchange(&self, space: &Space, call: &Call<'_>) -> Result<Reply, Error> {
-        let credentials = self.credential_source.credentials(space, call).await?;
+        let credentials = self.credentials.for_call(space, call).await?;
         let outcome = self.send_signed(call, &credentials).await;
-        if !matches!(outcome, Err(Error::Refused { .. })) {
+        if call.credentials.key().is_some() || !matches!(outcome, Err(Error::Refused { .. })) {
             return outcome;
         }
         // Whatever the reason was, other credentials may be accepted.
-        match self.credential_source.reload(call, &credentials).await {
+        match self.credentials.reload(&credentials).await {
             Some(renewed) => self.send_signed(call, &renewed).await,
             None => outcome,
         }
@@ -193,9 +190,19 @@ impl Remote for Aws {
     }
 }
 
+/// AWS's endpoint of a service in a region.
+fn default_endpoint(service: &str, region: &str) -> String {
+    // China is a partition of its own: https://docs.aws.amazon.com/general/latest/gr/rande.html
+    let domain = match region.starts_with("cn-") {
+        true => "amazonaws.com.cn",
+        false => "amazonaws.com",
+    };
+    format!("https://{service}.{region}.{domain}")
+}
+
 /// The URL of an API's path at the endpoint, by default the service's own.
 fn url(service: Service, region: &str, endpoint: Option<&str>, path: &str) -> Result<Url, Error> {
-    let base = endpoint.map_or_else(|| service.host(region), str::to_owned);
+    let base = endpoint.map_or_else(|| default_endpoint(service.name(), region), str::to_owned);
     let base = base.trim_end_matches('/');
     let url = Url::parse(&format!("{base}{path}"));
     url.map_err(|error| {

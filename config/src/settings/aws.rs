@@ -1,4 +1,4 @@
-//! `[aws]`: default credentials for functions of the AWS types.
+//! `[aws]`: the node's credentials and endpoints for AWS.
 
 use std::path::PathBuf;
 
@@ -7,9 +7,9 @@ use super::field::section;
 use super::{Error, Secret};
 
 section! {
-    /// Default credentials for functions of types `awslambda`, `awskinesis`, `awsfirehose` and `awssqs`, for records without credentials.
+    /// The node's access to AWS: for event source mappings, code in S3, and functions of the AWS types whose records have no credentials.
     pub struct AwsSettings {
-        /// ID of the access key. `AWS_ACCESS_KEY_ID` also sets it.
+        /// ID of the access key. Without it, credentials come from a profile, a web identity, the container or instance metadata. `AWS_ACCESS_KEY_ID` also sets it.
         pub access_key_id: Option<String> = None,
         /// Secret access key. `AWS_SECRET_ACCESS_KEY` also sets it.
         pub secret_access_key: Option<Secret> = None,
@@ -17,20 +17,30 @@ section! {
         pub session_token: Option<Secret> = None,
         /// Shared credentials file in the format of AWS, used if `aws.access_key_id` is not set. The node reads it again when AWS refuses the credentials, so renewed credentials need no restart. `AWS_SHARED_CREDENTIALS_FILE` also sets it.
         pub credentials_file: Option<PathBuf> = None,
-        /// Profile in the shared credentials file. `AWS_PROFILE` also sets it.
+        /// Profile in the shared config and credentials files. `AWS_PROFILE` also sets it.
         pub profile: String = "default".to_owned(),
         /// URL that replaces the AWS endpoints, for records without one. `AWS_ENDPOINT_URL` also sets it.
         pub endpoint: Option<String> = None,
-        /// Spaces whose functions may use these credentials, with `auth.mode = "required"`; `*` means all. Without auth, all spaces may.
+        /// URL of S3, if it differs from `aws.endpoint`. `AWS_ENDPOINT_URL_S3` also sets it.
+        pub s3_endpoint: Option<String> = None,
+        /// URL of SQS for event source mappings, if it differs from `aws.endpoint`. `AWS_ENDPOINT_URL_SQS` also sets it.
+        pub sqs_endpoint: Option<String> = None,
+        /// Region of S3 and STS; by default that of the profile, else `us-east-1`. `AWS_REGION` and `AWS_DEFAULT_REGION` also set it.
+        pub region: Option<String> = None,
+        /// Spaces that may use the node's credentials, with `auth.mode = "required"`; `*` means all. Without auth, all spaces may.
         pub spaces: Vec<String> = Vec::new(),
     }
 }
 
 /// The environment variables of AWS programs, and the settings that they set.
-pub(super) const VARIABLES: [(&str, &str); 6] = [
+pub(super) const VARIABLES: [(&str, &str); 10] = [
     ("AWS_ACCESS_KEY_ID", "access_key_id"),
+    ("AWS_DEFAULT_REGION", "region"),
     ("AWS_ENDPOINT_URL", "endpoint"),
+    ("AWS_ENDPOINT_URL_S3", "s3_endpoint"),
+    ("AWS_ENDPOINT_URL_SQS", "sqs_endpoint"),
     ("AWS_PROFILE", "profile"),
+    ("AWS_REGION", "region"),
     ("AWS_SECRET_ACCESS_KEY", "secret_access_key"),
     ("AWS_SESSION_TOKEN", "session_token"),
     ("AWS_SHARED_CREDENTIALS_FILE", "credentials_file"),
@@ -50,20 +60,26 @@ impl AwsSettings {
             NOT_SET,
             "the ID of the access key, because aws.secret_access_key is set",
         )?;
-        let Some(endpoint) = &self.endpoint else {
-            return Ok(());
-        };
-        let rest = ["http://", "https://"]
-            .iter()
-            .find_map(|scheme| endpoint.strip_prefix(scheme));
-        let is_url = rest.is_some_and(|rest| {
-            !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['?', '#', ' '])
-        });
-        require(
-            is_url,
-            "aws.endpoint",
-            endpoint,
-            "an http or https URL without a query",
-        )
+        check_endpoint("aws.endpoint", self.endpoint.as_deref())?;
+        check_endpoint("aws.s3_endpoint", self.s3_endpoint.as_deref())?;
+        check_endpoint("aws.sqs_endpoint", self.sqs_endpoint.as_deref())
     }
+}
+
+fn check_endpoint(key: &str, endpoint: Option<&str>) -> Result<(), Error> {
+    let Some(endpoint) = endpoint else {
+        return Ok(());
+    };
+    let rest = ["http://", "https://"]
+        .iter()
+        .find_map(|scheme| endpoint.strip_prefix(scheme));
+    let is_url = rest.is_some_and(|rest| {
+        !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['?', '#', ' '])
+    });
+    require(
+        is_url,
+        key,
+        endpoint,
+        "an http or https URL without a query",
+    )
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use actors::Remotes;
-use config::settings::AuthMode;
 use providers::aws::Aws;
 use providers::http::Webhook;
 use providers::openwhisk::OpenWhisk;
@@ -24,11 +23,8 @@ impl Backends<'_> {
         let settings = self.settings;
         let policy = || self.outbound.clone();
         let webhook = Webhook::new(&settings.http, limits, policy()).map_err(cluster_error)?;
-        let aws_settings = (&settings.http, &settings.cloud, &settings.aws);
-        // Without authentication, every caller may do everything.
-        let is_open = settings.auth.mode == AuthMode::Off;
-        let aws = Aws::new(aws_settings, is_open, limits, policy()).map_err(cluster_error)?;
         let cloud_settings = (&settings.http, &settings.cloud);
+        let aws = Aws::new(cloud_settings, &self.aws, limits, policy()).map_err(cluster_error)?;
         let gcloud =
             gcloud::new_webhook(cloud_settings, limits, policy()).map_err(cluster_error)?;
         let azure = azure::new_webhook(cloud_settings, limits, policy()).map_err(cluster_error)?;

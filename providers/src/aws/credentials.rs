@@ -1,55 +1,89 @@
 //! The credentials of requests: the record's, or the node's.
 
+mod cache;
+mod chain;
 mod file;
+mod transport;
+
+use std::sync::Arc;
 
 use aws_credential_types::Credentials;
 use config::settings::AwsSettings;
 use protocol::Space;
 
-use self::file::CredentialsFile;
-use super::Call;
+use self::cache::Cache;
+use self::chain::Chain;
+pub(super) use self::chain::region;
+use super::{Call, RequestError};
 use crate::Error;
+use crate::http::client::Client;
 
 /// The source of the credentials, as the library logs it.
 const PROVIDER: &str = "hearth";
 
 /// The node's credentials, and who may use them.
 #[derive(Debug)]
-pub(super) struct CredentialSource {
-    node: NodeCredentials,
-    /// The spaces whose functions may use them; `None` if all may.
+pub(super) struct NodeCredentials {
+    source: Source,
+    /// The spaces that may use them; `None` if all may.
     spaces: Option<Vec<String>>,
 }
 
-/// Where the node's credentials are.
 #[derive(Debug)]
-enum NodeCredentials {
-    Absent,
+enum Source {
     /// From the settings, the same as long as the node runs.
     Fixed(Credentials),
-    /// In a file that another program renews.
-    File(CredentialsFile),
+    /// From AWS's chain of sources.
+    Chain(Cache),
 }
 
-impl CredentialSource {
-    pub(super) fn new(settings: &AwsSettings, is_open: bool) -> Self {
-        let key = settings.access_key_id.as_deref();
-        let key = key.zip(settings.secret_access_key.as_ref());
+impl NodeCredentials {
+    pub(super) fn new(settings: &Arc<AwsSettings>, is_open: bool, http: &Arc<Client>) -> Self {
         let token = settings.session_token.as_ref();
         let token = token.map(|token| token.expose().to_owned());
-        let is_all = is_open || settings.spaces.iter().any(|space| space == "*");
-        let node = match (key, &settings.credentials_file) {
-            (Some((id, secret)), _) => {
-                NodeCredentials::Fixed(Credentials::new(id, secret.expose(), token, None, PROVIDER))
+        let source = match (&settings.access_key_id, &settings.secret_access_key) {
+            (Some(id), Some(secret)) => {
+                Source::Fixed(Credentials::new(id, secret.expose(), token, None, PROVIDER))
             }
-            (None, Some(path)) => {
-                NodeCredentials::File(CredentialsFile::new(path, &settings.profile))
-            }
-            (None, None) => NodeCredentials::Absent,
+            _ => Source::Chain(Cache::new(Arc::new(Chain {
+                settings: Arc::clone(settings),
+                http: Arc::clone(http),
+            }))),
         };
+        let is_all = is_open || settings.spaces.iter().any(|space| space == "*");
         Self {
-            node,
+            source,
             spaces: (!is_all).then(|| settings.spaces.clone()),
+        }
+    }
+
+    /// Checks that a space may use them.
+    pub(super) fn check_space(&self, space: &Space) -> Result<(), RequestError> {
+        let is_listed = |spaces: &Vec<String>| spaces.iter().any(|name| name == space.as_str());
+        match self.spaces.as_ref().is_none_or(is_listed) {
+            true => Ok(()),
+            false => Err(RequestError::SpaceNotAllowed {
+                space: space.clone(),
+            }),
+        }
+    }
+
+    /// Returns them; the first call looks for them.
+    pub(super) async fn current(&self) -> Result<Credentials, RequestError> {
+        match &self.source {
+            Source::Fixed(credentials) => Ok(credentials.clone()),
+            Source::Chain(cache) => cache
+                .current()
+                .await
+                .map_err(|why| RequestError::NoCredentials { why }),
+        }
+    }
+
+    /// Returns the credentials that have replaced the refused ones; `None` if there are no new ones.
+    pub(super) async fn reload(&self, refused: &Credentials) -> Option<Credentials> {
+        match &self.source {
+            Source::Fixed(_) => None,
+            Source::Chain(cache) => cache.reload(refused).await,
         }
     }
 
@@ -57,7 +91,7 @@ impl CredentialSource {
     ///
     /// # Errors
     /// When there are none, with what to set. Nothing was sent.
-    pub(super) async fn credentials(
+    pub(super) async fn for_call(
         &self,
         space: &Space,
         call: &Call<'_>,
@@ -66,38 +100,14 @@ impl CredentialSource {
             let token = token.map(str::to_owned);
             return Ok(Credentials::new(id, secret, token, None, PROVIDER));
         }
-        let missing = |why: &str| Error::Refused {
+        let missing = |why: RequestError| Error::Refused {
             why: format!(
                 "{}: the record has no awsAccessKeyId and awsSecretAccessKey, and {why}",
                 call.location()
             ),
             answered: None,
         };
-        let is_allowed = |spaces: &Vec<String>| spaces.iter().any(|name| name == space.as_str());
-        let is_allowed = self.spaces.as_ref().is_none_or(is_allowed);
-        match &self.node {
-            NodeCredentials::Absent => Err(missing(
-                "this node has no credentials (aws.access_key_id, or AWS_ACCESS_KEY_ID)",
-            )),
-            _ if !is_allowed => Err(missing(&format!(
-                "space {space} may not use this node's credentials (aws.spaces)"
-            ))),
-            NodeCredentials::Fixed(credentials) => Ok(credentials.clone()),
-            NodeCredentials::File(file) => file.credentials().await.map_err(|why| missing(&why)),
-        }
-    }
-
-    /// Returns the credentials that have replaced the refused ones; `None` if there are no new ones.
-    pub(super) async fn reload(
-        &self,
-        call: &Call<'_>,
-        refused: &Credentials,
-    ) -> Option<Credentials> {
-        match &self.node {
-            NodeCredentials::File(file) if call.credentials.key().is_none() => {
-                file.reload(refused).await
-            }
-            _ => None,
-        }
+        self.check_space(space).map_err(missing)?;
+        self.current().await.map_err(missing)
     }
 }

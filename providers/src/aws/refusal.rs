@@ -56,10 +56,18 @@ pub(super) fn to_error(call: &Call<'_>, response: &ApiResponse) -> Error {
     }
 }
 
+/// Whether a request that got this error may succeed later.
+pub(super) fn is_transient(code: &str, status: u16, message: &str) -> bool {
+    matches!(
+        classify(code, status, message),
+        Class::Busy | Class::Transient | Class::MayHaveRun
+    )
+}
+
 /// Returns an error's code and message: from the header of the REST protocol, else from the body, which is the same in both
 /// protocols (<https://smithy.io/2.0/aws/protocols/aws-json-1_1-protocol.html#operation-error-serialization>). A proxy in front
 /// of a service may answer in XML.
-fn read(response: &ApiResponse) -> (String, String) {
+pub(super) fn read(response: &ApiResponse) -> (String, String) {
     let text = String::from_utf8_lossy(&response.body);
     let body: Option<Value> = serde_json::from_str(&text).ok();
     let field = |names: [&str; 2], tag: &str| {

@@ -1,7 +1,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use aws_credential_types::Credentials;
-use config::settings::Secret;
+use config::settings::{AwsSettings, Secret};
 use protocol::{Effect, ErrorCode, Failure};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Value, json};
@@ -27,15 +27,25 @@ fn kinesis(endpoint: &str) -> Function {
     )
 }
 
-fn aws(settings: &AwsSettings, is_open: bool) -> Aws {
+/// A client that reads no profile of this machine and asks no metadata service.
+pub(super) fn client(settings: &AwsSettings, is_open: bool) -> AwsClient {
     // A second test of the process finds it installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut settings = settings.clone();
+    settings.region = Some("eu-west-1".to_owned());
+    settings
+        .credentials_file
+        .get_or_insert_with(|| "/nonexistent".into());
+    AwsClient::new(&HttpSettings::default(), &settings, is_open).unwrap()
+}
+
+fn aws(settings: &AwsSettings, is_open: bool) -> Aws {
     let cloud = CloudSettings {
         backoff: Duration::from_millis(1),
         ..CloudSettings::default()
     };
-    let settings = (&HttpSettings::default(), &cloud, settings);
-    Aws::new(settings, is_open, limits(), None).unwrap()
+    let node = client(settings, is_open);
+    Aws::new((&HttpSettings::default(), &cloud), &node, limits(), None).unwrap()
 }
 
 fn open() -> Aws {
@@ -371,10 +381,7 @@ async fn only_allowed_spaces_use_the_nodes_credentials() {
     let ask = async |settings: &AwsSettings, is_open: bool| {
         let aws = aws(settings, is_open);
         let call = aws.call(&function, &invocation()).unwrap();
-        let credentials = aws
-            .credential_source
-            .credentials(&function.space, &call)
-            .await;
+        let credentials = aws.credentials.for_call(&function.space, &call).await;
         assert!(!format!("{aws:?}").contains("hidden"));
         credentials.map(|credentials| credentials.access_key_id().to_owned())
     };
@@ -399,16 +406,13 @@ async fn only_allowed_spaces_use_the_nodes_credentials() {
     );
     let none = refusal_message(ask(&AwsSettings::default(), true).await);
     assert!(
-        none.contains("aws.access_key_id, or AWS_ACCESS_KEY_ID"),
+        none.contains("is /nonexistent, expected a file that can be read"),
         "{none}"
     );
     let with_own = kinesis("http://h");
     let aws = aws(&allow(&[]), false);
     let call = aws.call(&with_own, &invocation()).unwrap();
-    let credentials = aws
-        .credential_source
-        .credentials(&with_own.space, &call)
-        .await;
+    let credentials = aws.credentials.for_call(&with_own.space, &call).await;
     let credentials = credentials.unwrap();
     assert_eq!(credentials.access_key_id(), "AKID");
 }

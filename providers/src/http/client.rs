@@ -50,7 +50,7 @@ impl Credential {
     }
 }
 
-/// A request that is posted to an API.
+/// A request to an API.
 #[cfg(any(feature = "aws", feature = "gcloud", feature = "openwhisk"))]
 #[derive(Debug)]
 pub(crate) struct ApiRequest {
@@ -172,6 +172,17 @@ impl Client {
         request: ApiRequest,
         bytes_max: usize,
     ) -> Result<ApiResponse, Error> {
+        self.send(reqwest::Method::POST, request, bytes_max).await
+    }
+
+    /// Sends a request to an API, and reads its answer whole.
+    #[cfg(any(feature = "aws", feature = "gcloud", feature = "openwhisk"))]
+    pub(crate) async fn send(
+        &self,
+        method: reqwest::Method,
+        request: ApiRequest,
+        bytes_max: usize,
+    ) -> Result<ApiResponse, Error> {
         let ApiRequest {
             url,
             mut headers,
@@ -179,7 +190,14 @@ impl Client {
         } = request;
         self.check(&url)?;
         let client = self.client.client(&url, &mut headers)?;
-        let request = client.post(url.clone()).headers(headers).body(body);
+        if method == reqwest::Method::PUT {
+            // The library omits the length of an empty body, which S3 requires.
+            headers.insert(reqwest::header::CONTENT_LENGTH, body.len().into());
+        }
+        let request = client
+            .request(method, url.clone())
+            .headers(headers)
+            .body(body);
         let response = request.send().await.map_err(|error| classify(&error))?;
         self.client.check_response(&url, &response);
         let (status, headers) = (response.status().as_u16(), response.headers().clone());

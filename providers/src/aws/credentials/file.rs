@@ -1,66 +1,21 @@
 //! Credentials in a file of the format that AWS's programs share: <https://docs.aws.amazon.com/sdkref/latest/guide/file-format.html>.
 
-use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock};
+use std::path::Path;
 
 use aws_credential_types::Credentials;
 
 use super::PROVIDER;
 
-/// One profile of such a file, as it was last read. It is read again only after AWS refused its credentials.
-#[derive(Debug)]
-pub(super) struct CredentialsFile {
-    path: PathBuf,
-    profile: String,
-    last_read: RwLock<Option<Credentials>>,
-}
-
-impl CredentialsFile {
-    pub(super) fn new(path: &Path, profile: &str) -> Self {
-        Self {
-            path: path.to_owned(),
-            profile: profile.to_owned(),
-            last_read: RwLock::default(),
-        }
-    }
-
-    /// The profile's credentials.
-    ///
-    /// # Errors
-    /// What is wrong with the file, and what was expected.
-    pub(super) async fn credentials(&self) -> Result<Credentials, String> {
-        let last_read = self.last_read.read();
-        let last_read = last_read.unwrap_or_else(PoisonError::into_inner).clone();
-        match last_read {
-            Some(credentials) => Ok(credentials),
-            None => self.read().await,
-        }
-    }
-
-    /// Reads the file again; `None` if it still has the refused credentials.
-    pub(super) async fn reload(&self, refused: &Credentials) -> Option<Credentials> {
-        let current = self.read().await;
-        current.ok().filter(|current| current != refused)
-    }
-
-    async fn read(&self) -> Result<Credentials, String> {
-        let (path, profile) = (self.path.display(), &self.profile);
-        let text = tokio::fs::read_to_string(&self.path).await;
-        let text = text.map_err(|error| {
-            format!("aws.credentials_file is {path}, expected a file that can be read: {error}")
-        })?;
-        let credentials = find(&text, profile).ok_or_else(|| {
-            format!(
-                "aws.credentials_file is {path}, expected a file with aws_access_key_id and aws_secret_access_key in profile [{profile}] (aws.profile)"
-            )
-        })?;
-        let mut last_read = self
-            .last_read
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
-        *last_read = Some(credentials.clone());
-        Ok(credentials)
-    }
+/// Reads the key of a profile, if it has one. Unlike `aws-config`, this accepts indented lines and any name of a profile.
+///
+/// # Errors
+/// When the file cannot be read.
+pub(super) async fn read(path: &Path, profile: &str) -> Result<Option<Credentials>, String> {
+    let text = tokio::fs::read_to_string(path).await.map_err(|error| {
+        let path = path.display();
+        format!("aws.credentials_file is {path}, expected a file that can be read: {error}")
+    })?;
+    Ok(find(&text, profile))
 }
 
 /// The credentials of a profile, if it has both parts of the key.
@@ -124,21 +79,5 @@ aws_secret_access_key =
         check("other", Some(("AKOTHER", "three", Some("four"))));
         check("half", None);
         check("none", None);
-    }
-
-    #[tokio::test]
-    async fn a_file_without_the_profile_is_refused_by_its_name() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("credentials");
-        let file = CredentialsFile::new(&path, "work");
-        let absent = file.credentials().await.unwrap_err();
-        assert!(absent.contains("credentials, expected a file that can be read: No such file"));
-        std::fs::write(&path, FILE).unwrap();
-        let other = file.credentials().await.unwrap_err();
-        assert!(
-            other.ends_with("in profile [work] (aws.profile)"),
-            "{other}"
-        );
-        assert!(!other.contains("AKDEFAULT"), "{other}");
     }
 }

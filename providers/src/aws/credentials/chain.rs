@@ -1,0 +1,116 @@
+//! AWS's chain of credential sources: profile, web identity, container, instance metadata.
+
+use std::error::Error;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use aws_config::ecs::EcsCredentialsProvider;
+use aws_config::imds::credentials::ImdsCredentialsProvider;
+use aws_config::meta::credentials::CredentialsProviderChain;
+use aws_config::meta::region::ProvideRegion;
+use aws_config::profile::{ProfileFileCredentialsProvider, ProfileFileRegionProvider};
+use aws_config::provider_config::ProviderConfig;
+use aws_config::web_identity_token::WebIdentityTokenCredentialsProvider;
+use aws_config::{BehaviorVersion, Region};
+use aws_credential_types::Credentials;
+use aws_credential_types::provider::ProvideCredentials;
+use aws_credential_types::provider::error::CredentialsError;
+use config::settings::AwsSettings;
+
+use super::cache::Load;
+use super::{file, transport};
+use crate::aws::DEFAULT_REGION;
+use crate::http::client::Client;
+
+/// Asks the sources in order. The library's providers are made for each load, because they read their files only once.
+#[derive(Debug)]
+pub(super) struct Chain {
+    pub(super) settings: Arc<AwsSettings>,
+    pub(super) http: Arc<Client>,
+}
+
+/// `aws.region`, else the region of the profile. Sends no request.
+pub(in crate::aws) async fn region(settings: &AwsSettings) -> Option<String> {
+    if settings.region.is_some() {
+        return settings.region.clone();
+    }
+    let profile = ProfileFileRegionProvider::builder()
+        .profile_name(&settings.profile)
+        .build();
+    ProvideRegion::region(&profile)
+        .await
+        .map(|region| region.to_string())
+}
+
+#[async_trait]
+impl Load for Chain {
+    async fn load(&self) -> Result<Credentials, String> {
+        let settings = &*self.settings;
+        if let Some(path) = &settings.credentials_file
+            && let Some(credentials) = file::read(path, &settings.profile).await?
+        {
+            return Ok(credentials);
+        }
+        let region = region(settings)
+            .await
+            .unwrap_or_else(|| DEFAULT_REGION.to_owned());
+        let config = ProviderConfig::without_region()
+            .with_region(Some(Region::new(region)))
+            .with_behavior_version(Some(BehaviorVersion::latest()))
+            .with_http_client(transport::adapt(Arc::clone(&self.http)));
+        let mut chain = CredentialsProviderChain::first_try("profile", self.profile(&config));
+        // A mistake in a named profile or file must not select the machine's role instead.
+        if settings.credentials_file.is_none() && settings.profile == "default" {
+            let web_identity = WebIdentityTokenCredentialsProvider::builder().configure(&config);
+            let container = EcsCredentialsProvider::builder().configure(&config);
+            let instance = ImdsCredentialsProvider::builder().configure(&config);
+            chain = chain
+                .or_else("web identity", web_identity.build())
+                .or_else("container", container.build())
+                .or_else("instance metadata", instance.build());
+        }
+        let loaded = chain.provide_credentials().await;
+        loaded.map_err(|error| self.explain(&error))
+    }
+}
+
+impl Chain {
+    #[expect(
+        deprecated,
+        reason = "the new names of these types are in an internal crate of the SDK"
+    )]
+    fn profile(&self, config: &ProviderConfig) -> ProfileFileCredentialsProvider {
+        use aws_config::profile::profile_file::{ProfileFileKind, ProfileFiles};
+
+        let files = ProfileFiles::builder().include_default_config_file(true);
+        let files = match &self.settings.credentials_file {
+            Some(path) => files.with_file(ProfileFileKind::Credentials, path),
+            None => files.include_default_credentials_file(true),
+        };
+        ProfileFileCredentialsProvider::builder()
+            .configure(config)
+            .profile_name(&self.settings.profile)
+            .profile_files(files.build())
+            .build()
+    }
+
+    fn explain(&self, error: &CredentialsError) -> String {
+        if !matches!(error, CredentialsError::CredentialsNotLoaded(_)) {
+            let causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
+            let causes: Vec<_> = causes.map(ToString::to_string).collect();
+            return format!(
+                "this node cannot load its credentials: {}",
+                causes.join(": ")
+            );
+        }
+        match (&self.settings.credentials_file, self.settings.profile.as_str()) {
+            (Some(path), profile) => format!(
+                "aws.credentials_file is {}, expected a file with aws_access_key_id and aws_secret_access_key in profile [{profile}] (aws.profile)",
+                path.display()
+            ),
+            (None, "default") => "this node has no credentials (aws.access_key_id, or AWS_ACCESS_KEY_ID), and none from a profile, \
+                 a web identity, a container or instance metadata".to_owned(),
+            (None, profile) => format!("aws.profile is {profile:?}, expected a profile with credentials"),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! S3: reads, writes and deletes whole objects, with the bucket in the path.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use protocol::Space;
+
+use super::DEFAULT_REGION;
+use super::client::{AwsClient, Request, RequestError, TRANSFER_TIMEOUT};
+
+/// The pauses before the retries of a request. All three operations are idempotent.
+const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
+
+/// Bytes of the response to a write.
+const RECEIPT_BYTES_MAX: usize = 64 * 1024;
+
+/// A client of the S3 endpoint in the settings, with the node's credentials.
+#[derive(Debug, Clone)]
+pub struct S3 {
+    client: AwsClient,
+}
+
+impl S3 {
+    /// Makes the client.
+    pub fn new(client: AwsClient) -> Self {
+        Self { client }
+    }
+
+    /// Reads an object, or a version of it. `named_by` is the space of the user who chose the object; `None` for the node's own.
+    ///
+    /// # Errors
+    /// [`RequestError`]: among others, when that space is not in `aws.spaces`, or the object is longer than `bytes_max`.
+    pub async fn get(
+        &self,
+        named_by: Option<&Space>,
+        bucket: &str,
+        key: &str,
+        version: Option<&str>,
+        bytes_max: usize,
+    ) -> Result<Bytes, RequestError> {
+        if let Some(space) = named_by {
+            self.client.credentials.check_space(space)?;
+        }
+        let mut path = object_path(bucket, key)?;
+        if let Some(version) = version {
+            path = format!("{path}?versionId={}", percent_encode(version));
+        }
+        self.send("GET", &path, Bytes::new(), bytes_max).await
+    }
+
+    /// Creates or replaces an object.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Result<(), RequestError> {
+        let path = object_path(bucket, key)?;
+        self.send("PUT", &path, body, RECEIPT_BYTES_MAX)
+            .await
+            .map(drop)
+    }
+
+    /// Deletes an object, if it exists.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn delete(&self, bucket: &str, key: &str) -> Result<(), RequestError> {
+        let path = object_path(bucket, key)?;
+        self.send("DELETE", &path, Bytes::new(), RECEIPT_BYTES_MAX)
+            .await
+            .map(drop)
+    }
+
+    async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        body: Bytes,
+        response_bytes_max: usize,
+    ) -> Result<Bytes, RequestError> {
+        let region = self.client.region().await;
+        let request = Request {
+            endpoint: self.client.settings.s3_endpoint.as_deref(),
+            method,
+            body,
+            response_bytes_max,
+            timeout: TRANSFER_TIMEOUT,
+            ..Request::get("s3", region.as_deref().unwrap_or(DEFAULT_REGION), path)
+        };
+        for pause in RETRY_PAUSES {
+            match self.client.send(request.clone()).await {
+                Err(error) if error.is_transient() => tokio::time::sleep(pause).await,
+                outcome => return Ok(outcome?.body),
+            }
+        }
+        Ok(self.client.send(request).await?.body)
+    }
+}
+
+fn object_path(bucket: &str, key: &str) -> Result<String, RequestError> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    if !(3..=63).contains(&bucket.len()) || !bucket.bytes().all(is_allowed) {
+        let expected = "3 to 63 letters, digits, '.', '-' and '_'";
+        return Err(RequestError::invalid("the bucket", bucket, expected));
+    }
+    // A URL resolves such segments, which would lead to another bucket.
+    let has_dot_segment = key.split('/').any(|segment| matches!(segment, "." | ".."));
+    if !(1..=1024).contains(&key.len()) || has_dot_segment {
+        let expected = "1 to 1024 bytes without the segments '.' and '..'";
+        return Err(RequestError::invalid("the key", key, expected));
+    }
+    let segments: Vec<_> = key.split('/').map(percent_encode).collect();
+    Ok(format!("/{bucket}/{}", segments.join("/")))
+}
+
+/// Encodes all but the unreserved characters of RFC 3986, as signatures require.
+fn percent_encode(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use protocol::function::{DeliverySpec, Provider};
-use protocol::{Destination, Function, Record, SecretRecord, Subscription};
+use protocol::{Destination, Function, FunctionUrl, Record, SecretRecord, Subscription};
 use tokio::time::Instant;
 
 use crate::registry::Registry;
@@ -67,6 +67,9 @@ impl Rules for Function {
             let key = SecretRecord::key_of(space, secret.name.as_str());
             change.require(key, unknown);
         }
+        catalog
+            .require_package(self, previous.and_then(Previous::record), change)
+            .await?;
         if previous.is_none() {
             catalog.require_no_versions(space, id, change).await?;
             if let Some(quotas) = &catalog.quotas
@@ -138,6 +141,8 @@ impl Rules for Function {
             change.require_unchanged(key.clone(), guard.as_ref());
             change.delete(key);
         }
+        change.delete(FunctionUrl::key_of(space, id));
+        catalog.delete_mappings_with(space, id, change).await?;
         catalog.delete_versions_with(space, id, change).await
     }
 

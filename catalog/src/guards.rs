@@ -8,6 +8,7 @@
 //! | `types/<space>/<name>` | the subscriptions of an event type, paths included |
 //! | `authorizes/<space>/<function>` | the event types that a function authorizes |
 //! | `fires/<space>/<function>` | the schedules that are for a function |
+//! | `feeds/<space>/<function>` | the event source mappings of a function |
 //! | `needs/<space>/<secret>` | the functions that name a secret |
 //! | `pins/<space>/<secret>` | the versions that name a secret |
 //! | `numbers/<space>/<function>` | the versions and aliases of a function; it has the number of the newest version |
@@ -41,6 +42,10 @@ pub(crate) fn authorizes(space: &str, function_id: &str) -> String {
 
 pub(crate) fn fires(space: &str, function_id: &str) -> String {
     format!("fires/{space}/{function_id}")
+}
+
+pub(crate) fn feeds(space: &str, function_id: &str) -> String {
+    format!("feeds/{space}/{function_id}")
 }
 
 pub(crate) fn needs(space: &str, secret: &str) -> String {

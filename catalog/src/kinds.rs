@@ -1,9 +1,10 @@
 //! The kinds of records of a configuration. A new one is listed here, and has its rules here or in a file of `catalog`.
 
 use accounts::records::{key, space, user};
+use protocol::package::LayerVersion;
 use protocol::{
-    Alias, CorsRecord, EventTypeRecord, Function, PublishedVersion, ScheduleRecord, SecretRecord,
-    Subscription,
+    Alias, CorsRecord, EventSourceMapping, EventTypeRecord, Function, FunctionUrl,
+    PublishedVersion, ScheduleRecord, SecretRecord, Subscription,
 };
 
 use crate::backup::kinds::Kind;
@@ -13,25 +14,31 @@ use crate::registry::tables::{TableKind, table_of};
 /// The kinds that each node looks up by space and id only.
 pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
     vec![
+        table_of::<EventSourceMapping>(),
         table_of::<EventTypeRecord>(),
+        table_of::<FunctionUrl>(),
         table_of::<ScheduleRecord>(),
         table_of::<SecretRecord>(),
     ]
 }
 
 /// The kinds that are exported, in the order in which an import writes them: records come after those that they name.
-pub(crate) const BACKUP_KINDS: [Kind; 13] = [
+pub(crate) const BACKUP_KINDS: [Kind; 17] = [
     Kind::account(user::PREFIX),
     Kind::account(user::EMAILS_PREFIX),
     Kind::account(key::PREFIX),
     Kind::object(space::PREFIX),
     Kind::record::<SecretRecord>(),
+    Kind::object(crate::layers::NUMBERS_PREFIX),
+    Kind::record::<LayerVersion>(),
     Kind::record::<Function>(),
     Kind::object(NUMBERS_PREFIX),
     Kind::record::<PublishedVersion>(),
     Kind::record::<Alias>(),
+    Kind::record::<FunctionUrl>(),
     Kind::record::<EventTypeRecord>(),
     Kind::record::<Subscription>(),
     Kind::record::<CorsRecord>(),
     Kind::record::<ScheduleRecord>(),
+    Kind::record::<EventSourceMapping>(),
 ];

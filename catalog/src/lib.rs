@@ -1,5 +1,6 @@
 //! The cluster's records: their keys, tables and conflict rules, the registry that each node builds from them, backup and quotas.
 
+pub mod attached;
 pub mod backup;
 mod catalog;
 pub mod quotas;
@@ -7,14 +8,18 @@ pub mod registry;
 pub mod snapshot;
 
 mod aliases;
+mod archives;
 mod capabilities;
 mod change;
 mod cors;
 mod error;
+mod event_sources;
 mod event_types;
+mod function_urls;
 mod functions;
 mod guards;
 mod kinds;
+mod layers;
 pub mod progress;
 mod records;
 mod rules;

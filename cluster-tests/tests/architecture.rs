@@ -9,7 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 const GROUPS: [&[&str]; 10] = [
     &["protocol"],
     &["config"],
-    &["vault", "images", "container"],
+    &["vault", "images", "packages", "container"],
     &[
         "cluster",
         "providers",
@@ -49,7 +49,7 @@ const BESIDE: [(&str, &[&str]); 2] = [
 const BESIDES: [(&str, &str); 1] = [("hearth", "cli")];
 
 /// Third-party crates, and our crates that may depend on them.
-const OWNERS: [(&str, &[&str]); 14] = [
+const OWNERS: [(&str, &[&str]); 15] = [
     ("oci-client", &["images"]),
     ("seccompiler", &["container"]),
     ("ractor", &["actors"]),
@@ -57,6 +57,7 @@ const OWNERS: [(&str, &[&str]); 14] = [
     ("etcd-client", &["config", "queue"]),
     ("chitchat", &["cluster"]),
     ("bollard", &["providers"]),
+    ("aws-config", &["providers"]),
     ("aws-credential-types", &["providers"]),
     ("aws-sigv4", &["providers"]),
     ("axum", &["gateway"]),

@@ -10,6 +10,7 @@ mod containers;
 mod destinations;
 mod docker;
 mod error;
+mod event_sources;
 mod executions;
 mod executor;
 mod field;
@@ -23,6 +24,7 @@ mod logs;
 mod network;
 mod node;
 mod outbound;
+mod packages;
 mod plugins;
 mod process;
 mod project;
@@ -49,6 +51,7 @@ pub use executions::ExecutionsSettings;
 pub use executor::ExecutorSettings;
 pub use http::HttpSettings;
 pub use jetstream::JetStreamSettings;
+pub use event_sources::EventSourcesSettings;
 pub use lambda::LambdaSettings;
 pub use limits::LimitsSettings;
 pub use listen::ListenSettings;
@@ -57,6 +60,7 @@ pub use logs::{LogFormat, LogsSettings};
 pub use network::{InvalidNetwork, Network};
 pub use node::NodeSettings;
 pub use outbound::OutboundSettings;
+pub use packages::PackagesSettings;
 pub use plugins::{OnFailure, PluginOptions, PluginSettings, PluginsSettings};
 pub use process::ProcessSettings;
 pub use queue::{QueueBackend, QueueSettings};
@@ -101,11 +105,13 @@ section! {
         pub process: ProcessSettings = ProcessSettings::default(),
         /// Functions with the `lambda` contract, and the AWS Lambda API for clients.
         pub lambda: LambdaSettings = LambdaSettings::default(),
+        /// Functions and layers that are deployed as zip archives.
+        pub packages: PackagesSettings = PackagesSettings::default(),
         /// Functions of type `http`.
         pub http: HttpSettings = HttpSettings::default(),
         /// Functions of the AWS types, and of types `gcloudfunction`, `azurefunction` and `openwhisk`. The connection and ejection settings of `[http]` also apply to them.
         pub cloud: CloudSettings = CloudSettings::default(),
-        /// Default credentials for functions of types `awslambda`, `awskinesis`, `awsfirehose` and `awssqs`, for records without credentials.
+        /// The node's access to AWS: for event source mappings, code in S3, and functions of the AWS types whose records have no credentials.
         pub aws: AwsSettings = AwsSettings::default(),
         /// The queue of events and asynchronous invocations.
         pub queue: QueueSettings = QueueSettings::default(),
@@ -115,6 +121,8 @@ section! {
         pub destinations: DestinationsSettings = DestinationsSettings::default(),
         /// Restrictions on URLs from users: webhooks and their redirects, callbacks, destinations.
         pub outbound: OutboundSettings = OutboundSettings::default(),
+        /// Polling of SQS queues for event source mappings.
+        pub event_sources: EventSourcesSettings = EventSourcesSettings::default(),
         /// Schedules.
         pub schedules: SchedulesSettings = SchedulesSettings::default(),
         /// Secrets of functions.

@@ -11,6 +11,7 @@ mod fixtures;
 mod node;
 pub mod plugins;
 pub mod scheduler;
+pub mod sources;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 
@@ -20,3 +21,4 @@ pub use emit::Emitter;
 pub use executions::Executions;
 pub use node::Node;
 pub use scheduler::Scheduler;
+pub use sources::EventSources;

@@ -26,17 +26,27 @@ use crate::error::{Error, Shape};
 use crate::surface::{Shared, Surface};
 use crate::{cors, headers};
 
+mod account;
 mod aliases;
+mod attached;
+mod code;
 mod concurrency;
 mod configuration;
+mod controls;
 mod deploy;
+mod download;
 mod event_invoke;
 mod invoke;
+mod layers;
 mod log_tail;
+mod mappings;
 mod name;
+mod permissions;
+mod provisioned;
 mod sent;
 mod stream;
 mod tags;
+mod urls;
 mod versions;
 
 /// The request id that AWS's clients show.
@@ -78,9 +88,11 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
         .routes(routes!(invoke::invoke))
         .routes(routes!(stream::invoke))
-        .routes(routes!(deploy::list, deploy::create))
+        .routes(routes!(deploy::list::list, deploy::create::create))
         .routes(routes!(deploy::get, deploy::delete))
         .routes(routes!(deploy::update_code))
+        .routes(routes!(download::get))
+        .merge(layers::routes())
         .routes(routes!(
             deploy::get_configuration,
             deploy::update_configuration
@@ -90,6 +102,24 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(aliases::get, aliases::update, aliases::delete))
         .routes(routes!(concurrency::put, concurrency::delete))
         .routes(routes!(concurrency::get))
+        .routes(routes!(account::get))
+        .routes(routes!(
+            provisioned::get,
+            provisioned::put,
+            provisioned::delete
+        ))
+        .routes(routes!(permissions::get, permissions::add))
+        .routes(routes!(permissions::remove))
+        .routes(routes!(
+            controls::get_code_signing,
+            controls::delete_code_signing
+        ))
+        .routes(routes!(controls::list_code_signing))
+        .routes(routes!(controls::get_recursion, controls::put_recursion))
+        .routes(routes!(
+            controls::get_runtime_updates,
+            controls::put_runtime_updates
+        ))
         .routes(routes!(
             event_invoke::get,
             event_invoke::put,
@@ -97,6 +127,10 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
             event_invoke::delete
         ))
         .routes(routes!(event_invoke::list))
+        .routes(routes!(urls::create, urls::get, urls::update, urls::delete))
+        .routes(routes!(urls::list))
+        .routes(routes!(mappings::list, mappings::create))
+        .routes(routes!(mappings::get, mappings::update, mappings::delete))
         .routes(routes!(tags::list, tags::add, tags::remove))
         // Bodies were read before, within the limits of this API.
         .layer(DefaultBodyLimit::disable())
@@ -108,6 +142,9 @@ pub(crate) async fn answer(
     id: &InvocationId,
     request: Request<Incoming>,
 ) -> Response<AnswerBody> {
+    if request.uri().path().starts_with(download::PATH_PREFIX) {
+        return surface.route(id, request).await;
+    }
     let shared = &surface.shared;
     let mut origin = None;
     let mut response = match accept(surface, request, &mut origin).await {
@@ -121,6 +158,7 @@ pub(crate) async fn answer(
             } = accepted;
             let context = Context::new(id, verified, &shared.lambda, in_flight);
             request.extensions_mut().insert(context);
+            trim_trailing_slash(request.uri_mut());
             let mut response = surface.route(id, request).await;
             if let Some(rate_limit_status) = &admitted.rate_limit_status {
                 headers::rate_limit(response.headers_mut(), rate_limit_status);
@@ -140,6 +178,16 @@ pub(crate) async fn answer(
         cors::allow(fields, origin);
     }
     response
+}
+
+/// Older SDKs end the paths of some collections with a slash, such as `/2015-03-31/event-source-mappings/`.
+fn trim_trailing_slash(uri: &mut http::Uri) {
+    if let Some(path) = uri.path().strip_suffix('/')
+        && is_path(path)
+        && let Ok(trimmed) = format!("{path}?{}", uri.query().unwrap_or_default()).parse()
+    {
+        *uri = trimmed;
+    }
 }
 
 /// An authenticated request with its body.
@@ -198,8 +246,11 @@ async fn accept(
             return Err(error);
         }
     };
-    let body = body::read(&parts.headers, &mut body, &shared.limits).await;
+    let upload_limits = code::upload_limits(shared, &parts);
+    let limits = upload_limits.as_ref().unwrap_or(&shared.limits);
+    let body = body::read(&parts.headers, &mut body, limits).await;
     let body = body.map_err(|error| match error.code() {
+        ErrorCode::PayloadTooLarge if upload_limits.is_some() => code::too_large(shared),
         ErrorCode::PayloadTooLarge if invoke::is_path(parts.uri.path()) => {
             let max = shared.limits.body_max.min(shared.lambda.payload_max);
             invoke::too_large(max.as_u64())

@@ -6,7 +6,10 @@ use std::time::Duration;
 use accounts::{Accounts, UserId};
 use catalog::{Catalog, Rules};
 use config::failure_log::{FailureLog, FailureSummary};
-use protocol::{CorsRecord, EventTypeRecord, Function, ScheduleRecord, SecretRecord, Subscription};
+use protocol::{
+    CorsRecord, EventSourceMapping, EventTypeRecord, Function, ScheduleRecord, SecretRecord,
+    Subscription,
+};
 use tokio::time::Instant;
 
 use crate::node::Node;
@@ -94,9 +97,11 @@ async fn empty(node: &dyn Node, space: &str) -> Result<(), catalog::Error> {
     let catalog = node.catalog();
     delete_all::<Subscription>(catalog, space).await?;
     delete_all::<ScheduleRecord>(catalog, space).await?;
+    delete_all::<EventSourceMapping>(catalog, space).await?;
     delete_all::<EventTypeRecord>(catalog, space).await?;
     delete_all::<CorsRecord>(catalog, space).await?;
     delete_all::<Function>(catalog, space).await?;
+    catalog.delete_layers(space).await?;
     delete_all::<SecretRecord>(catalog, space).await
 }
 

@@ -263,6 +263,7 @@ impl Edge {
             events: EventMeters::new(),
             emitter,
             monitor: OnceLock::new(),
+            sqs: OnceLock::new(),
             queued_age_max: settings.queue.max_age,
             start_timeout: settings.node.start_timeout,
             tasks: TaskTracker::new(),
@@ -301,6 +302,13 @@ impl Edge {
     #[must_use]
     pub fn with_monitor(self, monitor: Arc<Monitor>) -> Self {
         self.shared.monitor.get_or_init(|| monitor);
+        self
+    }
+
+    /// Adds access to SQS, which the routes of event source mappings need.
+    #[must_use]
+    pub fn with_sqs(self, sqs: Arc<dyn events::sources::SqsApi>) -> Self {
+        self.shared.sqs.get_or_init(|| sqs);
         self
     }
 

@@ -64,6 +64,8 @@ pub(crate) struct Shared {
     pub(crate) emitter: Arc<Emitter>,
     /// Reports what the cluster is doing.
     pub(crate) monitor: OnceLock<Arc<Monitor>>,
+    /// Checks the queues of event source mappings.
+    pub(crate) sqs: OnceLock<Arc<dyn ::events::sources::SqsApi>>,
     /// How long work may wait in the queue, unless its function says otherwise.
     pub(crate) queued_age_max: Duration,
     /// How long an instance may take to become ready.
@@ -179,6 +181,13 @@ impl Surface {
     ) -> Response<AnswerBody> {
         let shared = &*self.shared;
         let id = InvocationId::random();
+        if self.listener == Listener::Events
+            && let Some(url_id) = events::function_url::url_id(shared, &request)
+        {
+            sender.forward_client(&mut request);
+            let response = Box::pin(events::function_url::answer(self, &id, url_id, request)).await;
+            return self.complete(response, &id, None);
+        }
         if !self.is_invoke(&request)
             && let Some(response) = self.answer_head(&request, &id)
         {

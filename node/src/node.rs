@@ -12,8 +12,7 @@ use cluster::peer::server::{self, PeerServer};
 use cluster::{Membership, PeerClient, PeerHandler};
 use config::settings::QueueBackend;
 use config::{Keyring, Settings, Store};
-use events::scheduler;
-use events::{Executions, Scheduler};
+use events::{EventSources, Executions, Scheduler, scheduler, sources};
 use gateway::{Access, Edge, InnerListener, Listeners};
 use monitor::Monitor;
 use providers::Callers;
@@ -109,6 +108,7 @@ pub struct NodeHandle {
     peer_address: SocketAddr,
     running: actors::supervisor::Running,
     scheduler: Scheduler,
+    event_sources: EventSources,
     events: Events,
     plugins: wire::Plugins,
     edge: gateway::Serving,
@@ -157,6 +157,7 @@ impl Node {
         let identity = wire::identity(&settings)?;
         let keyring =
             watch::Sender::new(Keyring::read(&settings.cluster, &settings.node.data_dir)?);
+        let aws = wire::aws_client(&settings)?;
         let plugins = wire::Plugins::start(&settings.plugins).await?;
         let unused = Settings::unused_variables();
         if !unused.is_empty() {
@@ -249,6 +250,7 @@ impl Node {
             callers: callers.clone(),
             quotas,
             outbound,
+            aws: aws.clone(),
             default_engine,
         };
         let parts = Box::pin(parts.parts(metrics, &tracker, &stop)).await?;
@@ -291,6 +293,17 @@ impl Node {
             fire: Arc::clone(&events.emitter) as _,
             clock: config::clock::now_ms,
         });
+        let sqs: Arc<dyn sources::SqsApi> = Arc::new(wire::Sqs(aws));
+        let event_sources = EventSources::start(sources::Args {
+            settings: Arc::clone(&settings),
+            node_id: identity.node_id().clone(),
+            generation: identity.generation(),
+            store: Arc::clone(&store),
+            registry: running.control.registry.clone(),
+            members: membership.members(),
+            node: Arc::new(running.control.clone()),
+            sqs: Arc::clone(&sqs),
+        });
         let shares_dead_letters = matches!(
             settings.queue.backend_for(&settings.store),
             QueueBackend::Etcd | QueueBackend::JetStream
@@ -317,6 +330,7 @@ impl Node {
             metrics.request_context(),
         )
         .with_monitor(monitor)
+        .with_sqs(sqs)
         .with_inner(inner, Arc::new(wire::Instances(callers)));
         let edge_shutdown = CancellationToken::new();
         let edge = edge.serve(edge_shutdown.clone(), &tracker);
@@ -333,6 +347,7 @@ impl Node {
             peer_address,
             running,
             scheduler,
+            event_sources,
             events,
             plugins,
             edge,
@@ -371,7 +386,8 @@ impl NodeHandle {
         let deadline = Instant::now() + self.settings.node.drain_timeout;
         tracing::info!(node = %self.settings.node.name, "draining");
         self.running.handle.begin_drain();
-        // From now on the other nodes fire the schedules.
+        // From now on the other nodes fire the schedules and poll the event sources.
+        self.event_sources.begin_drain();
         let delayed = Instant::now() + self.settings.node.drain_delay;
         tokio::join!(
             self.scheduler.stop(deadline),
@@ -381,7 +397,8 @@ impl NodeHandle {
         // Queued events are still delivered meanwhile. Their delivery is drained only when no request can emit more.
         let events_until = deadline - EVENTS_MARGIN.min(self.settings.node.drain_timeout / 4);
         let client_work = async {
-            let is_drained = self.edge.finish(deadline).await;
+            let batches = self.event_sources.stop(events_until);
+            let (is_drained, ()) = tokio::join!(self.edge.finish(deadline), batches);
             self.events.drain(events_until).await;
             self.plugins.drain(events_until).await;
             is_drained

@@ -30,12 +30,15 @@ use vault::Vault;
 use crate::node::StartError;
 use crate::telemetry::Metrics;
 
+mod archives;
+mod aws;
 mod containers;
 mod destinations;
 mod outbound;
 mod queue;
 mod remotes;
 
+pub(crate) use aws::{Sqs, aws_client};
 pub(crate) use destinations::destinations;
 pub(crate) use outbound::outbound;
 pub(crate) use queue::{QueueParts, queue, queue_limits};
@@ -57,6 +60,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) quotas: Quotas,
     /// Which addresses webhooks may call; `None` if any.
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
+    /// Calls AWS with the node's credentials.
+    pub(crate) aws: providers::aws::AwsClient,
     /// The URL of the engine if `docker.host` is not set.
     pub(crate) default_engine: Option<String>,
 }
@@ -245,7 +250,9 @@ impl Backends<'_> {
         let outputs = Outputs::new(&settings.logs, &settings.node.name);
         let secrets = SecretDirs::open(&settings.secrets.dir, self.identity.node_id());
         let answer_limits = AnswerLimits::new(&settings.limits);
+        let packages = self.packages(tracker, stop)?;
         let setup = providers::docker::Setup {
+            packages: Some(packages.clone()),
             settings: settings.docker.clone(),
             containers: settings.containers.clone(),
             stop_grace: settings.executor.stop_grace,
@@ -288,6 +295,7 @@ impl Backends<'_> {
                 .map_or_else(machine_share_mb, |size| size.as_u64() / (1024 * 1024)),
             snapshot_path: data_dir.join("functions.snapshot"),
             quotas: Some(self.quotas),
+            packages: Some(packages),
             propagate: metrics.propagate(),
             tracker: tracker.clone(),
         })

@@ -7,13 +7,16 @@ pub mod code;
 pub mod cors;
 pub mod destination;
 pub mod event;
+pub mod event_source;
 pub mod event_type;
 pub mod execution;
 pub mod function;
+pub mod function_url;
 pub mod id;
 pub mod invocation;
 pub mod json;
 mod nearest;
+pub mod package;
 pub mod path;
 pub mod peer;
 pub mod quota;
@@ -31,9 +34,11 @@ pub use code::{Answered, Component, Effect, ErrorCode, Failure};
 pub use cors::{CorsId, CorsRecord};
 pub use destination::Destination;
 pub use event::Event;
+pub use event_source::{EventSourceMapping, QueueArn};
 pub use event_type::EventTypeRecord;
 pub use execution::{Execution, ExecutionId};
 pub use function::Function;
+pub use function_url::FunctionUrl;
 pub use id::{
     AliasName, FunctionId, Generation, InstanceId, InstanceKey, InvocationId, NodeId, SecretName,
     Space,

@@ -1,6 +1,12 @@
 //! AWS's clients with the address of a node as their endpoint: boto3 without authentication, the SDK for JavaScript with
 //! signatures.
 
+mod credentials;
+mod http;
+mod sqs;
+mod takeover;
+mod zip;
+
 use std::time::Duration;
 
 use cluster_tests::account::{AccessKey, Person, SPACE};

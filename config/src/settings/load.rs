@@ -146,9 +146,11 @@ impl Settings {
         self.containers.check()?;
         self.docker.check()?;
         self.lambda.check()?;
+        self.packages.check()?;
         self.http.check()?;
         self.cloud.check()?;
         self.aws.check()?;
+        self.event_sources.check()?;
         self.queue.check(&self.store)?;
         self.executions.check()?;
         self.destinations.check()?;

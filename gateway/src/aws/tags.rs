@@ -1,4 +1,4 @@
-//! Tags of functions, which are the metadata of their records.
+//! Tags of functions, which are the metadata of their records, and of event source mappings.
 
 use std::sync::Arc;
 
@@ -7,16 +7,19 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use http::{StatusCode, Uri};
-use protocol::Function;
+use protocol::{EventSourceMapping, Function};
 use serde_json::{Value, json};
 
 use super::deploy::{Image, change, read};
 use super::name::{Named, invalid};
 use super::sent::Sent;
-use super::{Context, configuration};
+use super::{Context, configuration, mappings};
 use crate::admin::Segments;
-use crate::error::Error;
+use crate::error::{AwsKind, Error};
 use crate::surface::Shared;
+
+/// AWS's limit for one function or mapping.
+pub(super) const TAGS_MAX: usize = 50;
 
 /// Read the tags of a function (AWS Lambda's `ListTags`).
 #[utoipa::path(
@@ -24,7 +27,7 @@ use crate::surface::Shared;
     path = "/2017-03-31/tags/{arn}",
     operation_id = "aws_list_tags",
     tag = "aws",
-    params(("arn" = String, Path, description = "The ARN of a function")),
+    params(("arn" = String, Path, description = "The ARN of a function or an event source mapping")),
     responses(
         (status = 200, description = "The tags of the function", body = Value),
         (status = 404, description = "There is no such function"),
@@ -36,6 +39,10 @@ pub(super) async fn list(
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
+    if let Some(uuid) = mappings::uuid_in(&arn) {
+        let stored = mappings::read(&shared, &context, uuid).await?;
+        return Ok(Json(json!({"Tags": stored.record.tags})));
+    }
     let named = Named::read(&arn, None)?;
     let stored = read(&shared, &context, &named).await?;
     Ok(Json(json!({"Tags": configuration::tags(&stored.record)})))
@@ -47,7 +54,7 @@ pub(super) async fn list(
     path = "/2017-03-31/tags/{arn}",
     operation_id = "aws_tag_resource",
     tag = "aws",
-    params(("arn" = String, Path, description = "The ARN of a function")),
+    params(("arn" = String, Path, description = "The ARN of a function or an event source mapping")),
     request_body = Value,
     responses(
         (status = 204, description = "The tags are set"),
@@ -61,14 +68,28 @@ pub(super) async fn add(
     body: Bytes,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;
-    let named = Named::read(&arn, None)?;
     let mut sent = Sent::read(&body)?;
     let tags = configuration::take_tags(&mut sent)?;
     sent.finish("")?;
+    if let Some(uuid) = mappings::uuid_in(&arn) {
+        let edit = |mapping: &mut EventSourceMapping| {
+            mapping.tags.extend(tags.clone());
+            Ok(())
+        };
+        mappings::change(&shared, &context, uuid, edit).await?;
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    let named = Named::read(&arn, None)?;
     let edit = |function: &mut Function| {
         let metadata = function.metadata.get_or_insert_default();
         metadata.extend(tags.clone());
-        Ok(())
+        match configuration::tags(function).len() {
+            0..=TAGS_MAX => Ok(()),
+            count => Err(Error::aws(
+                AwsKind::InvalidParameterValue,
+                format!("the function would have {count} Tags, expected at most {TAGS_MAX}"),
+            )),
+        }
     };
     change(&shared, &context, &named, (Image::Keep, None), edit).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -81,7 +102,7 @@ pub(super) async fn add(
     operation_id = "aws_untag_resource",
     tag = "aws",
     params(
-        ("arn" = String, Path, description = "The ARN of a function"),
+        ("arn" = String, Path, description = "The ARN of a function or an event source mapping"),
         ("tagKeys" = Vec<String>, Query, description = "The names of the tags"),
     ),
     responses(
@@ -96,7 +117,6 @@ pub(super) async fn remove(
     context: Context,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;
-    let named = Named::read(&arn, None)?;
     let pairs = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&uri);
     let pairs = pairs.map_err(|error| Error::invalid(error.body_text()))?.0;
     let pairs = pairs.into_iter().filter(|(name, _)| name == "tagKeys");
@@ -105,6 +125,15 @@ pub(super) async fn remove(
         let expected = "one or more names of tags, none of which begins with aws:";
         return Err(invalid("tagKeys", &names.join(","), expected));
     }
+    if let Some(uuid) = mappings::uuid_in(&arn) {
+        let edit = |mapping: &mut EventSourceMapping| {
+            mapping.tags.retain(|name, _| !names.contains(name));
+            Ok(())
+        };
+        mappings::change(&shared, &context, uuid, edit).await?;
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    let named = Named::read(&arn, None)?;
     let edit = |function: &mut Function| {
         if let Some(metadata) = &mut function.metadata {
             metadata.retain(|name, _| !names.contains(name));

@@ -24,6 +24,7 @@ const RECORDS: &[&str] = &[
     "functions",
     "subscriptions",
     "eventtypes",
+    "eventsources",
     "cors",
     "schedules",
     "secrets",
@@ -412,6 +413,14 @@ pub const METERS: &[Meter] = &[
     Meter {
         kind: Kind::Gauge,
         ..counter(
+            "hearth_function_urls",
+            &[("space", &[])],
+            "function URLs that this node knows: the same on every node",
+        )
+    },
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(
             "hearth_schedules",
             &[("space", &[])],
             "schedules that this node knows: the same on every node",
@@ -441,6 +450,35 @@ pub const METERS: &[Meter] = &[
             "aliases that this node knows: the same on every node",
         )
     },
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(
+            "hearth_event_source_mappings",
+            &[("space", &[])],
+            "event source mappings that this node knows: the same on every node",
+        )
+    },
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(
+            "hearth_event_source_pollers",
+            &[],
+            "event source mappings that this node polls",
+        )
+    },
+    counter(
+        "hearth_event_source_messages_total",
+        &[
+            ("space", &[]),
+            ("outcome", &["succeeded", "failed", "filtered"]),
+        ],
+        "SQS messages that this node received: `succeeded`, `failed` (left in the queue) or `filtered` (deleted without an invocation)",
+    ),
+    counter(
+        "hearth_event_source_failures_total",
+        &[("space", &[]), ("step", &["receive", "invoke", "delete"])],
+        "failures of event source mappings on this node: `receive` (the queue was not read), `invoke` (a whole batch failed), `delete` (processed messages stay in the queue)",
+    ),
     counter(
         "hearth_schedule_slots_total",
         &[("outcome", &["fired", "missed"])],

@@ -1,0 +1,103 @@
+//! Event source mappings. Their function must exist, has each queue once, and takes them along when it is deleted.
+
+use protocol::{EventSourceMapping, Function, Record};
+
+use crate::registry::{Indexed, Registry};
+use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
+
+/// The most mappings of a function. One transaction deletes it with all of them, and etcd allows 128 writes.
+const PER_FUNCTION_MAX: usize = 50;
+
+impl Indexed for EventSourceMapping {
+    const GAUGE: &'static str = "hearth_event_source_mappings";
+    type Entry = Versioned<Self>;
+
+    fn index(stored: Versioned<Self>) -> Option<Versioned<Self>> {
+        Some(stored)
+    }
+
+    fn stored(entry: &Versioned<Self>) -> Versioned<Self> {
+        entry.clone()
+    }
+}
+
+impl Guarded for EventSourceMapping {
+    fn guards(&self) -> Vec<String> {
+        vec![guards::feeds(
+            self.space.as_str(),
+            self.function_id.as_str(),
+        )]
+    }
+}
+
+impl Rules for EventSourceMapping {
+    fn index(registry: &Registry) -> &dyn Index<Self> {
+        registry.table::<Self>()
+    }
+
+    async fn check(
+        &self,
+        _previous: Option<&Previous<Self>>,
+        change: &mut Change,
+        catalog: &Catalog,
+    ) -> Result<(), Error> {
+        let (space, id) = (self.space.as_str(), self.function_id.as_str());
+        change.require(
+            Function::key_of(space, id),
+            Error::UnknownFunction(id.to_owned()),
+        );
+        let mut others = catalog.mappings_of(space, id, change).await?;
+        others.retain(|other| other.record.uuid != self.uuid);
+        let mut records = others.iter().map(|other| &other.record);
+        if let Some(same) =
+            records.find(|other| other.queue == self.queue && other.qualifier == self.qualifier)
+        {
+            return Err(Error::in_use::<Self>(format!(
+                "An event source mapping with SQS arn (\" {} \") and function (\" {id} \") already exists. Please update or delete the existing mapping with UUID {}",
+                self.queue, same.uuid
+            )));
+        }
+        if others.len() >= PER_FUNCTION_MAX {
+            return Err(Error::in_use::<Self>(format!(
+                "function {id} has {PER_FUNCTION_MAX} event source mappings, the maximum"
+            )));
+        }
+        // A changed qualifier keeps its guard, but can make a duplicate.
+        change.touch(self.guards());
+        Ok(())
+    }
+}
+
+impl Catalog {
+    /// Adds the deletion of a function's mappings to that of the function.
+    pub(crate) async fn delete_mappings_with(
+        &self,
+        space: &str,
+        id: &str,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        for mapping in self.mappings_of(space, id, change).await? {
+            change.delete(mapping.record.key());
+        }
+        change.delete(guards::feeds(space, id));
+        Ok(())
+    }
+
+    /// Reads the mappings of a function, and requires that they are the same when the change is stored.
+    async fn mappings_of(
+        &self,
+        space: &str,
+        id: &str,
+        change: &mut Change,
+    ) -> Result<Vec<Versioned<EventSourceMapping>>, Error> {
+        let key = guards::feeds(space, id);
+        let guard = self.store.get(&key).await?;
+        change.require_unchanged(key, guard.as_ref());
+        if guard.is_none() {
+            return Ok(Vec::new());
+        }
+        let mut all = self.list_stored::<EventSourceMapping>(space).await?;
+        all.retain(|stored| stored.record.function_id.as_str() == id);
+        Ok(all)
+    }
+}

@@ -1,0 +1,166 @@
+//! Event source mappings: polls SQS queues and invokes functions with their messages.
+//!
+//! `leases` decides which node polls a mapping, and `poller` does it. A message is deleted only after its function succeeded, so
+//! the queue holds all state, and a killed node loses nothing. See docs/adr/0051.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use catalog::{Reader, Registry};
+use cluster::Members;
+use config::{Settings, Store};
+use protocol::{EventSourceMapping, Generation, NodeId};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+
+mod batch;
+mod leases;
+mod message;
+mod meters;
+mod pattern;
+mod poller;
+mod sqs;
+mod target;
+
+use self::leases::Leases;
+pub use self::pattern::Pattern;
+pub use self::sqs::{Queue, SqsApi, SqsError};
+use crate::Node;
+
+/// Mappings, each as `<space>/<uuid>`.
+type Keys = BTreeSet<String>;
+
+/// Arguments of [`EventSources::start`].
+#[derive(Debug, Clone)]
+pub struct Args {
+    /// The node's settings.
+    pub settings: Arc<Settings>,
+    /// This node.
+    pub node_id: NodeId,
+    /// Its generation.
+    pub generation: Generation,
+    /// The store of the leases.
+    pub store: Arc<dyn Store>,
+    /// The mappings that this node has loaded.
+    pub registry: Reader<Registry>,
+    /// The other nodes.
+    pub members: watch::Receiver<Arc<Members>>,
+    /// Invokes functions.
+    pub node: Arc<dyn Node>,
+    /// Calls SQS.
+    pub sqs: Arc<dyn SqsApi>,
+}
+
+/// The polling of a node. Dropping this does not stop it: use [`EventSources::stop`].
+#[derive(Debug)]
+pub struct EventSources {
+    tasks: TaskTracker,
+    stop: CancellationToken,
+    abort: CancellationToken,
+}
+
+impl EventSources {
+    /// Starts it. While no mapping is enabled, it sends nothing to the store or to AWS.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub fn start(args: Args) -> Self {
+        let (tasks, stop, abort) = (
+            TaskTracker::new(),
+            CancellationToken::new(),
+            CancellationToken::new(),
+        );
+        let (enabled, held) = (
+            watch::Sender::new(Keys::new()),
+            watch::Sender::new(Keys::new()),
+        );
+        let (enabled_changes, held_changes) = (enabled.subscribe(), held.subscribe());
+        let leases = Leases::new(
+            Arc::clone(&args.store),
+            (args.node_id.clone(), args.generation),
+            args.members.clone(),
+            args.settings.event_sources.lease_timeout,
+        );
+        tasks.spawn(leases.run(enabled_changes, held, stop.clone()));
+        let pollers = run_pollers(args, enabled, held_changes, tasks.clone(), abort.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(pollers));
+        tasks.close();
+        Self { tasks, stop, abort }
+    }
+
+    /// Stops polling and leaves the mappings to other nodes. Messages that were received are still processed.
+    pub fn begin_drain(&self) {
+        self.stop.cancel();
+    }
+
+    /// Stops polling, and waits for the received messages to be processed, at most until the deadline.
+    pub async fn stop(self, deadline: Instant) {
+        self.begin_drain();
+        if tokio::time::timeout_at(deadline, self.tasks.wait())
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                "stopped with unfinished SQS batches, their messages return to the queue"
+            );
+        }
+        self.abort.cancel();
+    }
+}
+
+/// Runs a poller for each enabled mapping whose lease this node holds. Dropping the future stops them.
+async fn run_pollers(
+    args: Args,
+    enabled_keys: watch::Sender<Keys>,
+    mut held_keys: watch::Receiver<Keys>,
+    tasks: TaskTracker,
+    abort: CancellationToken,
+) {
+    let mut changes = args.registry.changes();
+    let mut pollers: BTreeMap<String, DropGuard> = BTreeMap::new();
+    loop {
+        let mut mappings = enabled_mappings(&args.registry.get());
+        let keys: Keys = mappings.keys().cloned().collect();
+        enabled_keys.send_if_modified(|known| std::mem::replace(known, keys) != *known);
+        let held = held_keys.borrow_and_update().clone();
+        mappings.retain(|key, _| held.contains(key));
+        pollers.retain(|key, _| mappings.contains_key(key));
+        for (key, mapping) in mappings {
+            pollers.entry(key).or_insert_with(|| {
+                let stop = CancellationToken::new();
+                let poller = poller::run(poller::Source {
+                    settings: Arc::clone(&args.settings),
+                    node: Arc::clone(&args.node),
+                    sqs: Arc::clone(&args.sqs),
+                    mapping,
+                    stop: stop.clone(),
+                });
+                tasks.spawn(abort.clone().run_until_cancelled_owned(poller));
+                stop.drop_guard()
+            });
+        }
+        metrics::gauge!("hearth_event_source_pollers").set(pollers.len() as f64);
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            Ok(()) = held_keys.changed() => {}
+            else => return,
+        }
+    }
+}
+
+fn enabled_mappings(registry: &Registry) -> BTreeMap<String, Arc<EventSourceMapping>> {
+    let all = registry
+        .table::<EventSourceMapping>()
+        .iter()
+        .map(|stored| &stored.record);
+    all.filter(|mapping| mapping.enabled)
+        .map(|mapping| {
+            (
+                format!("{}/{}", mapping.space, mapping.uuid),
+                Arc::clone(mapping),
+            )
+        })
+        .collect()
+}

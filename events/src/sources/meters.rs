@@ -1,0 +1,44 @@
+//! The metrics and failure logs of a poller.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use config::failure_log::{FailureLog, FailureSummary};
+use protocol::EventSourceMapping;
+use tokio::time::Instant;
+
+/// Counts what happens to the messages of one mapping.
+pub(super) struct Meters {
+    mapping: Arc<EventSourceMapping>,
+    logs: Mutex<HashMap<&'static str, FailureLog>>,
+}
+
+impl Meters {
+    pub(super) fn new(mapping: Arc<EventSourceMapping>) -> Self {
+        Self {
+            mapping,
+            logs: Mutex::default(),
+        }
+    }
+
+    /// Counts messages as `succeeded`, `failed` or `filtered`.
+    pub(super) fn count(&self, outcome: &'static str, messages: usize) {
+        let space = self.mapping.space.to_string();
+        metrics::counter!("hearth_event_source_messages_total", "space" => space, "outcome" => outcome).increment(messages as u64);
+    }
+
+    /// Counts a failure of `receive`, `invoke` or `delete`, and logs one a minute for each step.
+    pub(super) fn report_failure(&self, step: &'static str, error: &dyn Display) {
+        let EventSourceMapping {
+            space, uuid, queue, ..
+        } = &*self.mapping;
+        metrics::counter!("hearth_event_source_failures_total", "space" => space.to_string(), "step" => step).increment(1);
+        let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(FailureSummary { times, .. }) =
+            logs.entry(step).or_default().record(Instant::now())
+        {
+            tracing::warn!(%space, mapping = %uuid, %queue, step, %error, times, "event source mapping failed");
+        }
+    }
+}

@@ -3,7 +3,7 @@
 use config::Revision;
 use config::store::{Error as StoreError, Precondition};
 use protocol::version::{Canary, Target};
-use protocol::{Alias, Function, PublishedVersion, Record, Version};
+use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 
 use crate::registry::Registry;
 use crate::versions::{contended, encode, keys_of};
@@ -129,6 +129,8 @@ impl Catalog {
             let (before, mut change) = self.alias_before(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             change.delete(before.record.key());
+            let url = FunctionUrl::id_of(id, Some(name));
+            change.delete(FunctionUrl::key_of(space, &url));
             if let Some(revision) = self.commit(change).await? {
                 let is_known = |registry: &Registry| registry.aliases_revision >= revision;
                 self.applied_as(revision, is_known).await;

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use config::Revision;
 use config::clock::now_ms;
 use config::store::{Entry, Precondition, Write};
-use protocol::{Alias, Function, PublishedVersion, Record, Version};
+use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::attached::without_attached;
 use crate::registry::Registry;
 use crate::versioned::{damaged, parse};
 use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned, Written, guards, pause};
@@ -103,6 +104,17 @@ impl Catalog {
             pause(attempt).await;
         }
         Err(contended(id))
+    }
+
+    /// Reads the versions of all functions of a space from the store.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn versions_in_space(
+        &self,
+        space: &str,
+    ) -> Result<Vec<Versioned<PublishedVersion>>, Error> {
+        self.list_stored(space).await
     }
 
     /// Reads a version from the store.
@@ -222,6 +234,7 @@ impl Catalog {
         };
         let mut room = AT_ONCE.saturating_sub(change.transaction.writes.len() + 1);
         for prefix in [
+            keys_of::<FunctionUrl>(space, id),
             keys_of::<Alias>(space, id),
             keys_of::<PublishedVersion>(space, id),
         ] {
@@ -306,10 +319,11 @@ impl Change {
 
 /// Builds a version from a function's current record.
 fn published(
-    mut function: Function,
+    function: Function,
     version: Version,
     description: Option<String>,
 ) -> PublishedVersion {
+    let mut function = without_attached(function);
     function.version = Some(version);
     PublishedVersion {
         version,
@@ -322,11 +336,18 @@ fn published(
 
 /// Whether a version is the newest one and equals the function's current record.
 fn is_newest(published: &Versioned<PublishedVersion>, last: u32, current: &Function) -> bool {
-    let function = Function {
-        version: None,
-        ..published.record.function.clone()
+    let comparable = |function: &Function| {
+        let mut function = without_attached(function.clone());
+        function.version = None;
+        // AWS Lambda's API also changes this with an attached setting.
+        function
+            .metadata
+            .get_or_insert_default()
+            .remove("aws:lastModified");
+        function
     };
-    published.record.version.number() == last && function == *current
+    published.record.version.number() == last
+        && comparable(&published.record.function) == comparable(current)
 }
 
 /// The key prefix of a function's versions, or of its aliases.

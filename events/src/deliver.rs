@@ -8,9 +8,8 @@ use actors::invoker::{Completed, Request};
 use async_trait::async_trait;
 use config::clock::now_ms;
 use protocol::destination::{EventName, InvocationEnded};
-use protocol::event::lambda_proxy::apigateway_v2;
 use protocol::execution::{Status, Trouble};
-use protocol::function::{DeliverySpec, EventFormat};
+use protocol::function::DeliverySpec;
 use protocol::invocation::{AnswerRule, RedirectRule, TraceContext};
 use protocol::{
     Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, FunctionId,
@@ -110,7 +109,7 @@ impl Invocations {
             Origin::Subscription(id) => id.is_typed(),
             Origin::Execution(_) | Origin::End(_) => false,
         };
-        let encoded = event.encode_for(function, is_typed);
+        let encoded = event.encode_for(function, is_typed, self.emitter.aws_account());
         let mut encoded = encoded.map_err(|why| {
             let (code, queue) = (ErrorCode::InvalidRequest, Component::Queue);
             Failure::new(code, queue, Effect::Refused, why.to_string())
@@ -360,11 +359,11 @@ fn read(delivery: &Delivery) -> Result<Event, Failure> {
 
 /// A function whose answers have a status code has accepted an event only if that is 2xx, whatever its provider.
 fn check_answer(function: &Function, completed: Completed) -> Result<Completed, Failure> {
-    if function.event_format() != EventFormat::ApigatewayV2 {
+    let Some(format) = function.event_format().lambda_proxy() else {
         return Ok(completed);
-    }
+    };
     let reply = &completed.reply;
-    let answer = apigateway_v2::decode(reply.body.expect_whole(), reply.content_type.as_deref());
+    let answer = format.decode(reply.body.expect_whole(), reply.content_type.as_deref());
     let failure = match answer {
         Ok(answer) if (200..300).contains(&answer.status) => return Ok(completed),
         Ok(answer) => {

@@ -8,9 +8,11 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use catalog::Registry;
+use config::settings::LambdaSettings;
 use limits::ExternalUsage;
 use metrics::Counter;
 use plugins::{Hooks, Stage};
+use protocol::event::AwsAccount;
 use protocol::{Event, Failure, FunctionId, Space, Subscription};
 use queue::{Delivery, DeliveryId, MemoryQueue, Origin, Queue};
 
@@ -38,6 +40,7 @@ pub struct Emitter {
     /// How destinations are notified.
     destinations: Destinations,
     event_log: EventLog,
+    aws_account: AwsAccount,
     meters: Meters,
 }
 
@@ -73,6 +76,13 @@ pub enum Error {
     Failed(#[from] Failure),
 }
 
+fn aws_account(settings: &LambdaSettings) -> AwsAccount {
+    AwsAccount {
+        id: settings.account_id.clone(),
+        region: settings.region.clone(),
+    }
+}
+
 impl Emitter {
     /// Builds an emitter. The metrics recorder must be installed before, as handles are looked up once.
     pub fn new(
@@ -92,6 +102,7 @@ impl Emitter {
             plugins: Plugins::default(),
             destinations,
             event_log: EventLog::default(),
+            aws_account: aws_account(&LambdaSettings::default()),
             meters: Meters {
                 received: custom("gateway_events_received_total"),
                 processed: custom("gateway_events_processed_total"),
@@ -129,6 +140,20 @@ impl Emitter {
     /// The last steps of events.
     pub fn event_log(&self) -> &EventLog {
         &self.event_log
+    }
+
+    /// Sets the account and region of events in AWS's formats.
+    #[must_use]
+    pub fn with_aws_account(self, settings: &LambdaSettings) -> Self {
+        Self {
+            aws_account: aws_account(settings),
+            ..self
+        }
+    }
+
+    /// The account and region of events in AWS's formats.
+    pub fn aws_account(&self) -> &AwsAccount {
+        &self.aws_account
     }
 
     /// Adds plugins.

@@ -25,7 +25,7 @@ mod sigv4;
 
 use host::{check_host, is_own_by_name, own_origins};
 pub(crate) use required_access::RequiredAccess;
-pub(crate) use signed::VerifiedCaller;
+pub(crate) use signed::{UnverifiedCaller, VerifiedCaller};
 
 /// Who may call a node.
 #[derive(Debug, Default)]

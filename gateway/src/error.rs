@@ -13,6 +13,7 @@ use crate::headers;
 
 mod access;
 mod aws;
+mod lambda_proxy;
 mod records;
 #[cfg(test)]
 mod tests;

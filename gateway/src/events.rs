@@ -18,6 +18,7 @@ mod compressed;
 mod cors;
 mod custom;
 mod dispatch;
+pub(crate) mod function_url;
 mod hosted;
 mod http_event;
 mod invoke;

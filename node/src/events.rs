@@ -80,7 +80,7 @@ impl Queues {
             custom,
             custom_meters,
         } = self;
-        let settings = &settings.queue;
+        let (settings, lambda) = (&settings.queue, &settings.lambda);
         let system_meters = delivery::Meters::system();
         let limits = Limits {
             len_max: settings.system_len_max,
@@ -94,6 +94,7 @@ impl Queues {
         let system = Arc::new(MemoryQueue::new(limits, system_queue_meters));
         let (node, queue) = (Arc::new(control.clone()), Arc::clone(&custom));
         let emitter = Emitter::new(node, executions, queue, Arc::clone(&system), destinations);
+        let emitter = emitter.with_aws_account(lambda);
         let emitter = Arc::new(match plugins.hooks() {
             Some(hooks) => emitter.with_plugins(hooks),
             None => emitter,

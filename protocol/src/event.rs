@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+mod aws;
 pub mod cloudevents;
 mod compression;
 mod content_coding;
@@ -19,9 +20,10 @@ mod payload;
 mod time;
 
 pub use self::http::HttpData;
-pub use compression::{Compression, NotReadable};
+pub use aws::AwsAccount;
+pub use compression::Compression;
 pub use content_coding::{ContentCoding, Undecodable};
-pub use encoded::Encoded;
+pub use encoded::{Encoded, Unencodable};
 pub use payload::{MalformedJson, Payload, is_json};
 pub use time::rfc3339;
 

@@ -25,6 +25,11 @@ pub trait Indexed: Record {
 
     /// The record of an entry.
     fn stored(entry: &Self::Entry) -> Versioned<Self>;
+
+    /// A second id of an entry that is unique over all spaces, if the kind has one.
+    fn global_id(_entry: &Self::Entry) -> Option<&str> {
+        None
+    }
 }
 
 /// The records of a space.
@@ -35,6 +40,7 @@ type OfSpace<R> = BTreeMap<<R as Record>::Id, <R as Indexed>::Entry>;
 pub struct Table<R: Indexed> {
     pub(super) revision: Revision,
     spaces: HashMap<Space, Arc<OfSpace<R>>>,
+    by_global_id: HashMap<Arc<str>, R::Entry>,
 }
 
 impl<R: Indexed> Default for Table<R> {
@@ -42,6 +48,7 @@ impl<R: Indexed> Default for Table<R> {
         Self {
             revision: Revision::default(),
             spaces: HashMap::new(),
+            by_global_id: HashMap::new(),
         }
     }
 }
@@ -50,6 +57,11 @@ impl<R: Indexed> Table<R> {
     /// Finds a record.
     pub fn get(&self, space: &str, id: &str) -> Option<&R::Entry> {
         self.spaces.get(space)?.get(id)
+    }
+
+    /// Finds a record by its [`Indexed::global_id`].
+    pub fn by_global_id(&self, id: &str) -> Option<&R::Entry> {
+        self.by_global_id.get(id)
     }
 
     /// The records of a space, by id.
@@ -77,6 +89,7 @@ impl<R: Indexed> Table<R> {
     #[cfg(any(test, feature = "test-util"))]
     pub fn insert(&mut self, entry: R::Entry) {
         let record = R::stored(&entry).record;
+        self.index_globally(&entry);
         let space = self.spaces.entry(record.space().clone()).or_default();
         Arc::make_mut(space).insert(record.id(), entry);
     }
@@ -86,10 +99,26 @@ impl<R: Indexed> Table<R> {
         let entries = entries.map(|entry| (R::stored(&entry).record.id(), entry));
         let entries: BTreeMap<R::Id, R::Entry> = entries.collect();
         gauge(R::GAUGE, &space, entries.len());
+        let previous = self.spaces.get(&space).into_iter();
+        for id in previous
+            .flat_map(|records| records.values())
+            .filter_map(R::global_id)
+        {
+            self.by_global_id.remove(id);
+        }
+        for entry in entries.values() {
+            self.index_globally(entry);
+        }
         match entries.is_empty() {
             true => self.spaces.remove(&space),
             false => self.spaces.insert(space, Arc::new(entries)),
         };
+    }
+
+    fn index_globally(&mut self, entry: &R::Entry) {
+        if let Some(id) = R::global_id(entry) {
+            self.by_global_id.insert(id.into(), entry.clone());
+        }
     }
 
     /// Replaces the records of each space that has a changed one.

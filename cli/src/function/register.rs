@@ -213,6 +213,18 @@ pub(super) enum EventFormat {
     Raw,
     /// Event and response of AWS HTTP APIs and function URLs (payload format 2.0)
     ApigatewayV2,
+    /// Event and response of AWS REST APIs (payload format 1.0)
+    ApigatewayV1,
+    /// Event and response of AWS Application Load Balancers
+    Alb,
+    /// Event and response of AWS Application Load Balancers with multi-value headers
+    AlbMultiValue,
+    /// Event of Amazon EventBridge, with the data as its detail
+    Eventbridge,
+    /// Notification of Amazon S3 about the object that the data names
+    S3,
+    /// Notification of Amazon SNS, with the data as its message
+    Sns,
 }
 
 /// Registers the function, or replaces its record.

@@ -38,15 +38,50 @@ section! {
         /// Time that an invocation with log output in the response waits for another line.
         #[serde(with = "humantime_serde")]
         pub log_wait: Duration = Duration::from_millis(100),
+        /// Maximum `Timeout` that a client may set.
+        #[serde(with = "humantime_serde")]
+        pub timeout_max: Duration = Duration::from_secs(900),
+        /// Maximum `MemorySize` that a client may set.
+        #[serde(with = "size")]
+        pub memory_max: ByteSize = ByteSize::gib(10),
         /// Maximum number of items in a list response.
         pub page_len_max: usize = 50,
+        /// Domain of function URLs. The events listener serves each URL at `ID.DOMAIN`.
+        pub url_domain: String = "lambda-url.localhost".to_owned(),
+        /// Scheme in function URLs, `http` or `https`, if a proxy makes it differ from that of the events listener.
+        pub url_scheme: Option<String> = None,
+        /// Port in function URLs, if a proxy makes it differ from that of the events listener.
+        pub url_port: Option<u16> = None,
+        /// Allow function URLs with the auth type `NONE`, which need no credential even with `auth.mode = "required"`.
+        pub public_urls: bool = true,
     }
 }
 
 impl LambdaSettings {
+    fn check_urls(&self) -> Result<(), Error> {
+        let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
+        let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(is_plain);
+        require(
+            self.url_domain.split('.').all(is_label),
+            "lambda.url_domain",
+            format!("{:?}", self.url_domain),
+            "a domain without scheme and port, such as fn.example.com",
+        )?;
+        let scheme = self.url_scheme.as_deref().unwrap_or("http");
+        require(
+            matches!(scheme, "http" | "https"),
+            "lambda.url_scheme",
+            format!("{scheme:?}"),
+            "http or https",
+        )?;
+        require(self.url_port != Some(0), "lambda.url_port", 0, "1 to 65535")
+    }
+
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("lambda", self: next_timeout, request_timeout, spare_connections);
         above_zero!("lambda", self: payload_max, event_payload_max, answer_max, clock_skew_max, log_wait, page_len_max);
+        above_zero!("lambda", self: timeout_max, memory_max);
+        self.check_urls()?;
         let is_account =
             self.account_id.len() == 12 && self.account_id.bytes().all(|b| b.is_ascii_digit());
         require(

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use protocol::event::{Encoded, Event};
-use protocol::function::EventFormat;
 use protocol::{Component, Destination, Effect, ErrorCode, Failure};
 use queue::{Delivery, DeliveryId, Origin};
 use serde::{Deserialize, Serialize};
@@ -49,7 +48,7 @@ pub(crate) async fn post(emitter: &Emitter, url: &str, event: &Event) -> Result<
         payload,
         content_type,
         call,
-    } = event.encode(EventFormat::CloudeventsBinary);
+    } = event.encode_binary();
     let extensions = &event.attributes.extensions;
     let trace = ["traceparent", "tracestate"]
         .into_iter()

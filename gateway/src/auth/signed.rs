@@ -4,11 +4,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use accounts::{Caller, Denied};
+use accounts::{Caller, Denied, Scope};
 use bytes::Bytes;
 use config::settings::Secret;
 use http::request::Parts;
-use protocol::Failure;
+use protocol::event::lambda_proxy::IamCaller;
+use protocol::{Failure, Space};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -101,25 +102,67 @@ impl Guard {
         parts: &Parts,
         body: &Bytes,
     ) -> Result<VerifiedCaller, Error> {
-        let UnverifiedCaller {
-            caller,
-            region,
-            signed,
-        } = unverified;
-        if let Some((claim, secret)) = signed {
-            let hash = hash(body).await;
-            check_payload(parts, &hash)?;
-            if !claim.is_signed_by(secret.expose(), parts, &hash) {
-                return Err(mismatch(
-                    "The request signature we calculated does not match the signature you provided. Check your secret access key and signing method.",
-                ));
-            }
-        }
+        unverified.check_signature(parts, body).await?;
+        let UnverifiedCaller { caller, region, .. } = unverified;
         if self.requires_token() {
             let access = RequiredAccess::of(Listener::Functions, &parts.method, parts.uri.path());
             check(&access, &caller)?;
         }
         Ok(VerifiedCaller { caller, region })
+    }
+
+    /// Identifies the caller of a function URL with the auth type `AWS_IAM`.
+    ///
+    /// # Errors
+    /// As [`Guard::enter`]; without auth too, when the request has no credential at all.
+    pub(crate) async fn enter_url(
+        &self,
+        parts: &Parts,
+        clock_skew_max: Duration,
+    ) -> Result<UnverifiedCaller, Error> {
+        if token(&parts.headers).is_none() && !matches!(Claim::read(parts), Ok(Some(_))) {
+            return Err(Error::url_forbidden());
+        }
+        self.enter(parts, clock_skew_max).await
+    }
+}
+
+impl UnverifiedCaller {
+    /// Verifies the caller of a function URL, whose path has no meaning for the node.
+    ///
+    /// # Errors
+    /// When the signature is wrong, or the caller may not invoke functions of the space.
+    pub(crate) async fn verify_for_url(
+        self,
+        parts: &Parts,
+        body: &Bytes,
+        space: &Space,
+    ) -> Result<(Caller, IamCaller), Error> {
+        self.check_signature(parts, body).await?;
+        if !self.caller.can_access(space, Scope::Invoke) {
+            return Err(Error::url_forbidden());
+        }
+        let access_key = self.signed.map(|(claim, _)| claim.access_key_id);
+        let user = self.caller.user_id();
+        let identity = IamCaller {
+            access_key: access_key.unwrap_or_default(),
+            user_id: user.map_or_else(|| "operator".to_owned(), ToString::to_string),
+        };
+        Ok((self.caller, identity))
+    }
+
+    async fn check_signature(&self, parts: &Parts, body: &Bytes) -> Result<(), Error> {
+        let Some((claim, secret)) = &self.signed else {
+            return Ok(());
+        };
+        let hash = hash(body).await;
+        check_payload(parts, &hash)?;
+        match claim.is_signed_by(secret.expose(), parts, &hash) {
+            true => Ok(()),
+            false => Err(mismatch(
+                "The request signature we calculated does not match the signature you provided. Check your secret access key and signing method.",
+            )),
+        }
     }
 }
 

@@ -128,11 +128,12 @@ impl Arrival {
     /// When the function needs the body decompressed, and that is not possible.
     pub(super) fn encode(
         &self,
+        shared: &Shared,
         event: &Event,
         function: &Function,
         is_typed: bool,
     ) -> Result<Encoded, Error> {
-        let encoded = event.encode_for(function, is_typed);
+        let encoded = event.encode_for(function, is_typed, shared.emitter.aws_account());
         encoded.map_err(|why| match self.unreadable() {
             Some(error) => error.clone(),
             None => Error::invalid(why.to_string()),

@@ -268,7 +268,7 @@ pub(super) async fn run(
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;
     let is_request = subscription.is_http();
-    let is_as_sent = matches!(format, EventFormat::Raw | EventFormat::ApigatewayV2);
+    let is_as_sent = format == EventFormat::Raw || format.lambda_proxy().is_some();
     // The event of a request contains the body, so the body must be readable.
     if is_request
         && !is_as_sent
@@ -276,13 +276,13 @@ pub(super) async fn run(
     {
         return Err(why.clone());
     }
-    let mut encoded = match format {
-        EventFormat::Raw if is_request => arrival.as_sent(shared, function)?,
-        EventFormat::ApigatewayV2 => {
+    let mut encoded = match (format, format.lambda_proxy()) {
+        (EventFormat::Raw, _) if is_request => arrival.as_sent(shared, function)?,
+        (_, Some(proxy)) => {
             let authorization = admitted.said.as_deref();
-            lambda_request::encode(arrival, shared, (subscription, event), authorization)
+            lambda_request::encode(proxy, arrival, shared, (subscription, event), authorization)
         }
-        _ => arrival.encode(event, function, subscription.is_typed())?,
+        _ => arrival.encode(shared, event, function, subscription.is_typed())?,
     };
     if format != EventFormat::Envelope {
         encoded.call.headers.extend(admitted.header());
@@ -293,7 +293,8 @@ pub(super) async fn run(
         // The response to HEAD has no body to stream.
         encoded.call.may_stream = arrival.parts.method != Method::HEAD;
     }
-    Ok((call.run(encoded).await?, answers))
+    let completed = call.run(encoded).await;
+    Ok((completed.map_err(|error| answers.failed(error))?, answers))
 }
 
 /// Makes the client's response from that of the function.
@@ -307,8 +308,9 @@ pub(super) fn client_response(
     let is_of_head = method == Method::HEAD;
     let reply = std::mem::take(&mut completed.reply);
     let outcome = response::from_reply(format, reply, fields.clone(), is_of_head);
-    let mut response = outcome
-        .map_err(|why| Error::malformed_answer(&why, &completed.node).with_fields(fields))?;
+    let mut response = outcome.map_err(|why| {
+        format.failed(Error::malformed_answer(&why, &completed.node).with_fields(fields))
+    })?;
     shared.describe(response.headers_mut(), &completed);
     Ok(response)
 }

@@ -76,7 +76,7 @@ async fn run(
         begun: None,
     };
     plugin_result.map_err(|failure| call.refused(failure))?;
-    let encoded = arrival.encode(&event, &registered.function, false)?;
+    let encoded = arrival.encode(shared, &event, &registered.function, false)?;
     let completed = call.run(encoded).await?;
     let mut response = response::bare(
         completed.reply.body.expect_whole().clone(),

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use bytes::Bytes;
 use http::Version;
 use protocol::event::Encoded;
-use protocol::event::lambda_proxy::{Request, apigateway_v2};
+use protocol::event::lambda_proxy::{Format, Request, Stage};
 use protocol::invocation::Call;
 use protocol::{Event, Subscription};
 use serde_json::Value;
@@ -17,6 +17,9 @@ use super::target::{self, Target};
 use crate::edge::Client;
 use crate::surface::Shared;
 
+const PORT: &str = "x-forwarded-port";
+const TRACE_ID: &str = "x-amzn-trace-id";
+
 /// Headers that other formats forward separately.
 const SEPARATE_HEADERS: [&str; 4] = [
     "content-type",
@@ -25,35 +28,38 @@ const SEPARATE_HEADERS: [&str; 4] = [
     "tracestate",
 ];
 
-/// Encodes a request, or the event that it carried, in payload format 2.0. `authorization` is what an authorizer returned.
+/// Encodes a request, or the event that it carried. `authorization` is what an authorizer returned.
 pub(super) fn encode(
+    format: Format,
     arrival: &Arrival,
     shared: &Shared,
     (subscription, event): (&Subscription, &Event),
     authorization: Option<&Value>,
 ) -> Encoded {
     let request = match subscription.is_http() {
-        true => arrival.as_lambda_request(shared, subscription, event),
-        false => Request::of_event(event),
+        true => Request {
+            route: Some(&subscription.path),
+            path_parameters: path_parameters(format, &subscription.path, &arrival.target),
+            ..arrival.as_lambda_request(shared, &event.id)
+        },
+        false => Request::of_event(event, shared.emitter.aws_account()),
     };
+    let metadata = subscription.metadata.as_ref();
     let request = Request {
         authorization,
+        stage: metadata.map(Stage::of_metadata).unwrap_or_default(),
         ..request
     };
     Encoded {
-        payload: apigateway_v2::encode(&request),
+        payload: format.encode(&request),
         content_type: "application/json".to_owned(),
         call: Call::default(),
     }
 }
 
 impl Arrival {
-    fn as_lambda_request<'a>(
-        &'a self,
-        shared: &Shared,
-        subscription: &'a Subscription,
-        event: &'a Event,
-    ) -> Request<'a> {
+    /// The request without a route, with the headers that AWS's gateways add.
+    pub(super) fn as_lambda_request<'a>(&'a self, shared: &'a Shared, id: &'a str) -> Request<'a> {
         let fields = &self.parts.headers;
         let mut headers = passed_headers(fields, &self.target.host, shared);
         for name in SEPARATE_HEADERS {
@@ -64,30 +70,56 @@ impl Arrival {
             }));
         }
         let client = self.parts.extensions.get::<Client>();
+        if let Some(client) = client.filter(|_| !fields.contains_key(PORT)) {
+            headers.push((PORT.to_owned(), requested_port(client).to_string().into()));
+        }
+        if !fields.contains_key(TRACE_ID) {
+            headers.push((TRACE_ID.to_owned(), trace_id(self.received_at_ms).into()));
+        }
         Request {
-            id: &event.id,
+            id,
             method: self.parts.method.as_str(),
             protocol: http_version(self.parts.version),
             host: &self.target.host,
             path: &self.target.escaped_path,
             query: self.parts.uri.query().unwrap_or_default(),
             query_parameters: target::query(&self.parts.uri),
-            route: Some(&subscription.path),
-            path_parameters: path_parameters(&subscription.path, &self.target),
+            route: None,
+            path_parameters: Vec::new(),
             headers,
             source_ip: client.map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |client| client.address),
             received_at_ms: self.received_at_ms,
             authorization: None,
+            caller: None,
+            account: shared.emitter.aws_account(),
+            stage: Stage::default(),
             body: self.body.clone(),
         }
     }
 }
 
-/// The decoded parameters of a path that a subscription matched.
-fn path_parameters(route: &str, target: &Target) -> Vec<(String, String)> {
+fn requested_port(client: &Client) -> u16 {
+    let host = client.host.as_deref().unwrap_or_default();
+    let port = host
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok());
+    port.unwrap_or(if client.is_https { 443 } else { 80 })
+}
+
+/// A trace id of X-Ray: the time in seconds, and 96 random bits.
+fn trace_id(at_ms: u64) -> String {
+    let random = hex::encode(rand::random::<[u8; 12]>());
+    format!("Root=1-{:08x}-{random}", at_ms / 1000)
+}
+
+/// The parameters of a path that a subscription matched. Only format 2.0 has them decoded.
+fn path_parameters(format: Format, route: &str, target: &Target) -> Vec<(String, String)> {
     // A request to a hosted domain was matched with its label before the path, or without.
     let values = parameters(route, &target.route_path());
     let values = values.or_else(|| parameters(route, &target.escaped_path));
+    if format != Format::ApigatewayV2 {
+        return values.unwrap_or_default();
+    }
     let decoded = values.unwrap_or_default().into_iter().map(|(name, value)| {
         let decoded = target::decode(&value, false).map(Cow::into_owned);
         (name, decoded.unwrap_or(value))

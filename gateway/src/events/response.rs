@@ -8,7 +8,7 @@ use base64::Engine;
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, VARY};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
-use protocol::event::lambda_proxy::{self, Answer, apigateway_v2};
+use protocol::event::lambda_proxy::{self, Answer, Format};
 use protocol::function::EventFormat;
 use protocol::invocation::is_hop_by_hop;
 use protocol::{Function, Reply};
@@ -17,6 +17,7 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 
 use super::sniff;
 use crate::body::AnswerBody;
+use crate::error::Error;
 use crate::headers;
 
 /// Why a function's response cannot be sent to the client.
@@ -39,8 +40,8 @@ pub(super) enum AnswerFormat {
     Object,
     /// A response object that is read as AWS reads it.
     LambdaObject,
-    /// The format of functions behind HTTP APIs of API Gateway.
-    ApigatewayV2,
+    /// The format of functions behind a gateway of AWS.
+    LambdaProxy(Format),
 }
 
 impl AnswerFormat {
@@ -49,10 +50,20 @@ impl AnswerFormat {
         match function.event_format() {
             EventFormat::Envelope if function.answers_as_lambda() => Self::LambdaObject,
             EventFormat::Envelope => Self::Object,
-            EventFormat::ApigatewayV2 => Self::ApigatewayV2,
             EventFormat::CloudeventsBinary
             | EventFormat::CloudeventsStructured
             | EventFormat::Raw => Self::Own,
+            format => format
+                .lambda_proxy()
+                .map_or(Self::LambdaObject, Self::LambdaProxy),
+        }
+    }
+
+    /// Gives the error of a call the status that clients of this format expect.
+    pub(super) fn failed(self, error: Error) -> Error {
+        match self {
+            Self::LambdaProxy(format) if format != Format::ApigatewayV2 => error.bad_gateway(),
+            _ => error,
         }
     }
 }
@@ -68,9 +79,9 @@ pub(super) fn from_reply(
         AnswerFormat::Own => buffered(reply, fields, is_of_head),
         AnswerFormat::Object => from_object(reply.body.expect_whole(), fields),
         AnswerFormat::LambdaObject => from_answer(Answer::read(reply.body.expect_whole())?, fields),
-        AnswerFormat::ApigatewayV2 => {
+        AnswerFormat::LambdaProxy(format) => {
             let content_type = reply.content_type.as_deref();
-            let answer = apigateway_v2::decode(reply.body.expect_whole(), content_type)?;
+            let answer = format.decode(reply.body.expect_whole(), content_type)?;
             from_answer(answer, fields)
         }
     }
@@ -137,7 +148,10 @@ fn buffered(
 }
 
 /// Makes the response from that of a Lambda function.
-fn from_answer(answer: Answer, fields: HeaderMap) -> Result<Response<AnswerBody>, Malformed> {
+pub(super) fn from_answer(
+    answer: Answer,
+    fields: HeaderMap,
+) -> Result<Response<AnswerBody>, Malformed> {
     let mut response = with_status(answer.status, AnswerBody::full(answer.body), fields)?;
     let headers = answer.headers.iter().filter_map(|(name, value)| {
         Some((

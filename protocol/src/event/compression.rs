@@ -17,13 +17,6 @@ pub struct Compression {
     pub plain_bytes: Option<u64>,
 }
 
-/// The function needs the event's data as JSON or text, but the data cannot be decompressed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the event's data has the content-encoding \"{0}\" and cannot be decompressed, which the function's eventFormat needs"
-)]
-pub struct NotReadable(pub String);
-
 impl Event {
     /// The event with its data decompressed, as far as that is possible.
     pub fn plain(&self) -> Cow<'_, Self> {

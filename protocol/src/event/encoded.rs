@@ -4,9 +4,10 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::aws::{eventbridge, s3, sns};
 use super::cloudevents::STRUCTURED_TYPE;
-use super::lambda_proxy::{Request, apigateway_v2};
-use super::{Event, NotReadable};
+use super::lambda_proxy::{Format, Request};
+use super::{AwsAccount, Event};
 use crate::function::{EventFormat, Function};
 use crate::invocation::{AnswerRule, Call};
 
@@ -21,13 +22,38 @@ pub struct Encoded {
     pub call: Call,
 }
 
+/// Why an event cannot be written in a function's format.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unencodable {
+    /// The function needs the data as JSON or text, but it cannot be decompressed from this coding.
+    #[error(
+        "the event's data has the content-encoding \"{0}\" and cannot be decompressed, which the function's eventFormat needs"
+    )]
+    Compressed(String),
+    /// The data does not describe an object of a bucket.
+    #[error("{field} is {value}, expected {expected} for the eventFormat \"s3\"")]
+    NoS3Object {
+        /// The part of the event.
+        field: String,
+        /// The beginning of its value.
+        value: String,
+        /// What it must be.
+        expected: &'static str,
+    },
+}
+
 impl Event {
     /// Encodes the event in a function's format, decompressed unless the function learns how the data is compressed.
     /// `is_typed` says whether it is for a typed subscription.
     ///
     /// # Errors
-    /// When the data has to be decompressed and cannot be.
-    pub fn encode_for(&self, function: &Function, is_typed: bool) -> Result<Encoded, NotReadable> {
+    /// When the data has to be decompressed and cannot be, or does not fit the format.
+    pub fn encode_for(
+        &self,
+        function: &Function,
+        is_typed: bool,
+        account: &AwsAccount,
+    ) -> Result<Encoded, Unencodable> {
         let event = match function.takes_compressed_data() {
             true => Cow::Borrowed(self),
             false => self.plain(),
@@ -35,75 +61,83 @@ impl Event {
         if let Some(compression) = &event.attributes.compression
             && !function.takes_compressed_data()
         {
-            return Err(NotReadable(compression.coding.as_str().to_owned()));
+            return Err(Unencodable::Compressed(
+                compression.coding.as_str().to_owned(),
+            ));
         }
         let format = function.event_format();
-        Ok(match is_typed {
-            true => event.encode_typed(format),
-            false => event.encode(format),
-        })
+        match is_typed {
+            true => event.encode_typed(format, account),
+            false => event.encode(format, account),
+        }
+    }
+
+    /// Encodes the event for a typed subscription: the envelope of Event Gateway's last versions is CloudEvents 0.1.
+    pub(super) fn encode_typed(
+        &self,
+        format: EventFormat,
+        account: &AwsAccount,
+    ) -> Result<Encoded, Unencodable> {
+        match format {
+            EventFormat::Envelope => Ok(Encoded::envelope(self.to_version_01(), STRUCTURED_TYPE)),
+            _ => self.encode(format, account),
+        }
+    }
+
+    /// Encodes the event as a CloudEvent in binary mode.
+    pub fn encode_binary(&self) -> Encoded {
+        self.encode_data(self.to_binary_headers())
     }
 
     /// Encodes the event in a function's format. `Raw` is its data alone. An event does not have the method, path and headers of
     /// a request; callers that have them add them.
-    pub fn encode(&self, format: EventFormat) -> Encoded {
-        let (payload, content_type, headers) = match format {
-            EventFormat::Envelope => (self.to_envelope(), "application/json", Vec::new()),
+    pub(super) fn encode(
+        &self,
+        format: EventFormat,
+        account: &AwsAccount,
+    ) -> Result<Encoded, Unencodable> {
+        let json = |payload| Encoded::new(payload, "application/json");
+        let request = |format: Format| json(format.encode(&Request::of_event(self, account)));
+        Ok(match format {
+            EventFormat::Envelope => Encoded::envelope(self.to_envelope(), "application/json"),
             EventFormat::CloudeventsStructured => {
-                (self.to_structured(), STRUCTURED_TYPE, Vec::new())
+                Encoded::new(self.to_structured(), STRUCTURED_TYPE)
             }
-            EventFormat::CloudeventsBinary => (
-                self.data.bare_bytes(&self.data_type),
-                self.data_type.as_str(),
-                self.to_binary_headers(),
-            ),
-            EventFormat::Raw => (
-                self.data.bare_bytes(&self.data_type),
-                self.data_type.as_str(),
-                Vec::new(),
-            ),
-            EventFormat::ApigatewayV2 => {
-                let payload = apigateway_v2::encode(&Request::of_event(self));
-                (payload, "application/json", Vec::new())
-            }
-        };
+            EventFormat::CloudeventsBinary => self.encode_binary(),
+            EventFormat::Raw => self.encode_data(Vec::new()),
+            EventFormat::ApigatewayV1 => request(Format::ApigatewayV1),
+            EventFormat::ApigatewayV2 => request(Format::ApigatewayV2),
+            EventFormat::Alb => request(Format::Alb),
+            EventFormat::AlbMultiValue => request(Format::AlbMultiValue),
+            EventFormat::Eventbridge => json(eventbridge::encode(self, account)),
+            EventFormat::S3 => json(s3::encode(self, account)?),
+            EventFormat::Sns => json(sns::encode(self, account)),
+        })
+    }
+
+    /// The data as the payload, with these headers and that of its compression.
+    fn encode_data(&self, headers: Vec<(String, String)>) -> Encoded {
+        let mut encoded = Encoded::new(self.data.bare_bytes(&self.data_type), &self.data_type);
         let headers = headers.into_iter();
         let headers = headers.map(|(name, value)| (name, Bytes::from(value)));
-        let content_encoding = match format {
-            EventFormat::CloudeventsBinary | EventFormat::Raw => self.content_encoding(),
-            _ => None,
-        };
-        let headers = headers.chain(content_encoding).collect();
-        Encoded {
-            payload,
-            content_type: content_type.to_owned(),
-            call: Call {
-                headers,
-                answer: match format {
-                    EventFormat::Envelope => AnswerRule::Envelope,
-                    _ => AnswerRule::Success,
-                },
-                ..Call::default()
-            },
-        }
+        encoded.call.headers = headers.chain(self.content_encoding()).collect();
+        encoded
     }
 }
 
-impl Event {
-    /// Encodes the event in a function's format, for a typed subscription: the envelope of Event Gateway's last versions is
-    /// CloudEvents 0.1.
-    pub fn encode_typed(&self, format: EventFormat) -> Encoded {
-        match format {
-            EventFormat::Envelope => Encoded {
-                payload: self.to_version_01(),
-                content_type: STRUCTURED_TYPE.to_owned(),
-                call: Call {
-                    answer: AnswerRule::Envelope,
-                    ..Call::default()
-                },
-            },
-            _ => self.encode(format),
+impl Encoded {
+    fn new(payload: Bytes, content_type: &str) -> Self {
+        Self {
+            payload,
+            content_type: content_type.to_owned(),
+            call: Call::default(),
         }
+    }
+
+    fn envelope(payload: Bytes, content_type: &str) -> Self {
+        let mut encoded = Self::new(payload, content_type);
+        encoded.call.answer = AnswerRule::Envelope;
+        encoded
     }
 }
 
@@ -118,7 +152,7 @@ mod tests {
             id: "i".into(),
             ..Event::new("a.b", "/p", data, "application/json; charset=utf-8", 0)
         };
-        let encoded = event.encode(format);
+        let encoded = event.encode(format, AwsAccount::example()).unwrap();
         assert_eq!(encoded.payload, payload);
         assert_eq!(encoded.content_type, content_type);
         assert!(encoded.call.is_well_formed());
@@ -202,7 +236,9 @@ mod tests {
             (process("stdio"), "cloudevents-binary", false),
         ] {
             let function = function(provider, format);
-            let encoded = event.encode_for(&function, false).unwrap();
+            let encoded = event
+                .encode_for(&function, false, AwsAccount::example())
+                .unwrap();
             let headers = &encoded.call.headers;
             let has_encoding = headers.contains(&("content-encoding".into(), "gzip".into()));
             assert_eq!(has_encoding, is_as_sent, "{function:?}");
@@ -224,11 +260,13 @@ mod tests {
                 });
             let mut unreadable = event.clone();
             unreadable.attributes.compression = compression;
-            let encoded = unreadable.encode_for(&function, false);
+            let encoded = unreadable.encode_for(&function, false, AwsAccount::example());
             assert_eq!(encoded.is_ok(), is_as_sent, "{function:?}");
         }
         let lambda = function(process("lambda"), "apigateway-v2");
-        let encoded = event.encode_for(&lambda, false).unwrap();
+        let encoded = event
+            .encode_for(&lambda, false, AwsAccount::example())
+            .unwrap();
         let payload: serde_json::Value = serde_json::from_slice(&encoded.payload).unwrap();
         assert_eq!(payload["headers"]["content-encoding"], "gzip");
         assert_eq!(payload["isBase64Encoded"], true);

@@ -2,17 +2,100 @@
 //! Each format is one file, which encodes requests and decodes answers; what they have in common is here.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::Event;
+use super::{AwsAccount, Event};
 
+mod alb;
 mod answer;
-pub mod apigateway_v2;
+mod apigateway_v1;
+mod apigateway_v2;
+mod fields;
+mod stream;
 
 pub use answer::{Answer, Malformed};
+pub use stream::HeadReader;
+
+/// What AWS puts where an API has no route or no stage.
+const DEFAULT: &str = "$default";
+
+/// One of the formats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Format {
+    /// Payload format 1.0.
+    ApigatewayV1,
+    /// Payload format 2.0.
+    ApigatewayV2,
+    /// A load balancer, with the last value of each header and parameter.
+    Alb,
+    /// A load balancer, with all values.
+    AlbMultiValue,
+}
+
+impl Format {
+    /// Writes a request as the payload of a function.
+    pub fn encode(self, request: &Request<'_>) -> Bytes {
+        match self {
+            Self::ApigatewayV1 => apigateway_v1::encode(request),
+            Self::ApigatewayV2 => apigateway_v2::encode(request),
+            Self::Alb | Self::AlbMultiValue => alb::encode(request, self == Self::AlbMultiValue),
+        }
+    }
+
+    /// Reads the complete answer of a function, whose media type is `content_type`.
+    ///
+    /// # Errors
+    /// When it is no response of this format.
+    pub fn decode(self, answer: &Bytes, content_type: Option<&str>) -> Result<Answer, Malformed> {
+        match self {
+            Self::ApigatewayV1 => apigateway_v1::decode(answer),
+            Self::ApigatewayV2 => apigateway_v2::decode(answer, content_type),
+            Self::Alb | Self::AlbMultiValue => alb::decode(answer, self == Self::AlbMultiValue),
+        }
+    }
+}
+
+/// The stage of an API.
+#[derive(Debug, Clone)]
+pub struct Stage<'a> {
+    name: &'a str,
+    variables: BTreeMap<&'a str, &'a str>,
+}
+
+impl<'a> Stage<'a> {
+    /// Reads `stage` and `stageVariables.NAME` of a subscription's metadata.
+    pub fn of_metadata(metadata: &'a BTreeMap<String, String>) -> Self {
+        let variables = metadata.iter().filter_map(|(key, value)| {
+            Some((key.strip_prefix("stageVariables.")?, value.as_str()))
+        });
+        Self {
+            name: metadata.get("stage").map_or(DEFAULT, String::as_str),
+            variables: variables.collect(),
+        }
+    }
+}
+
+impl Default for Stage<'_> {
+    fn default() -> Self {
+        Self {
+            name: DEFAULT,
+            variables: BTreeMap::new(),
+        }
+    }
+}
+
+/// The authenticated caller of a function URL.
+#[derive(Debug, Clone)]
+pub struct IamCaller {
+    /// The id of the access key; empty for a token.
+    pub access_key: String,
+    /// The user.
+    pub user_id: String,
+}
 
 /// A request as these formats describe it.
 #[derive(Debug, Clone)]
@@ -33,7 +116,7 @@ pub struct Request<'a> {
     pub query_parameters: Vec<(String, Vec<String>)>,
     /// The subscribed path that it matched, such as `/users/:id`; `None` where no path was matched.
     pub route: Option<&'a str>,
-    /// The decoded parameters of the path.
+    /// The parameters of the path: decoded for format 2.0, else as they were sent.
     pub path_parameters: Vec<(String, String)>,
     /// Its headers by name in lower case; names may repeat.
     pub headers: Vec<(String, Bytes)>,
@@ -43,13 +126,19 @@ pub struct Request<'a> {
     pub received_at_ms: u64,
     /// The answer of the authorizer, a JSON object.
     pub authorization: Option<&'a Value>,
+    /// The caller of a function URL that requires one.
+    pub caller: Option<&'a IamCaller>,
+    /// The account of the function.
+    pub account: &'a AwsAccount,
+    /// The stage.
+    pub stage: Stage<'a>,
     /// The body as it was sent.
     pub body: Bytes,
 }
 
 impl<'a> Request<'a> {
     /// The request for an event that is not a request itself: a CloudEvent in binary mode.
-    pub fn of_event(event: &'a Event) -> Self {
+    pub fn of_event(event: &'a Event, account: &'a AwsAccount) -> Self {
         let headers = event.to_binary_headers().into_iter();
         let mut headers: Vec<_> = headers
             .map(|(name, value)| (name, Bytes::from(value)))
@@ -73,6 +162,9 @@ impl<'a> Request<'a> {
             source_ip: Ipv4Addr::LOCALHOST.into(),
             received_at_ms: event.received_at_ms,
             authorization: None,
+            caller: None,
+            account,
+            stage: Stage::default(),
             body: event.data.bare_bytes(&event.data_type),
         }
     }
@@ -85,3 +177,6 @@ impl<'a> Request<'a> {
         joined.map(Cow::into_owned)
     }
 }
+
+#[cfg(test)]
+mod tests;

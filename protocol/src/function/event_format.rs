@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{Contract, Function, Provider};
+use crate::event::lambda_proxy::Format;
 
 /// The form in which a function gets events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -19,15 +20,45 @@ pub enum EventFormat {
     Raw,
     /// The event of AWS's HTTP APIs and function URLs (payload format 2.0): a request with its headers and its exact body, as one JSON object.
     ApigatewayV2,
+    /// Event and response of AWS REST APIs (payload format 1.0).
+    ApigatewayV1,
+    /// Event and response of AWS Application Load Balancers.
+    Alb,
+    /// Event and response of AWS Application Load Balancers with multi-value headers.
+    AlbMultiValue,
+    /// Event of Amazon EventBridge, with the data as its detail.
+    Eventbridge,
+    /// Notification of Amazon S3 about the object that the data names.
+    S3,
+    /// Notification of Amazon SNS, with the data as its message.
+    Sns,
+}
+
+impl EventFormat {
+    /// The format of requests and responses, if this is one of AWS's gateways.
+    pub fn lambda_proxy(self) -> Option<Format> {
+        match self {
+            Self::ApigatewayV1 => Some(Format::ApigatewayV1),
+            Self::ApigatewayV2 => Some(Format::ApigatewayV2),
+            Self::Alb => Some(Format::Alb),
+            Self::AlbMultiValue => Some(Format::AlbMultiValue),
+            Self::Envelope
+            | Self::CloudeventsBinary
+            | Self::CloudeventsStructured
+            | Self::Raw
+            | Self::Eventbridge
+            | Self::S3
+            | Self::Sns => None,
+        }
+    }
 }
 
 impl Function {
     /// Whether it learns how data is compressed, and so gets it as it was sent; other functions get it decompressed.
     pub fn takes_compressed_data(&self) -> bool {
         match self.event_format() {
-            EventFormat::Envelope | EventFormat::CloudeventsStructured => false,
             EventFormat::CloudeventsBinary | EventFormat::Raw => self.gets_headers(),
-            EventFormat::ApigatewayV2 => true,
+            format => format.lambda_proxy().is_some(),
         }
     }
 

@@ -152,7 +152,7 @@ impl Function {
         }
         if self.event_format == Some(EventFormat::CloudeventsBinary) {
             return Err(Invalid(
-                "eventFormat is \"cloudevents-binary\", expected \"envelope\", \"cloudevents-structured\", \"raw\" or \"apigateway-v2\": \
+                "eventFormat is \"cloudevents-binary\", expected \"envelope\", \"cloudevents-structured\", \"raw\" or a format of AWS such as \"apigateway-v2\": \
                  a function of the lambda contract gets no headers"
                     .into(),
             ));
@@ -175,7 +175,9 @@ impl Function {
             check_range("limits.timeoutMs", limits.timeout_ms, 1, 86_400_000)?;
             check_range("limits.concurrency", limits.concurrency, 1, 10_000)?;
             check_range("limits.bodyBytes", limits.body_bytes, 1, 1_073_741_824)?;
-            check_calls(limits.rate.as_ref(), limits.concurrent).map_err(Invalid)?;
+            check_calls(limits.rate.as_ref(), None).map_err(Invalid)?;
+            // With 0, all calls are refused.
+            check_range("limits.concurrent", limits.concurrent, 0, 1_000_000)?;
             if let Some(cpus) = limits.cpus.filter(|cpus| !(0.01..=1024.0).contains(cpus)) {
                 return Err(Invalid(format!(
                     "limits.cpus is {cpus}, expected 0.01 to 1024"
@@ -409,6 +411,9 @@ fn check_container(provider: &ContainerProvider) -> Result<(), Invalid> {
         return Err(Invalid(format!(
             "provider.image is \"{image}\", expected an image reference"
         )));
+    }
+    if let Some(package) = &provider.package {
+        package.check(provider)?;
     }
     if provider.port == Some(0) {
         return Err(Invalid("provider.port is 0, expected 1 to 65535".into()));

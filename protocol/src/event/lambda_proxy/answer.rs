@@ -72,11 +72,26 @@ impl Answer {
         })
     }
 
+    /// Adds the media type for a body whose function named none.
+    pub(super) fn with_default_type(mut self, content_type: &str) -> Self {
+        if !self.body.is_empty() && !self.has_header("content-type") {
+            let header = ("content-type".to_owned(), content_type.to_owned());
+            self.headers.push(header);
+        }
+        self
+    }
+
     /// Whether it has a header, by its name in lower case.
     pub fn has_header(&self, name: &str) -> bool {
         let mut names = self.headers.iter().map(|(known, _)| known);
         names.any(|known| known.eq_ignore_ascii_case(name))
     }
+}
+
+/// Reads an answer that must be a JSON object.
+pub(super) fn read_members(json: &[u8]) -> Result<Members<'_>, Malformed> {
+    serde_json::from_slice(json)
+        .map_err(|_| Malformed("the answer is not a JSON object".to_owned()))
 }
 
 fn status(value: Option<&RawValue>) -> Result<u16, Malformed> {

@@ -1,5 +1,6 @@
 use super::super::{Mode, read_structured};
 use super::*;
+use crate::event::AwsAccount;
 use crate::function::EventFormat;
 
 const NOW_MS: u64 = 1_700_000_000_000;
@@ -61,7 +62,7 @@ fn version_01_event_converts_to_other_formats() {
     let envelope =
         r#"{"event":"a","id":"7","receivedAt":1700000000000,"data":"hi","dataType":"text/plain"}"#;
     assert_eq!(event.to_envelope(), envelope);
-    let binary = event.encode(EventFormat::CloudeventsBinary);
+    let binary = event.encode_binary();
     assert_eq!(
         (binary.payload.as_ref(), binary.content_type.as_str()),
         (&b"hi"[..], "text/plain")
@@ -75,11 +76,12 @@ fn version_01_event_converts_to_other_formats() {
         !headers.iter().any(|(name, _)| name == "ce-o"),
         "{headers:?}"
     );
-    let typed = event.encode_typed(EventFormat::Envelope);
+    let account = AwsAccount::example();
+    let typed = event.encode_typed(EventFormat::Envelope, account).unwrap();
     assert_eq!(typed.content_type, "application/cloudevents+json");
     assert_eq!(
-        event.encode_typed(EventFormat::Raw),
-        event.encode(EventFormat::Raw)
+        event.encode_typed(EventFormat::Raw, account),
+        event.encode(EventFormat::Raw, account)
     );
 }
 

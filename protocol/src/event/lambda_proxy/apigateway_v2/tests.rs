@@ -5,7 +5,10 @@ use std::net::Ipv4Addr;
 use serde_json::json;
 
 use super::*;
-use crate::event::{Event, Payload as Data};
+use crate::event::lambda_proxy::Stage;
+use crate::event::{AwsAccount, Event, Payload as Data};
+
+const STREAM_TYPE: &str = "application/vnd.awslambda.http-integration-response";
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, Bytes)> {
     let pairs = pairs.iter();
@@ -29,6 +32,9 @@ fn request<'a>(headers: &[(&str, &str)], body: &'static [u8]) -> Request<'a> {
         source_ip: Ipv4Addr::new(192, 0, 2, 1).into(),
         received_at_ms: 1_583_348_638_390,
         authorization: None,
+        caller: None,
+        account: AwsAccount::example(),
+        stage: Stage::default(),
         body: Bytes::from_static(body),
     }
 }
@@ -176,7 +182,7 @@ fn routes_are_written_as_api_gateway_writes_them() {
         ("[::1]:4000", "::1"),
         ("", ""),
     ] {
-        assert_eq!(host_name(host), expected);
+        assert_eq!(fields::domain(host).0, expected);
     }
 }
 
@@ -185,7 +191,7 @@ fn non_request_event_is_sent_as_binary_cloudevent() {
     let data = Data::Json(Bytes::from_static(b"{\"n\":1.0}"));
     let mut event = Event::new("user.created", "/users", data, "application/json", 1);
     event.id = "e1".into();
-    let payload = encoded(&Request::of_event(&event));
+    let payload = encoded(&Request::of_event(&event, AwsAccount::example()));
     assert_eq!(payload["requestContext"]["http"]["method"], "POST");
     assert_eq!(payload["rawPath"], "/");
     assert_eq!(payload["body"], "{\"n\":1.0}");

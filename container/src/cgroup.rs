@@ -49,6 +49,14 @@ impl Cgroup {
         dirs.iter().all(|dir| dir.to_string_lossy().contains(part))
     }
 
+    /// The file with the most bytes of memory that were in use. With cgroup v2 it exists since Linux 5.19.
+    pub fn memory_peak_file(&self) -> PathBuf {
+        self.file(match self {
+            Self::V1(_) => "memory.max_usage_in_bytes",
+            Self::V2(_) => "memory.peak",
+        })
+    }
+
     /// Stops all processes, and waits until they have stopped.
     ///
     /// # Errors

@@ -17,6 +17,8 @@ pub(crate) mod lambda;
 pub(crate) mod ready;
 #[cfg(any(feature = "docker", feature = "process"))]
 pub(crate) mod stdio;
+#[cfg(any(feature = "docker", feature = "process"))]
+mod stop_notice;
 
 #[cfg(any(feature = "docker", feature = "process"))]
 pub(crate) use exit::InstanceExit;

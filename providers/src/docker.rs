@@ -9,6 +9,7 @@ pub(crate) mod credentials;
 mod diagnostics;
 mod discovery;
 pub(crate) mod engine;
+mod extensions;
 mod freeze;
 mod guard;
 pub(crate) mod image;
@@ -69,6 +70,7 @@ struct Shared {
     engine_location: EngineLocation,
     instances: Instances,
     spares: Spares,
+    extension_names: extensions::ExtensionNames,
     watchers: Watchers,
 }
 
@@ -84,6 +86,7 @@ impl Docker {
             engine_location: EngineLocation::default(),
             instances: Instances::default(),
             spares: Spares::default(),
+            extension_names: extensions::ExtensionNames::default(),
             watchers: Watchers::default(),
             setup,
         };
@@ -172,6 +175,7 @@ impl Launch for Docker {
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
+        lambda::shut_down_extensions(self, id).await;
         // From here on its exit is expected, so the watcher does not report it. `up` keeps its secret files until it has exited.
         let up = self.shared.instances.remove(id);
         if let Some(up) = &up {

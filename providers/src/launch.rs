@@ -200,6 +200,11 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Closes idle connections to the instance, before it is frozen. The keep-alive timer of a thawed server has expired, and would
     /// close one just as the next request arrives on it.
     fn close_idle_connections(&self) {}
+
+    /// Whether it is known to work although no invocation runs, as Lambda extensions do. It is not frozen then.
+    fn is_working(&self) -> bool {
+        false
+    }
 }
 
 /// A remote provider: it has no instances to start.

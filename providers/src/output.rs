@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
-pub(crate) use self::instance_log::InstanceLog;
+pub(crate) use self::instance_log::{InstanceLog, LineObserver};
 #[cfg(any(feature = "docker", feature = "process"))]
 pub(crate) use self::pipes::read_pipes;
 pub(crate) use self::running::{OwnedRun, RunningInvocations, now_us};
@@ -35,7 +35,8 @@ pub struct Line {
     pub at_ms: u64,
     /// The node's name.
     pub node: String,
-    /// `stdout` or `stderr`; `hearth` for a message of the node itself, such as why an instance ended.
+    /// `stdout` or `stderr`; `hearth` for a message of the node itself, such as why an instance ended. The `lambda` contract adds
+    /// `platform` and `extension`.
     pub stream: String,
     /// The instance that wrote it.
     pub instance: String,

@@ -14,10 +14,12 @@ pub fn resolv_conf() -> Option<String> {
     texts.find_map(|text| with_reachable_servers(&text))
 }
 
+/// Lambda extensions listen for telemetry at `sandbox.localdomain`.
 pub(crate) fn hosts(hostname: &str, address: Option<Ipv4Addr>) -> String {
     let address = address.unwrap_or(Ipv4Addr::LOCALHOST);
     format!(
-        "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{hostname}\n"
+        "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{hostname}\n\
+         127.0.0.1\tsandbox.localdomain sandbox\n"
     )
 }
 

@@ -46,6 +46,9 @@ const CLIENT_CONTEXT_LEN_MAX: usize = 3583;
 /// The ARN that a client called, passed to a function of Lambda's contract if it is not the function's own.
 const INVOKED_ARN: &str = "lambda-runtime-invoked-function-arn";
 
+/// The caller's trace in the form of X-Ray, passed to a function of Lambda's contract.
+const TRACE_ID: &str = "x-amzn-trace-id";
+
 /// The error of a function that failed without reporting an error itself.
 const UNHANDLED: HeaderValue = HeaderValue::from_static("Unhandled");
 
@@ -274,8 +277,18 @@ pub(super) fn request(
     // Functions that are called by HTTP get the attributes of the invocation, which a `Call` would replace.
     let call = (function.contract() == Some(Contract::Lambda)).then(|| {
         let invoked = invoked_by_alias(shared, named);
+        let trace = fields.get(TRACE_ID).map(|value| {
+            (
+                TRACE_ID.to_owned(),
+                Bytes::copy_from_slice(value.as_bytes()),
+            )
+        });
         Arc::new(Call {
-            headers: client_context.into_iter().chain(invoked).collect(),
+            headers: client_context
+                .into_iter()
+                .chain(invoked)
+                .chain(trace)
+                .collect(),
             answer: AnswerRule::Whole,
             ..Call::default()
         })

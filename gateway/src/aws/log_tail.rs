@@ -26,10 +26,21 @@ const BYTES_MAX: usize = 4 * 1024;
 /// A function that keeps writing is waited for at most this many times `lambda.log_wait`.
 const WAITS_MAX: u32 = 10;
 
+/// The lines of one request.
+#[derive(Default)]
+struct Tail {
+    text: Vec<u8>,
+    /// The length of the lines `END` and `REPORT`, which stay last if output arrives after them.
+    closing_len: usize,
+    awaits_report: bool,
+}
+
 #[derive(Deserialize)]
 struct Line<'a> {
     #[serde(borrow)]
     text: Cow<'a, str>,
+    #[serde(default, borrow)]
+    stream: Cow<'a, str>,
     #[serde(default, borrow)]
     invocations: Vec<Cow<'a, str>>,
 }
@@ -56,30 +67,44 @@ pub(super) async fn read(shared: &Shared, context: &Context, function: &Function
     let wait = shared.lambda.log_wait;
     let lines = shared.node.output(&context.space, function, true);
     let mut lines = lines.await;
-    let (started_at, mut tail) = (Instant::now(), Vec::new());
+    let (started_at, mut tail) = (Instant::now(), Tail::default());
     loop {
-        let deadline = (Instant::now() + wait).min(started_at + wait * WAITS_MAX);
+        let latest = started_at + wait * WAITS_MAX;
+        let deadline = if tail.awaits_report {
+            latest
+        } else {
+            latest.min(Instant::now() + wait)
+        };
         match timeout_at(deadline, lines.next()).await {
             Ok(Some(Ok(chunk))) => append_request_lines(&mut tail, &chunk, &context.id),
             Ok(Some(Err(_)) | None) | Err(_) => break,
         }
     }
-    STANDARD.encode(tail)
+    STANDARD.encode(tail.text)
 }
 
 /// Appends those lines that belong to a request.
-fn append_request_lines(tail: &mut Vec<u8>, lines: &[u8], id: &InvocationId) {
+fn append_request_lines(tail: &mut Tail, lines: &[u8], id: &InvocationId) {
     for line in lines.split(|byte| *byte == b'\n') {
         let Ok(line) = serde_json::from_slice::<Line<'_>>(line) else {
             continue;
         };
         if line.invocations.iter().any(|entry| entry == id.as_str()) {
-            tail.extend_from_slice(line.text.as_bytes());
-            tail.push(b'\n');
+            let is_platform = line.stream == "platform";
+            let mut at = tail.text.len();
+            if is_platform && !line.text.starts_with("START") {
+                tail.closing_len += line.text.len() + 1;
+            } else {
+                at = at.saturating_sub(tail.closing_len);
+            }
+            if is_platform {
+                tail.awaits_report = !line.text.starts_with("REPORT");
+            }
+            tail.text.splice(at..at, line.text.bytes().chain(*b"\n"));
         }
     }
-    let excess = tail.len().saturating_sub(BYTES_MAX);
-    tail.drain(..excess);
+    let excess = tail.text.len().saturating_sub(BYTES_MAX);
+    tail.text.drain(..excess);
 }
 
 #[cfg(test)]
@@ -89,16 +114,16 @@ mod tests {
     #[test]
     fn log_tail_keeps_last_lines_of_request() {
         let id: InvocationId = "a".parse().unwrap();
-        let mut tail = Vec::new();
+        let mut tail = Tail::default();
         let lines = b"{\"text\":\"one\",\"invocations\":[\"a\"]}\n{\"text\":\"x\",\"invocations\":[\"b\"]}\n{\"text\":\"of the node\"}\nbroken\n{\"text\":\"\\\"two\\\"\",\"invocations\":[\"b\",\"a\"]}\n";
         append_request_lines(&mut tail, lines, &id);
-        assert_eq!(tail, b"one\n\"two\"\n");
+        assert_eq!(tail.text, b"one\n\"two\"\n");
         let long = format!(
             "{{\"text\":\"{}\",\"invocations\":[\"a\"]}}\n",
             "y".repeat(BYTES_MAX)
         );
         append_request_lines(&mut tail, long.as_bytes(), &id);
-        assert_eq!(tail.len(), BYTES_MAX);
-        assert!(tail.ends_with(b"y\n"));
+        assert_eq!(tail.text.len(), BYTES_MAX);
+        assert!(tail.text.ends_with(b"y\n"));
     }
 }

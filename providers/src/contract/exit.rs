@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::stop_notice::StopNotice;
 use crate::Error;
 use crate::output::now_us;
 
@@ -13,6 +14,7 @@ use crate::output::now_us;
 pub(crate) struct InstanceExit {
     cause: OnceLock<Cause>,
     recorded: Notify,
+    pub(crate) stop_notice: StopNotice,
 }
 
 #[derive(Debug)]

@@ -7,15 +7,20 @@
 //! Sources of the protocol: "Using the Lambda runtime API" and "Custom runtimes" of AWS's developer guide; for statuses and error
 //! types that these leave open, AWS's own emulator (`aws/aws-lambda-runtime-interface-emulator`).
 
+mod access;
 mod connection;
 mod environment;
+mod extensions;
 mod function_error;
+mod lifecycle;
 mod next;
+mod report;
 mod request;
 mod server;
 mod shared;
 mod state;
 mod stream;
+mod telemetry;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +33,11 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
+pub(crate) use self::access::InstanceAccess;
+#[cfg(feature = "docker")]
+pub(crate) use self::extensions::{EXTENSIONS_MAX, ExtensionProcess};
 use self::next::NextHead;
+use self::report::{Report, Status};
 pub(crate) use self::server::Server;
 use self::shared::{Answer, Link, NextRequest, Shared};
 use super::InstanceExit;
@@ -52,8 +61,8 @@ pub struct Lambda {
 #[derive(Debug)]
 pub(crate) struct LambdaInstance {
     instance: Arc<Instance>,
-    /// Stops the server when it is dropped.
-    _closes: DropGuard,
+    /// Stops the server when it is dropped. With extensions, the server runs until the instance exits: they still get `SHUTDOWN`.
+    _closes: Option<DropGuard>,
 }
 
 /// What an instance shares with streamed answers, which outlive their call.
@@ -103,6 +112,13 @@ impl Lambda {
 
 impl LambdaInstance {
     fn new(instance: Arc<Instance>, closes: DropGuard) -> Self {
+        let closes = if instance.shared.extensions.is_used() {
+            instance.end.stop_notice.require();
+            closes.disarm();
+            None
+        } else {
+            Some(closes)
+        };
         Self {
             instance,
             _closes: closes,
@@ -125,6 +141,22 @@ impl Instance {
             shared,
             running,
             end,
+        }
+    }
+
+    /// Waits until the extensions have finished the invocation before.
+    async fn wait_for_extensions(&self, deadline: Instant) -> Result<(), Error> {
+        let shared = &self.shared;
+        let idle = shared
+            .closed
+            .run_until_cancelled(shared.extensions.wait_until_idle());
+        let idle = tokio::time::timeout_at(deadline, idle).await;
+        match shared.extension_failure.get() {
+            Some(why) => Err(self.unreachable(why)),
+            None if idle.is_err() => {
+                Err(self.unreachable("its extensions still work on an earlier invocation"))
+            }
+            None => Ok(()),
         }
     }
 
@@ -166,14 +198,9 @@ impl Instance {
     async fn send_invocation(
         &self,
         link: &Link,
-        id: &InvocationId,
-        invocation: &Invocation,
-        bounds: Bounds,
+        mut head: Vec<u8>,
+        mut payload: &[u8],
     ) -> Result<(), Error> {
-        let payload = &invocation.payload;
-        let mut head = Vec::with_capacity(1024);
-        self.head.write(id, invocation, bounds.until, &mut head);
-        let mut payload: &[u8] = payload;
         if payload.len() <= COPY_BYTES_MAX {
             head.extend_from_slice(payload);
             payload = &[];
@@ -217,10 +244,27 @@ impl Instance {
             shared: &self.shared,
             id: self.shared.begin(&invocation.id, pending),
         };
-        self.send_invocation(link, &sent.id, invocation, bounds)
+        let mut head = Vec::with_capacity(1024);
+        let trace_id = self
+            .head
+            .write(&sent.id, invocation, bounds.until, &mut head);
+        let mut report = Report::start(&self.shared, &sent.id, &trace_id, bounds.until);
+        if self.shared.extensions.is_used() {
+            let event = self
+                .head
+                .invoke_event(&sent.id, invocation, bounds.until, &trace_id);
+            self.shared.extensions.send_invoke(&event, bounds.until);
+        }
+        self.send_invocation(link, head, &invocation.payload)
             .await?;
         let Ok(answer) = answered.await else {
             return Err(self.classify_lost_call("its instance is gone").await);
+        };
+        (report.status, report.produced_bytes) = match &answer {
+            Answer::Whole { body, .. } => (Status::Success, body.len()),
+            // Until its end has arrived.
+            Answer::Stream(_) => (Status::Failure, 0),
+            Answer::Failed(_) | Answer::TooLarge | Answer::Malformed(_) => (Status::Error, 0),
         };
         match answer {
             Answer::Whole { content_type, body } => {
@@ -231,7 +275,7 @@ impl Instance {
                 let content_type = streaming.content_type.take();
                 let content_type = content_type.unwrap_or_else(|| STREAM_TYPE.to_owned());
                 let run = run.into_owned(&self.running);
-                let body = streaming.into_body(self, bounds, run);
+                let body = streaming.into_body(self, bounds, run, report);
                 Ok(reply(content_type, Body::Stream(body)))
             }
             Answer::Failed(error) => error.into_reply(rule),
@@ -257,6 +301,9 @@ impl Instance {
 impl Invoke for LambdaInstance {
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         let deadline = Instant::from_std(invocation.deadline.instant());
+        if self.instance.shared.extensions.is_used() {
+            Box::pin(self.instance.wait_for_extensions(deadline)).await?;
+        }
         let link = self.instance.wait_for_next(deadline).await?;
         let began = Instant::now();
         let until = deadline.min(began + function.limits().timeout);
@@ -269,6 +316,11 @@ impl Invoke for LambdaInstance {
             Ok(outcome) => outcome,
             Err(_) => Err(timeout_error(bounds.limit)),
         }
+    }
+
+    fn is_working(&self) -> bool {
+        let shared = &self.instance.shared;
+        shared.extensions.working().is_some() || shared.telemetry.has_undelivered()
     }
 }
 

@@ -48,7 +48,9 @@ impl Run {
         let consume = |stream, piece: &[u8]| {
             match stream {
                 Stream::Stdout => self.stdout(piece)?,
-                Stream::Stderr | Stream::Hearth => self.stderr(piece),
+                Stream::Stderr | Stream::Hearth | Stream::Platform | Stream::Extension => {
+                    self.stderr(piece)
+                }
             }
             Ok(())
         };

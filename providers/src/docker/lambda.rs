@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use container::Cgroup;
 use protocol::{InstanceId, Phases};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -10,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 use super::launch::{
     ContainerNetwork, Created, NotRunning, address, check_running, inspect, wait_for_exit,
 };
-use super::{Docker, logs};
+use super::{Docker, extensions, logs};
 use crate::containers::firewall::FirewallRule;
 use crate::containers::{micros, start_failed};
 use crate::contract::InstanceExit;
 use crate::contract::exit::BROKEN_RUNTIME;
-use crate::contract::lambda::Server;
+use crate::contract::lambda::{InstanceAccess, Server};
 use crate::output::RunningInvocations;
 use crate::{Error, LaunchSpec, Launched};
 
@@ -87,6 +88,19 @@ pub(super) async fn start(
     })
 }
 
+/// Lets the extensions of an instance finish, if it has any.
+pub(super) async fn shut_down_extensions(docker: &Docker, id: &InstanceId) {
+    let instances = &docker.shared.instances;
+    if let Some(end) = instances
+        .end(id)
+        .filter(|end| end.stop_notice.is_required())
+        && let Ok(freezer) = instances.freezer(id)
+        && freezer.thaw(&docker.shared.engine, id).await.is_ok()
+    {
+        end.stop_notice.give().await;
+    }
+}
+
 /// Removes an instance whose runtime broke the protocol; the engine then reports its exit.
 async fn remove_when_broken(
     docker: Docker,
@@ -118,7 +132,19 @@ async fn wait_until_ready(
     }
     let address = address(&inspected, NO_PORT)?.ip();
     docker.shared.instances.set_address(id, address);
+    if let Some(log) = docker.shared.instances.log(id) {
+        let pid = inspected.state.as_ref().and_then(|state| state.pid);
+        let cgroup = pid.and_then(|pid| Cgroup::of_process(pid.try_into().ok()?).ok());
+        // In another PID namespace, the number means another process.
+        let cgroup = cgroup.filter(|cgroup| cgroup.is_named(id.as_str()));
+        server.attach(InstanceAccess {
+            log,
+            memory_peak_file: cgroup.map(|cgroup| cgroup.memory_peak_file()),
+            pidfd: None,
+        });
+    }
     server.set_instance_address(address);
+    Box::pin(extensions::start(docker, spec.key, id, server)).await?;
     // Ends a little before the deadline, to leave time to read why it failed.
     let until =
         until - (until.saturating_duration_since(Instant::now()) / 8).min(Duration::from_secs(1));
@@ -132,7 +158,7 @@ async fn wait_until_ready(
     let why = match ready.await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(why)) => why,
-        Err(_) => "its runtime did not ask for an invocation in time".to_owned(),
+        Err(_) => server.describe_init_timeout(),
     };
     Err(start_failed(function, &why, &logs::tail(docker, id).await))
 }

@@ -174,6 +174,7 @@ fn body(setup: &Setup, network: &str) -> ContainerCreateBody {
         stop_signal: Some("SIGKILL".into()),
         host_config: Some(HostConfig {
             network_mode: Some(network.to_owned()),
+            extra_hosts: Some(super::extensions::hosts()),
             auto_remove: Some(true),
             init: Some(false),
             readonly_rootfs: Some(true),

@@ -14,7 +14,7 @@ use super::{Native, start_error};
 use crate::callers::InstanceToken;
 use crate::containers::{micros, port, start_failed};
 use crate::contract::exit::BROKEN_RUNTIME;
-use crate::contract::lambda::Server;
+use crate::contract::lambda::{InstanceAccess, Server};
 use crate::contract::ready::{NotReady, ready_until, wait_ready_in};
 use crate::{Error, Invoke, LaunchSpec, Launched};
 
@@ -24,6 +24,7 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
     let StartedProgram {
         started,
         image,
+        package,
         token,
         api,
     } = program::start(native, spec, &mut phases).await?;
@@ -39,13 +40,21 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
         is_adoptable: api.is_none(),
         token: token.as_ref().map(InstanceToken::to_stored),
     };
-    let instance = Instance::new(&started.container, labels, image)?;
+    let instance = Instance::new(&started.container, labels, image, package)?;
     instance.attach(native, function, token);
     if instance.labels.is_adoptable {
         started
             .container
             .save(&instance.labels)
             .map_err(start_error)?;
+    }
+    if let (Some(api), Some(log)) = (&api, instance.log()) {
+        let pidfd = started.container.as_fd().try_clone_to_owned();
+        api.attach(InstanceAccess {
+            log,
+            memory_peak_file: Some(instance.cgroup.memory_peak_file()),
+            pidfd: Some(pidfd.map_err(start_error)?),
+        });
     }
     instance.supervise(native, started.container, started.output)?;
     let kill_on_drop = instance.kill.clone().drop_guard();
@@ -106,7 +115,7 @@ async fn wait_for_runtime(
         biased;
         ready = api.ready() => ready?,
         why = instance.wait_for_exit() => return Err(why),
-        () = tokio::time::sleep_until(until) => return Err("its runtime did not ask for an invocation in time".into()),
+        () = tokio::time::sleep_until(until) => return Err(api.describe_init_timeout()),
     }
     let (broken, end, kill) = (
         api.broken(),

@@ -1,11 +1,11 @@
 //! Adds the lines of one instance to the output of its function: those that it wrote, and those of the node about it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use protocol::{Function, FunctionId, Space};
+use protocol::{Function, FunctionId, InvocationId, Space};
 
 use super::store::Epoch;
-use super::{Entry, Outputs, RunningInvocations, Stream};
+use super::{Entry, Outputs, RunningInvocations, Stream, now_us};
 
 /// The output of a function, opened for one instance. Clones add to the same output.
 #[derive(Debug, Clone)]
@@ -17,6 +17,12 @@ pub(crate) struct InstanceLog {
     instance: String,
     memory_mb: u32,
     running: Arc<RunningInvocations>,
+    pub(super) observer: Arc<OnceLock<Box<dyn LineObserver>>>,
+}
+
+/// Gets each line that an instance writes, also those that are not stored.
+pub(crate) trait LineObserver: Send + Sync + std::fmt::Debug {
+    fn on_line(&self, text: &str);
 }
 
 impl InstanceLog {
@@ -34,7 +40,26 @@ impl InstanceLog {
             instance: instance.to_owned(),
             memory_mb: function.limits().memory_mb,
             running,
+            observer: Arc::default(),
         }
+    }
+
+    /// Sets the observer of this log and its clones. The first one stays.
+    pub(crate) fn observe(&self, observer: Box<dyn LineObserver>) {
+        let _ = self.observer.set(observer);
+    }
+
+    /// A clone that does not share the observer.
+    pub(crate) fn unobserved(&self) -> Self {
+        Self {
+            observer: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    /// Adds a line about the start or the end of an invocation.
+    pub(crate) fn add_platform_line(&self, id: &InvocationId, text: String) {
+        self.add(now_us(), Stream::Platform, vec![id.to_string()], text);
     }
 
     /// Adds a line of the node about something that ended the instance or its run at that time (microseconds since 1970).

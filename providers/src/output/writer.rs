@@ -18,6 +18,10 @@ pub enum Stream {
     Stderr,
     /// The node itself.
     Hearth,
+    /// The lines `START`, `END` and `REPORT` of the `lambda` contract.
+    Platform,
+    /// Either output of a Lambda extension.
+    Extension,
 }
 
 impl Stream {
@@ -27,6 +31,8 @@ impl Stream {
             Self::Stdout => "stdout",
             Self::Stderr => "stderr",
             Self::Hearth => "hearth",
+            Self::Platform => "platform",
+            Self::Extension => "extension",
         }
     }
 }
@@ -38,6 +44,7 @@ pub(crate) struct Writer {
     log: InstanceLog,
     stdout: Partial,
     stderr: Partial,
+    extension: Partial,
     tail: VecDeque<String>,
     tail_bytes: usize,
     window: Window,
@@ -68,10 +75,15 @@ impl Writer {
         instance: &str,
         running: Arc<RunningInvocations>,
     ) -> Self {
+        Self::with_log(InstanceLog::open(outputs, function, instance, running))
+    }
+
+    pub(crate) fn with_log(log: InstanceLog) -> Self {
         Self {
-            log: InstanceLog::open(outputs, function, instance, running),
+            log,
             stdout: Partial::default(),
             stderr: Partial::default(),
+            extension: Partial::default(),
             tail: VecDeque::new(),
             tail_bytes: 0,
             window: Window {
@@ -113,7 +125,7 @@ impl Writer {
 
     /// Ends lines that have no line end; to be called when the instance is gone.
     pub(crate) fn flush(&mut self) {
-        for stream in [Stream::Stdout, Stream::Stderr] {
+        for stream in [Stream::Stdout, Stream::Stderr, Stream::Extension] {
             if !self.partial(stream).text.is_empty() {
                 self.end_line(stream);
             }
@@ -133,7 +145,8 @@ impl Writer {
     fn partial(&mut self, stream: Stream) -> &mut Partial {
         match stream {
             Stream::Stdout => &mut self.stdout,
-            Stream::Stderr | Stream::Hearth => &mut self.stderr,
+            Stream::Stderr | Stream::Hearth | Stream::Platform => &mut self.stderr,
+            Stream::Extension => &mut self.extension,
         }
     }
 
@@ -146,6 +159,9 @@ impl Writer {
         self.append_tail(&text);
         if partial.is_cut {
             text.push_str(" [cut]");
+        }
+        if let Some(observer) = self.log.observer.get() {
+            observer.on_line(&text);
         }
         if self.window.began.elapsed() >= WINDOW {
             self.report_dropped_lines();

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::Process;
 use super::launch::{StartingInstance, wait};
 use crate::contract::InstanceExit;
-use crate::contract::lambda::Server;
+use crate::contract::lambda::{InstanceAccess, Server};
 use crate::contract::ready::micros;
 use crate::contract::ready::ready_until;
 use crate::{Error, LaunchSpec, Launched};
@@ -30,6 +30,12 @@ pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<Launch
     let starting = StartingInstance::new(process, spec, &variables, until).await?;
     let began = Instant::now();
     let mut state = starting.handle.state();
+    let pid = state.borrow().group;
+    server.attach(InstanceAccess {
+        log: starting.log.clone(),
+        memory_peak_file: pid.map(|pid| format!("/proc/{pid}/status").into()),
+        pidfd: None,
+    });
     let ready = tokio::time::timeout_at(ready_until(until), async {
         tokio::select! {
             biased;
@@ -42,7 +48,7 @@ pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<Launch
         Ok(Ok(Err(why))) => return Err(starting.kill_with_error(why).await),
         Ok(Err(end)) => return Err(starting.into_start_error(&end).await),
         Err(_) => {
-            let why = "its runtime did not ask for an invocation in time".to_owned();
+            let why = server.describe_init_timeout();
             return Err(starting.kill_with_error(why).await);
         }
     }

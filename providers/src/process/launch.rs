@@ -124,7 +124,7 @@ pub(super) struct StartingInstance {
     id: InstanceId,
     pub(super) handle: Handle,
     pub(super) running: Arc<RunningInvocations>,
-    log: InstanceLog,
+    pub(super) log: InstanceLog,
     output: JoinHandle<String>,
     instance_token: InstanceToken,
     secrets: Option<SecretDir>,

@@ -85,6 +85,7 @@ impl Pool {
             instance.is_idle()
                 && instance.frozen.is_none()
                 && now.duration_since(instance.idle_since) >= idle_min
+                && !instance.invoke.is_working()
                 && instance
                     .freeze_failed_at
                     .is_none_or(|at| now.duration_since(at) >= FREEZE_BACKOFF)

@@ -10,12 +10,14 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
+use tokio_util::task::TaskTracker;
 
 use super::request::{HeadReader, Path, Request};
 use super::shared::{Link, NextRejected, Shared};
 use crate::http1::answer::{self, Framing};
 
 mod answers;
+mod extensions;
 
 /// One connection.
 #[derive(Debug)]
@@ -26,6 +28,7 @@ pub(super) struct Connection {
     /// A buffer for responses, kept to reuse its memory.
     written: Vec<u8>,
     shared: Arc<Shared>,
+    tasks: TaskTracker,
 }
 
 /// The response to a request.
@@ -33,6 +36,8 @@ pub(super) struct Connection {
 enum Response {
     /// `202`: it was accepted.
     Accepted,
+    /// `200`, with further header lines.
+    Json { headers: String, body: String },
     /// An error, in AWS's form.
     Refused {
         status: &'static str,
@@ -55,7 +60,12 @@ const READ_BYTES: usize = 4096;
 const CALLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves a connection until it is closed.
-pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, from: IpAddr) {
+pub(super) async fn serve(
+    shared: Arc<Shared>,
+    stream: TcpStream,
+    from: IpAddr,
+    tasks: TaskTracker,
+) {
     // An answer is one write; waiting for more of it would only delay it. A socket without the option still works.
     let _ = stream.set_nodelay(true);
     let (reader, writer) = stream.into_split();
@@ -66,6 +76,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, from: IpAddr) 
         read: BytesMut::new(),
         written: Vec::new(),
         shared,
+        tasks,
     };
     let caller = tokio::time::timeout(CALLER_TIMEOUT, connection.shared.caller.wait()).await;
     if caller.is_ok_and(|caller| *caller == from) {
@@ -122,6 +133,7 @@ impl Connection {
             Path::Response(id) => self.response(request, &id).await?,
             Path::Error(id) => self.error(request, &id).await?,
             Path::InitError => self.init_error(request).await?,
+            Path::Extension(path) => Box::pin(self.extension(request, path)).await?,
             Path::Restore => {
                 let message = "instances are not restored from snapshots";
                 let response = Response::refused("404 Not Found", "NotFound", message);
@@ -255,15 +267,16 @@ impl Connection {
 
     /// Writes a response; false if the connection is broken.
     async fn write_response(&mut self, response: &Response, is_kept: bool) -> bool {
-        let (status, body) = match response {
-            Response::Accepted => ("202 Accepted", String::from("{\"status\":\"OK\"}\n")),
+        let (status, headers, body) = match response {
+            Response::Json { headers, body } => ("200 OK", headers.as_str(), body.clone()),
+            Response::Accepted => ("202 Accepted", "", String::from("{\"status\":\"OK\"}\n")),
             Response::Refused {
                 status,
                 error_type,
                 message,
             } => {
                 let body = serde_json::json!({"errorMessage": message, "errorType": error_type});
-                (*status, format!("{body}\n"))
+                (*status, "", format!("{body}\n"))
             }
         };
         let connection = if is_kept { "" } else { "Connection: close\r\n" };
@@ -271,7 +284,7 @@ impl Connection {
         head.clear();
         write!(
             head,
-            "HTTP/1.1 {status}\r\nContent-Type: application/json\r\n{connection}Content-Length: {}\r\n\r\n{body}",
+            "HTTP/1.1 {status}\r\nContent-Type: application/json\r\n{headers}{connection}Content-Length: {}\r\n\r\n{body}",
             body.len()
         )
         .expect("writing to a `Vec` cannot fail");

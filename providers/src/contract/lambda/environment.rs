@@ -38,9 +38,7 @@ impl Lambda {
         let id = function.function_id.as_str();
         let limits = function.limits();
         let slots = limits.concurrency;
-        let version = function
-            .version
-            .map_or_else(|| LATEST.to_owned(), |version| version.to_string());
+        let version = version(function);
         let mut variables = vec![
             ("AWS_LAMBDA_RUNTIME_API", api.to_string()),
             ("AWS_LAMBDA_FUNCTION_NAME", id.to_owned()),
@@ -67,19 +65,32 @@ impl Lambda {
                 .all(|(name, _)| LAMBDA_VARIABLES.contains(name)),
             "records cannot set the node's variables"
         );
-        let (env, handler) = match &function.provider {
-            Provider::Container(container) => (&container.env, container.command.first()),
-            Provider::Process(process) => (&process.env, None),
+        let env = match &function.provider {
+            Provider::Container(container) => &container.env,
+            Provider::Process(process) => &process.env,
             _ => return variables,
         };
         if !env.contains_key("TZ") {
             variables.push(("TZ", ZONE.to_owned()));
         }
-        // The command of AWS's images is the handler; a process names it in its arguments, or its record does.
-        if let Some(handler) = handler.filter(|_| !env.contains_key("_HANDLER")) {
-            variables.push(("_HANDLER", handler.clone()));
+        if let Some(handler) = handler(function).filter(|_| !env.contains_key("_HANDLER")) {
+            variables.push(("_HANDLER", handler.to_owned()));
         }
         variables
+    }
+}
+
+pub(super) fn version(function: &Function) -> String {
+    function
+        .version
+        .map_or_else(|| LATEST.to_owned(), |version| version.to_string())
+}
+
+/// The command of AWS's images is the handler; a process names it in its arguments, or its record does.
+pub(super) fn handler(function: &Function) -> Option<&str> {
+    match &function.provider {
+        Provider::Container(container) => container.command.first().map(String::as_str),
+        _ => None,
     }
 }
 

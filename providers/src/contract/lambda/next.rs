@@ -7,6 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use protocol::{Invocation, InvocationId};
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 /// The heads of one function's invocations; the constant part is built once.
@@ -14,6 +16,7 @@ use tokio::time::Instant;
 pub(super) struct NextHead {
     /// The status line, and the header with the function's ARN.
     start: String,
+    arn: String,
 }
 
 /// The header of a call with the client context of AWS's mobile SDK: JSON in base64, as in the Invoke API.
@@ -22,25 +25,27 @@ const CLIENT_CONTEXT: &str = "x-amz-client-context";
 const COGNITO_IDENTITY: &str = "lambda-runtime-cognito-identity";
 /// The header of a call with the ARN by which the function was called, if that is not its own. Clients cannot send it.
 const INVOKED_ARN: &str = "lambda-runtime-invoked-function-arn";
+/// The header of a call with the caller's trace in the form of X-Ray.
+const TRACE_ID: &str = "x-amzn-trace-id";
 
 impl NextHead {
     pub(super) fn new(arn: &str) -> Self {
-        Self { start: start(arn) }
+        Self {
+            start: start(arn),
+            arn: arn.to_owned(),
+        }
     }
 
     /// Writes the head of an invocation that ends at `until` at the latest. Invalid header values are left out, since they come
-    /// from a client.
+    /// from a client. Returns its trace id.
     pub(super) fn write(
         &self,
         id: &InvocationId,
         invocation: &Invocation,
         until: Instant,
         head: &mut Vec<u8>,
-    ) {
-        let mut headers = invocation.call.iter().flat_map(|call| &call.headers);
-        let invoked = headers.find(|(name, _)| name == INVOKED_ARN);
-        let invoked = invoked.and_then(|(_, arn)| HeaderValue::from_bytes(arn).ok());
-        match invoked.as_ref().and_then(|arn| arn.to_str().ok()) {
+    ) -> String {
+        match header(invocation, INVOKED_ARN) {
             None => head.extend_from_slice(self.start.as_bytes()),
             Some(arn) => head.extend_from_slice(start(arn).as_bytes()),
         }
@@ -57,31 +62,81 @@ impl NextHead {
             content_type => content_type,
         };
         field("Content-Type", content_type.as_bytes());
-        if let Some(trace) = invocation.trace.parent.as_deref().and_then(x_ray) {
-            field("Lambda-Runtime-Trace-Id", trace.as_bytes());
-        }
+        let trace_id = trace_id(invocation);
+        field("Lambda-Runtime-Trace-Id", trace_id.as_bytes());
         let headers = invocation.call.iter().flat_map(|call| &call.headers);
         for (name, value) in headers {
             match name.as_str() {
                 CLIENT_CONTEXT => {
-                    let context = STANDARD.decode(value).unwrap_or_default();
+                    let mut context = STANDARD.decode(value).unwrap_or_default();
+                    // A header has one line, and in JSON a line end is only white space.
+                    if serde_json::from_slice::<IgnoredAny>(&context).is_ok() {
+                        context.retain(|byte| !matches!(byte, b'\r' | b'\n'));
+                    }
                     field("Lambda-Runtime-Client-Context", &context);
                 }
                 COGNITO_IDENTITY => field("Lambda-Runtime-Cognito-Identity", value),
                 _ => {}
             }
         }
-        let deadline_ms = (SystemTime::now() + until.saturating_duration_since(Instant::now()))
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_millis();
+        let deadline_ms = epoch_ms(until);
         let length = invocation.payload.len();
         write!(
             head,
             "Lambda-Runtime-Deadline-Ms: {deadline_ms}\r\nContent-Length: {length}\r\n\r\n"
         )
         .expect("writing to a `Vec` cannot fail");
+        trace_id
     }
+
+    /// The same invocation as extensions get it.
+    pub(super) fn invoke_event(
+        &self,
+        id: &InvocationId,
+        invocation: &Invocation,
+        until: Instant,
+        trace_id: &str,
+    ) -> Value {
+        json!({
+            "eventType": "INVOKE",
+            "deadlineMs": epoch_ms(until),
+            "requestId": id,
+            "invokedFunctionArn": header(invocation, INVOKED_ARN).unwrap_or(&self.arn),
+            "tracing": tracing(trace_id),
+        })
+    }
+}
+
+/// The member `tracing` of events.
+pub(super) fn tracing(trace_id: &str) -> Value {
+    json!({"type": "X-Amzn-Trace-Id", "value": trace_id})
+}
+
+/// A moment that is not in the past, in milliseconds since 1970.
+pub(super) fn epoch_ms(moment: Instant) -> u64 {
+    let time = SystemTime::now() + moment.saturating_duration_since(Instant::now());
+    protocol::time::duration_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+/// A header of the call, if it is printable ASCII.
+fn header<'a>(invocation: &'a Invocation, name: &str) -> Option<&'a str> {
+    let mut headers = invocation.call.iter().flat_map(|call| &call.headers);
+    let (_, value) = headers.find(|(other, _)| other == name)?;
+    let is_printable = value.iter().all(|byte| (b' '..=b'~').contains(byte));
+    std::str::from_utf8(value).ok().filter(|_| is_printable)
+}
+
+/// The caller's trace, or a new one that is not sampled. Runtimes put it into `_X_AMZN_TRACE_ID`.
+fn trace_id(invocation: &Invocation) -> String {
+    let sent = header(invocation, TRACE_ID).filter(|value| value.contains("Root="));
+    let known = sent
+        .map(str::to_owned)
+        .or_else(|| x_ray(invocation.trace.parent.as_deref()?));
+    known.unwrap_or_else(|| {
+        let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let (root, parent) = (rand::random::<u128>() >> 32, rand::random::<u64>());
+        format!("Root=1-{seconds:08x}-{root:024x};Parent={parent:016x};Sampled=0")
+    })
 }
 
 fn start(arn: &str) -> String {
@@ -193,7 +248,7 @@ mod tests {
         let context = STANDARD.encode("{}\r\nLambda-Runtime-Aws-Request-Id: other");
         let headers = [(CLIENT_CONTEXT, context.as_str()), (CLIENT_CONTEXT, "&&&")];
         let lines = head("text/plain\r\nx: y", Some("00-zz-1-01"), &headers);
-        assert_eq!(lines.len(), 5, "{lines:?}");
+        assert_eq!(lines.len(), 6, "{lines:?}");
         assert!(!lines.iter().any(|line| line.contains("other")));
     }
 

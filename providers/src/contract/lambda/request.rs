@@ -17,8 +17,14 @@ pub(super) struct Request {
     pub(super) content_type: Option<String>,
     /// `Lambda-Runtime-Function-Response-Mode`.
     pub(super) response_mode: Option<String>,
-    /// `Lambda-Runtime-Function-Error-Type`.
+    /// `Lambda-Runtime-Function-Error-Type`, or the same of an extension.
     pub(super) error_type: Option<String>,
+    /// `Lambda-Extension-Name`.
+    pub(super) extension_name: Option<String>,
+    /// `Lambda-Extension-Identifier`.
+    pub(super) extension_identifier: Option<String>,
+    /// Whether `Lambda-Extension-Accept-Feature` has `accountId`.
+    pub(super) accepts_account_id: bool,
     pub(super) body: Framing,
     /// Whether the runtime keeps the connection open for another request.
     pub(super) is_kept: bool,
@@ -35,9 +41,24 @@ pub(super) enum Path {
     InitError,
     /// `restore/next` and `restore/error`, of environments that are restored from a snapshot.
     Restore,
+    Extension(ExtensionPath),
     /// One of the above, with another method.
     OtherMethod(String),
     Unknown(String),
+}
+
+/// The resources for extensions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExtensionPath {
+    Register,
+    Next,
+    /// `init/error` and `exit/error`.
+    Error,
+    Telemetry,
+    /// The init process of a container announces an extension.
+    Process,
+    /// The init process waits until all extensions have registered.
+    Registered,
 }
 
 /// The version of the API, which all its paths begin with.
@@ -88,6 +109,9 @@ fn read(parsed: &httparse::Request<'_, '_>) -> Result<Request, answer::Error> {
         content_type: None,
         response_mode: None,
         error_type: None,
+        extension_name: None,
+        extension_identifier: None,
+        accepts_account_id: false,
         body: Framing::Length(0),
         is_kept: is_http_11,
         expects_continue: false,
@@ -102,8 +126,17 @@ fn read(parsed: &httparse::Request<'_, '_>) -> Result<Request, answer::Error> {
             request.content_type = text();
         } else if is("lambda-runtime-function-response-mode") {
             request.response_mode = text();
-        } else if is("lambda-runtime-function-error-type") {
+        } else if is("lambda-runtime-function-error-type")
+            || is("lambda-extension-function-error-type")
+        {
             request.error_type = text();
+        } else if is("lambda-extension-name") {
+            request.extension_name = text();
+        } else if is("lambda-extension-identifier") {
+            request.extension_identifier = text();
+        } else if is("lambda-extension-accept-feature") {
+            request.accepts_account_id =
+                text().is_some_and(|features| features.contains("accountId"));
         } else if is("transfer-encoding") && !field.value.is_empty() {
             if is_chunked || !field.value.eq_ignore_ascii_case(b"chunked") || !is_http_11 {
                 let why = "it has a transfer encoding other than chunked";
@@ -131,19 +164,37 @@ fn read(parsed: &httparse::Request<'_, '_>) -> Result<Request, answer::Error> {
     Ok(request)
 }
 
+impl ExtensionPath {
+    /// The resource at a path, and its method.
+    fn read(path: &str) -> Option<(Self, &'static str)> {
+        Some(match path.trim_end_matches('/') {
+            "/2020-01-01/extension/register" => (Self::Register, "POST"),
+            "/2020-01-01/extension/event/next" => (Self::Next, "GET"),
+            "/2020-01-01/extension/init/error" | "/2020-01-01/extension/exit/error" => {
+                (Self::Error, "POST")
+            }
+            "/2022-07-01/telemetry" => (Self::Telemetry, "PUT"),
+            "/hearth/extension/process" => (Self::Process, "POST"),
+            "/hearth/extension/registered" => (Self::Registered, "POST"),
+            _ => return None,
+        })
+    }
+}
+
 impl Path {
     fn read(method: &str, target: &str) -> Self {
         let path = target.split('?').next().unwrap_or_default();
         let unknown = || Self::Unknown(path.chars().take(PATH_CHARS_MAX).collect());
-        let Some(rest) = path.strip_prefix(ROOT) else {
-            return unknown();
-        };
-        let (resource, expected) = match rest {
-            "invocation/next" => (Self::Next, "GET"),
-            "init/error" => (Self::InitError, "POST"),
-            "restore/next" => (Self::Restore, "GET"),
-            "restore/error" => (Self::Restore, "POST"),
-            _ => {
+        let (resource, expected) = match path.strip_prefix(ROOT) {
+            None => match ExtensionPath::read(path) {
+                Some((resource, expected)) => (Self::Extension(resource), expected),
+                None => return unknown(),
+            },
+            Some("invocation/next") => (Self::Next, "GET"),
+            Some("init/error") => (Self::InitError, "POST"),
+            Some("restore/next") => (Self::Restore, "GET"),
+            Some("restore/error") => (Self::Restore, "POST"),
+            Some(rest) => {
                 let named = rest.strip_prefix("invocation/");
                 match named.and_then(|named| named.split_once('/')) {
                     Some((id, "response")) => (Self::Response(id.to_owned()), "POST"),
@@ -193,7 +244,7 @@ mod tests {
             "/2018-06-01/runtime/invocation",
             "/2018-06-01/runtime/invocation/7",
             "/2018-06-01/runtime/invocation/7/x/response",
-            "/2020-01-01/extension/register",
+            "/2020-01-01/extension/other",
             "/2018-06-02/runtime/invocation/next",
             "http://elsewhere/2018-06-01/runtime/invocation/next",
         ] {
@@ -217,6 +268,9 @@ mod tests {
             content_type: Some("text/plain".into()),
             response_mode: Some("streaming".into()),
             error_type: None,
+            extension_name: None,
+            extension_identifier: None,
+            accepts_account_id: false,
             body: Framing::chunked(),
             is_kept: true,
             expects_continue: true,

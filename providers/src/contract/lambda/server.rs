@@ -11,11 +11,13 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use super::extensions::EXTENSIONS_MAX;
 use super::shared::Shared;
-use super::{Instance, Lambda, connection};
+use super::telemetry::Source;
+use super::{Instance, InstanceAccess, Lambda, connection};
 use crate::AnswerLimits;
 use crate::contract::InstanceExit;
-use crate::output::RunningInvocations;
+use crate::output::{InstanceLog, RunningInvocations};
 
 /// The Runtime API of one instance. It stops when this is dropped, or the result of [`Server::into_instance`].
 #[derive(Debug)]
@@ -30,6 +32,8 @@ pub(crate) struct Server {
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// The pause after a connection that could not be accepted, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// An extension has connections for its output, its events, and other requests.
+const EXTENSION_CONNECTIONS_MAX: usize = 3 * EXTENSIONS_MAX;
 
 impl Server {
     /// Listens at a free port, until `stop` is cancelled at the latest.
@@ -56,6 +60,7 @@ impl Server {
         stop: &CancellationToken,
     ) -> io::Result<Self> {
         let shared = Shared::new(function, lambda.clone(), limits, stop.child_token());
+        shared.report_init_start();
         Ok(Self {
             address: listener.local_addr()?,
             listener: Some(listener),
@@ -72,6 +77,33 @@ impl Server {
     /// Sets the instance's address. Requests wait for it, and those from other addresses are refused.
     pub(crate) fn set_instance_address(&self, address: IpAddr) {
         let _ = self.shared.caller.set(address);
+    }
+
+    /// Passes the instance's output to the Telemetry API from now on.
+    pub(crate) fn observe(&self, log: &InstanceLog) {
+        log.observe(self.shared.telemetry.observer(Source::Function));
+    }
+
+    /// Connects the API to its instance, before any extension starts.
+    pub(crate) fn attach(&self, access: InstanceAccess) {
+        self.observe(&access.log);
+        let _ = self.shared.access.set(access);
+    }
+
+    /// Announces an extension that is about to start; the instance is not ready without it.
+    #[cfg(feature = "docker")]
+    pub(crate) fn expect_extension(&self, name: &str) -> Result<super::ExtensionProcess, String> {
+        super::ExtensionProcess::new(&self.shared, name).map_err(|error| error.to_string())
+    }
+
+    /// Says who keeps the instance from being ready.
+    pub(crate) fn describe_init_timeout(&self) -> String {
+        match self.shared.extensions.working() {
+            Some(name) => {
+                format!("its extension {name} did not register and ask for an event in time")
+            }
+            None => "its runtime did not ask for an invocation in time".to_owned(),
+        }
     }
 
     /// Cancelled when the runtime broke the protocol, so that its instance is to be replaced.
@@ -93,6 +125,7 @@ impl Server {
         let connections_max = slots
             .saturating_mul(2)
             .saturating_add(self.shared.lambda.spare_connections)
+            .saturating_add(EXTENSION_CONNECTIONS_MAX)
             .min(Semaphore::MAX_PERMITS);
         let accepting = Accepting {
             listener,
@@ -105,6 +138,9 @@ impl Server {
         tasks.spawn(async move {
             let closed = shared.closed.clone();
             tokio::select! {
+                // First, so that it is polled at least once and a notice of a stop is always handled.
+                biased;
+                () = shared.supervise(&end) => {}
                 () = closed.cancelled() => {}
                 () = end.wait() => accepting.drain_connections().await,
                 () = accepting.run() => {}
@@ -113,12 +149,12 @@ impl Server {
         });
     }
 
-    /// Waits until the runtime asks for its first invocation.
+    /// Waits until the runtime asks for its first invocation, and all extensions for their first event.
     ///
     /// # Errors
-    /// The reason, if the runtime reports that it cannot start, or breaks the protocol.
+    /// The reason, if the runtime reports that it cannot start, or breaks the protocol, or if an extension fails.
     pub(crate) async fn ready(&self) -> Result<(), String> {
-        self.shared.ready.wait().await.clone()
+        self.shared.wait_for_init().await
     }
 
     /// Converts the server into the instance that it serves.
@@ -160,8 +196,9 @@ impl Accepting {
                 continue;
             };
             let (shared, closed) = (Arc::clone(&self.shared), self.shared.closed.clone());
+            let tasks = self.tasks.clone();
             self.tasks.spawn(async move {
-                let served = connection::serve(shared, stream, from.ip());
+                let served = connection::serve(shared, stream, from.ip(), tasks);
                 closed.run_until_cancelled(served).await;
                 drop(permit);
             });

@@ -8,12 +8,16 @@ use bytes::Bytes;
 use protocol::{Function, InvocationId};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{SetOnce, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::Lambda;
+use super::extensions::Extensions;
 use super::function_error::FunctionError;
+use super::report::Reports;
 use super::state::{NextOutcome, Refused, State};
 use super::stream::Streaming;
+use super::telemetry::Telemetry;
+use super::{InstanceAccess, Lambda, environment};
 use crate::AnswerLimits;
 
 /// What the server of one instance's Runtime API shares with the invocations on that instance.
@@ -35,6 +39,18 @@ pub(super) struct Shared {
     pub(super) lambda: Lambda,
     pub(super) limits: AnswerLimits,
     connections: AtomicU64,
+    pub(super) name: String,
+    pub(super) version: String,
+    pub(super) handler: String,
+    pub(super) memory_mb: u32,
+    pub(super) slots: usize,
+    pub(super) created_at: Instant,
+    pub(super) access: SetOnce<InstanceAccess>,
+    pub(super) extensions: Extensions,
+    /// Set when an extension failed, which ends the instance.
+    pub(super) extension_failure: SetOnce<String>,
+    pub(super) telemetry: Arc<Telemetry>,
+    pub(super) reports: Reports,
 }
 
 /// The write half of a connection.
@@ -105,6 +121,19 @@ impl Shared {
             lambda,
             limits,
             connections: AtomicU64::new(0),
+            name: function.function_id.to_string(),
+            version: environment::version(function),
+            handler: environment::handler(function)
+                .unwrap_or_default()
+                .to_owned(),
+            memory_mb: function.limits().memory_mb,
+            slots,
+            created_at: Instant::now(),
+            access: SetOnce::new(),
+            extensions: Extensions::default(),
+            extension_failure: SetOnce::new(),
+            telemetry: Arc::default(),
+            reports: Reports::default(),
         }
     }
 
@@ -244,6 +273,7 @@ impl Shared {
     pub(super) fn end(&self) {
         self.lock().end();
         self.closed.cancel();
+        self.flush_reports();
     }
 
     /// How its runtime broke the protocol, if it did.

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::function_error::FunctionError;
+use super::report::{Report, Status};
 use super::{Bounds, Instance};
 use crate::Error;
 use crate::contract::headers::timeout_error;
@@ -33,6 +34,7 @@ struct Reading {
     instance: Arc<Instance>,
     bounds: Bounds,
     run: OwnedRun,
+    report: Report,
 }
 
 impl Streaming {
@@ -41,6 +43,7 @@ impl Streaming {
         instance: &Arc<Instance>,
         bounds: Bounds,
         run: OwnedRun,
+        report: Report,
     ) -> BodyStream {
         let length = self.rest.length();
         let reading = Reading {
@@ -48,10 +51,14 @@ impl Streaming {
             instance: Arc::clone(instance),
             bounds,
             run,
+            report,
         };
         let pieces = stream::try_unfold(reading, |mut reading| async move {
             match reading.next().await {
-                Ok(Some(piece)) => Ok(Some((piece, reading))),
+                Ok(Some(piece)) => {
+                    reading.report.produced_bytes += piece.len();
+                    Ok(Some((piece, reading)))
+                }
                 Ok(None) => match reading.finish() {
                     None => Ok(None),
                     Some(error) => Err(Failure::from(&error.into_error())),
@@ -118,10 +125,20 @@ impl Reading {
 
     /// Gives the connection back, and returns the error in the body's trailers, if there is one.
     fn finish(self) -> Option<FunctionError> {
-        let Self { streaming, run, .. } = self;
+        let Self {
+            streaming,
+            run,
+            mut report,
+            ..
+        } = self;
         drop(run);
         let rest = streaming.rest;
         let error = FunctionError::from_trailers(|name| rest.trailer(name));
+        report.status = if error.is_some() {
+            Status::Error
+        } else {
+            Status::Success
+        };
         // A server that has stopped does not take it.
         let _ = streaming.given_back.send(streaming.connection);
         error

@@ -103,7 +103,9 @@ impl LastRead {
         };
         match output.stream {
             Stream::Stdout => self.stdout = last,
-            Stream::Stderr | Stream::Hearth => self.stderr = last,
+            Stream::Stderr | Stream::Hearth | Stream::Platform | Stream::Extension => {
+                self.stderr = last;
+            }
         }
     }
 
@@ -128,7 +130,7 @@ impl LastRead {
             index += 1;
             let last = match line.stream {
                 Stream::Stdout => stdout,
-                Stream::Stderr | Stream::Hearth => stderr,
+                Stream::Stderr | Stream::Hearth | Stream::Platform | Stream::Extension => stderr,
             };
             index > last
         });

@@ -1,0 +1,53 @@
+//! What the Runtime API needs of its instance besides requests: its log, its use of memory, and a way into its network.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+
+use nix::sched::{CloneFlags, setns};
+use tokio::net::TcpSocket;
+use tokio::sync::oneshot;
+
+use crate::output::InstanceLog;
+
+#[derive(Debug)]
+pub(crate) struct InstanceAccess {
+    pub(crate) log: InstanceLog,
+    /// The file with its peak use of memory: that of a cgroup, or the status of a process.
+    pub(crate) memory_peak_file: Option<PathBuf>,
+    /// One of its processes, if its address is valid only in its own network namespace.
+    pub(crate) pidfd: Option<OwnedFd>,
+}
+
+impl InstanceAccess {
+    /// The most memory that the instance has used. The files are in the kernel's memory, so this does not block.
+    pub(super) fn memory_peak_mb(&self) -> Option<u64> {
+        let text = std::fs::read_to_string(self.memory_peak_file.as_ref()?).ok()?;
+        let bytes = match text.split_once("VmHWM:") {
+            Some((_, rest)) => rest
+                .split_whitespace()
+                .next()?
+                .parse::<u64>()
+                .ok()?
+                .checked_mul(1024)?,
+            None => text.trim().parse().ok()?,
+        };
+        Some(bytes.div_ceil(1 << 20))
+    }
+
+    /// Opens a socket from which the instance's address is reachable.
+    pub(super) async fn socket(&self) -> io::Result<TcpSocket> {
+        let Some(pidfd) = &self.pidfd else {
+            return TcpSocket::new_v4();
+        };
+        let pidfd = pidfd.try_clone()?;
+        let open_inside = move || -> io::Result<TcpSocket> {
+            setns(pidfd, CloneFlags::CLONE_NEWNET)?;
+            TcpSocket::new_v4()
+        };
+        let (sender, opened) = oneshot::channel();
+        // Not a thread of a pool, as it stays in that namespace.
+        std::thread::Builder::new().spawn(move || sender.send(open_inside()))?;
+        opened.await.map_err(io::Error::other)?
+    }
+}

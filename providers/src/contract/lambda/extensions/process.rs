@@ -1,0 +1,55 @@
+//! The process of an external extension, as the node sees it: output that ends when it exits.
+
+use std::sync::Arc;
+
+use super::ExtensionError;
+use crate::contract::lambda::shared::Shared;
+use crate::contract::lambda::telemetry::Source;
+use crate::output::{Stream, Writer};
+
+/// Takes the output of an extension. Dropping it reports that the extension has exited.
+#[derive(Debug)]
+pub(crate) struct ExtensionProcess {
+    shared: Arc<Shared>,
+    name: String,
+    writer: Option<Writer>,
+}
+
+impl ExtensionProcess {
+    pub(in crate::contract::lambda) fn new(
+        shared: &Arc<Shared>,
+        name: &str,
+    ) -> Result<Self, ExtensionError> {
+        shared.extensions.expect(name)?;
+        let writer = shared.access.get().map(|access| {
+            let log = access.log.unobserved();
+            log.observe(shared.telemetry.observer(Source::Extension));
+            Writer::with_log(log)
+        });
+        Ok(Self {
+            shared: Arc::clone(shared),
+            name: name.to_owned(),
+            writer,
+        })
+    }
+
+    pub(crate) fn write(&mut self, piece: &[u8]) {
+        if let Some(writer) = &mut self.writer {
+            writer.write(Stream::Extension, piece, None);
+        }
+    }
+}
+
+impl Drop for ExtensionProcess {
+    fn drop(&mut self) {
+        let tail = self.writer.take().map(|mut writer| {
+            writer.flush();
+            writer.tail()
+        });
+        let why = match tail.filter(|tail| !tail.is_empty()) {
+            Some(tail) => format!("exited (Extension.Crash): {tail}"),
+            None => "exited (Extension.Crash)".to_owned(),
+        };
+        self.shared.end_extension(&self.name, &why);
+    }
+}

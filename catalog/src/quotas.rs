@@ -98,6 +98,15 @@ impl SubjectLimits {
     }
 }
 
+impl crate::Catalog {
+    /// How many calls a space may have in flight, if that is limited.
+    pub fn concurrent_max(&self, space: &Space) -> Option<u32> {
+        let quotas = &self.quotas.as_ref()?.0;
+        let set = quotas.accounts.space_limits(space).concurrent;
+        set.or_else(|| above_zero(quotas.settings.space_concurrent))
+    }
+}
+
 impl Quotas {
     /// Creates the quotas from the service that counts for all nodes, and the limits that are set.
     pub fn new(limits: Limits, accounts: Accounts, settings: QuotasSettings) -> Self {

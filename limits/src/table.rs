@@ -165,6 +165,9 @@ impl Limits {
     /// # Errors
     /// [`Exceeded`], if this node applies as many limits as it may.
     pub fn try_enter(&self, subject: &Subject, max: u32) -> Result<Option<Permit>, Exceeded> {
+        if max == 0 {
+            return Err(exceeded(subject, LimitKind::Concurrent(max)));
+        }
         let limit = self.concurrency_limit(subject, LimitKind::Concurrent(max), max, || None)?;
         Ok(limit.try_enter(1))
     }

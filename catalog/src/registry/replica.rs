@@ -93,6 +93,7 @@ impl Replica {
                 let changed = self.functions.apply(events);
                 let spaces = spaces_of(Function::PREFIX, &changed);
                 self.set_functions(&mut registry, &spaces);
+                self.rescale_versions(&mut registry, &changed);
             }
             Subscription::PREFIX => {
                 let changed = self.subscriptions.apply(events);
@@ -208,7 +209,7 @@ pub(super) fn spaces_of(prefix: &str, changed: &BTreeSet<String>) -> BTreeSet<Sp
 }
 
 /// The space and the id in a key.
-fn split<'a>(prefix: &str, key: &'a str) -> Option<(Space, &'a str)> {
+pub(super) fn split<'a>(prefix: &str, key: &'a str) -> Option<(Space, &'a str)> {
     let (space, id) = key.strip_prefix(prefix)?.split_once('/')?;
     Some((space.parse().ok()?, id))
 }

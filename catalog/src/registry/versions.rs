@@ -13,14 +13,15 @@ use protocol::{
     PublishedVersion, Qualifier, Record, Space, Version,
 };
 
-use super::replica::{Replica, gauge, with_secrets};
+use super::replica::{Replica, gauge, split, with_secrets};
 use super::{Registered, Registry};
 use crate::Versioned;
+use crate::attached::{Attached, provisioned_instances};
 
 /// The published versions and the aliases of a function.
 #[derive(Debug, Clone, Default)]
 pub struct Versions {
-    /// Its versions. One that no alias sends calls to keeps no instances up, whatever its `scaling.min`.
+    /// Its versions. One that no alias sends calls to keeps no instances up, whatever its `scaling.min`, unless they are provisioned.
     pub versions: BTreeMap<Version, Arc<Registered>>,
     /// Its aliases. All versions that they name are in `versions`.
     pub aliases: BTreeMap<AliasName, Versioned<Alias>>,
@@ -202,6 +203,18 @@ impl Replica {
         self.set_versions(registry, &functions);
     }
 
+    /// Rebuilds the versions of changed functions, whose records hold their reserved and provisioned concurrency.
+    pub(super) fn rescale_versions(&self, registry: &mut Registry, changed: &BTreeSet<String>) {
+        let functions = changed.iter().filter_map(|key| {
+            let (space, id) = split(Function::PREFIX, key)?;
+            let id = id.parse().ok()?;
+            registry.versions_of(&space, &id)?;
+            Some(keys_of::<PublishedVersion>(&space, &id))
+        });
+        let functions: BTreeSet<String> = functions.collect();
+        self.set_versions(registry, &functions);
+    }
+
     fn versions_of_function(
         &self,
         registry: &Registry,
@@ -239,10 +252,26 @@ impl Replica {
             .flat_map(|alias| alias.record.target.versions())
             .collect();
         let numbers: BTreeSet<Version> = stored.keys().chain(&named).copied().collect();
+        let current = registry
+            .function(space, id)
+            .map(|current| &*current.function);
+        let records = aliases.values().map(|alias| &*alias.record);
+        let provisioned = current
+            .map(|current| provisioned_instances(current, records))
+            .unwrap_or_default();
+        let reserved = current.filter(|current| Attached::ReplacedMax.get(current, None).is_some());
         let versions = numbers.into_iter().filter_map(|version| {
             let registered = known(version)?;
             let before = before.and_then(|before| before.versions.get(&version));
-            let scaled = with_scaling(registered, named.contains(&version), before);
+            let own = &*registered.function;
+            let min = if named.contains(&version) {
+                own.scaling().min
+            } else {
+                0
+            };
+            let min = min.max(provisioned.get(&version).copied().unwrap_or(0));
+            let max = reserved.unwrap_or(own).scaling().max.max(min);
+            let scaled = with_scaling(registered, (min, max), before);
             Some((version, with_secrets(&scaled, registry.table(), before)))
         });
         Versions {
@@ -252,28 +281,29 @@ impl Replica {
     }
 }
 
-/// A version with its effective scaling: its `min` is 0 while no alias names it. An unchanged one is shared with the previous
-/// registry.
+/// A version with its effective scaling. An unchanged one is shared with the previous registry.
 fn with_scaling(
     registered: &Arc<Registered>,
-    is_named: bool,
+    (min, max): (u32, u32),
     before: Option<&Arc<Registered>>,
 ) -> Arc<Registered> {
-    let scaling = registered.function.scaling();
-    let min = if is_named { scaling.min } else { 0 };
+    let is_scaled = |version: &Registered| {
+        let scaling = version.function.scaling();
+        (scaling.min, scaling.max) == (min, max)
+    };
     // A version that was kept from before may have another `min`, so it is compared with the new one.
     let is_same = |previous: &&Arc<Registered>| {
-        previous.function.scaling().min == min && previous.revision == registered.revision
+        is_scaled(previous) && previous.revision == registered.revision
     };
     if let Some(unchanged) = before.filter(is_same) {
         return Arc::clone(unchanged);
     }
-    if scaling.min == min {
+    if is_scaled(registered) {
         return Arc::clone(registered);
     }
     let mut function = Function::clone(&registered.function);
     let new_scaling = function.scaling.get_or_insert_default();
-    (new_scaling.min, new_scaling.max) = (Some(min), Some(scaling.max));
+    (new_scaling.min, new_scaling.max) = (Some(min), Some(max));
     Arc::new(Registered {
         function: Arc::new(function),
         ..Registered::clone(registered)

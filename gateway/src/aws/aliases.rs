@@ -316,6 +316,8 @@ pub(super) async fn delete(
     let catalog = shared.catalog();
     let (space, id) = (context.space.as_str(), named.id.as_str());
     let deleted = catalog.delete_alias(space, id, name.as_str(), None).await;
-    deleted.map_err(|error| refused(error, &context, &qualified(&named, &name)))?;
+    let alias = qualified(&named, &name);
+    deleted.map_err(|error| refused(error, &context, &alias))?;
+    super::attached::forget(&shared, &context, &alias).await?;
     Ok(StatusCode::NO_CONTENT)
 }

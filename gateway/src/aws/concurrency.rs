@@ -1,4 +1,4 @@
-//! The concurrency limit of a function: AWS's reserved concurrency is `limits.concurrent` of a record.
+//! The concurrency limit of a function: AWS's reserved concurrency is `limits.concurrent` and `scaling.max` of a record.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
+use catalog::attached::reserve_concurrency;
 use http::StatusCode;
 use protocol::Function;
 use serde_json::{Value, json};
@@ -13,13 +14,14 @@ use serde_json::{Value, json};
 use super::Context;
 use super::deploy::{Image, change, read};
 use super::name::Named;
+use super::provisioned::check_reserved;
 use super::sent::{Sent, mismatch};
 use crate::admin::Segments;
 use crate::error::Error;
 use crate::surface::Shared;
 
-/// The valid limits. With AWS, 0 stops a function, which a record cannot express.
-const RANGE: (u32, u32) = (1, 1_000_000);
+/// The valid limits. With 0, all calls are refused.
+const RANGE: (u32, u32) = (0, 1_000_000);
 
 /// Set the concurrency limit of a function (AWS Lambda's `PutFunctionConcurrency`).
 #[utoipa::path(
@@ -45,7 +47,7 @@ pub(super) async fn put(
     let mut sent = Sent::read(&body)?;
     let member = "ReservedConcurrentExecutions";
     let max = sent.number(member, RANGE)?;
-    let max = max.ok_or_else(|| mismatch(member, &Value::Null, "1 to 1000000"))?;
+    let max = max.ok_or_else(|| mismatch(member, &Value::Null, "0 to 1000000"))?;
     sent.finish("")?;
     set(&shared, &context, &named, Some(max)).await?;
     Ok(Json(json!({"ReservedConcurrentExecutions": max})))
@@ -110,8 +112,8 @@ async fn set(
     max: Option<u32>,
 ) -> Result<(), Error> {
     let edit = |function: &mut Function| {
-        function.limits.get_or_insert_default().concurrent = max;
-        Ok(())
+        reserve_concurrency(function, max);
+        check_reserved(function)
     };
     change(shared, context, named, (Image::Keep, None), edit)
         .await

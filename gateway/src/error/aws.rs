@@ -14,6 +14,7 @@ const ERROR_TYPE: HeaderName = HeaderName::from_static("x-amzn-errortype");
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     AccessDenied,
+    CodeStorageExceeded,
     ExpiredToken,
     IncompleteSignature,
     InvalidParameterValue,
@@ -21,7 +22,9 @@ pub(crate) enum Kind {
     InvalidSignature,
     MethodNotAllowed,
     MissingAuthenticationToken,
+    PolicyLengthExceeded,
     PreconditionFailed,
+    ProvisionedConcurrencyConfigNotFound,
     RequestEntityTooLarge,
     ResourceConflict,
     ResourceNotFound,
@@ -37,6 +40,7 @@ impl Kind {
     fn name_and_status(self) -> (&'static str, u16) {
         match self {
             Self::AccessDenied => ("AccessDeniedException", 403),
+            Self::CodeStorageExceeded => ("CodeStorageExceededException", 400),
             Self::ExpiredToken => ("ExpiredTokenException", 403),
             Self::IncompleteSignature => ("IncompleteSignatureException", 400),
             Self::InvalidParameterValue => ("InvalidParameterValueException", 400),
@@ -44,6 +48,10 @@ impl Kind {
             Self::InvalidSignature => ("InvalidSignatureException", 403),
             Self::MethodNotAllowed => ("MethodNotAllowedException", 405),
             Self::MissingAuthenticationToken => ("MissingAuthenticationTokenException", 403),
+            Self::PolicyLengthExceeded => ("PolicyLengthExceededException", 400),
+            Self::ProvisionedConcurrencyConfigNotFound => {
+                ("ProvisionedConcurrencyConfigNotFoundException", 404)
+            }
             Self::PreconditionFailed => ("PreconditionFailedException", 412),
             Self::RequestEntityTooLarge => ("RequestEntityTooLargeException", 413),
             Self::ResourceConflict => ("ResourceConflictException", 409),
@@ -60,6 +68,7 @@ impl Kind {
     fn code(self) -> ErrorCode {
         match self {
             Self::AccessDenied => ErrorCode::Forbidden,
+            Self::CodeStorageExceeded => ErrorCode::InvalidRequest,
             Self::ExpiredToken
             | Self::IncompleteSignature
             | Self::InvalidSignature
@@ -72,7 +81,10 @@ impl Kind {
             Self::PreconditionFailed | Self::ResourceConflict => ErrorCode::Conflict,
             Self::RequestEntityTooLarge => ErrorCode::PayloadTooLarge,
             Self::ResourceNotFound => ErrorCode::FunctionNotFound,
-            Self::UnknownOperation => ErrorCode::NotFound,
+            Self::PolicyLengthExceeded => ErrorCode::InvalidRequest,
+            Self::ProvisionedConcurrencyConfigNotFound | Self::UnknownOperation => {
+                ErrorCode::NotFound
+            }
             Self::Service => ErrorCode::Internal,
             Self::TooManyRequests => ErrorCode::RateLimited,
         }
@@ -88,7 +100,10 @@ impl Kind {
             }
             Self::InvalidParameterValue
             | Self::InvalidRequestContent
+            | Self::PolicyLengthExceeded
+            | Self::CodeStorageExceeded
             | Self::PreconditionFailed
+            | Self::ProvisionedConcurrencyConfigNotFound
             | Self::ResourceConflict => json!({"Type": "User", "message": message}),
             Self::AccessDenied | Self::RequestEntityTooLarge => json!({"Message": message}),
             Self::ExpiredToken

@@ -402,8 +402,8 @@ fn limits_out_of_range_name_field_value_and_range() {
         "limits.rate: missing field `perSecond`",
     );
     refuses(
-        &with(r#""limits":{"concurrent":0}"#),
-        "limits.concurrent is 0, expected 1 to 1000000",
+        &with(r#""limits":{"concurrent":1000001}"#),
+        "limits.concurrent is 1000001, expected 0 to 1000000",
     );
     refuses(
         &with(r#""limits":[300]"#),

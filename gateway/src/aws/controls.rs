@@ -1,0 +1,265 @@
+//! Controls of AWS that Hearth does not have and deploy tools ask for: code signing, loop detection and runtime updates.
+
+use std::sync::Arc;
+
+use accounts::Scope;
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use catalog::attached::Attached;
+use http::StatusCode;
+use protocol::Function;
+use serde_json::{Value, json};
+
+use super::invoke::Qualified;
+use super::name::Named;
+use super::sent::{Sent, mismatch};
+use super::{Context, attached};
+use crate::admin::{Query, Segments};
+use crate::error::Error;
+use crate::surface::Shared;
+
+/// A setting with two values.
+struct Choice {
+    kind: Attached,
+    member: &'static str,
+    default: &'static str,
+    other: &'static str,
+}
+
+const RECURSION: Choice = Choice {
+    kind: Attached::Recursion,
+    member: "RecursiveLoop",
+    default: "Terminate",
+    other: "Allow",
+};
+/// AWS also has `Manual`, which names one of its own runtime versions.
+const RUNTIME_UPDATES: Choice = Choice {
+    kind: Attached::RuntimeUpdates,
+    member: "UpdateRuntimeOn",
+    default: "Auto",
+    other: "FunctionUpdate",
+};
+
+/// Read the code signing configuration of a function (AWS Lambda's `GetFunctionCodeSigningConfig`).
+#[utoipa::path(
+    get,
+    path = "/2020-06-30/functions/{name}/code-signing-config",
+    operation_id = "aws_get_function_code_signing_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+    ),
+    responses(
+        (status = 200, description = "The function has none", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(super) async fn get_code_signing(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, None)?;
+    attached::read(&shared, &context, &named).await?;
+    Ok(Json(json!({"FunctionName": named.id})))
+}
+
+/// Remove the code signing configuration of a function (AWS Lambda's `DeleteFunctionCodeSigningConfig`).
+#[utoipa::path(
+    delete,
+    path = "/2020-06-30/functions/{name}/code-signing-config",
+    operation_id = "aws_delete_function_code_signing_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+    ),
+    responses(
+        (status = 204, description = "The function has none"),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(super) async fn delete_code_signing(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+) -> Result<StatusCode, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, None)?;
+    attached::read(&shared, &context, &named).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List code signing configurations (AWS Lambda's `ListCodeSigningConfigs`).
+#[utoipa::path(
+    get,
+    path = "/2020-04-22/code-signing-configs",
+    operation_id = "aws_list_code_signing_configs",
+    tag = "aws",
+    responses(
+        (status = 200, description = "An empty list, since none can be created", body = Value),
+    ),
+)]
+pub(super) async fn list_code_signing(context: Context) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    Ok(Json(json!({"CodeSigningConfigs": []})))
+}
+
+/// Read the setting for recursive loops (AWS Lambda's `GetFunctionRecursionConfig`).
+#[utoipa::path(
+    get,
+    path = "/2024-08-31/functions/{name}/recursion-config",
+    operation_id = "aws_get_function_recursion_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+    ),
+    responses(
+        (status = 200, description = "The setting", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(super) async fn get_recursion(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, None)?;
+    RECURSION.read(&shared, &context, &named).await
+}
+
+/// Change the setting for recursive loops (AWS Lambda's `PutFunctionRecursionConfig`).
+///
+/// It is stored and has no effect.
+#[utoipa::path(
+    put,
+    path = "/2024-08-31/functions/{name}/recursion-config",
+    operation_id = "aws_put_function_recursion_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+    ),
+    request_body = Value,
+    responses(
+        (status = 200, description = "The setting", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(super) async fn put_recursion(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+    body: Bytes,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, None)?;
+    RECURSION.write(&shared, &context, &named, &body).await
+}
+
+/// Read the setting for runtime updates (AWS Lambda's `GetRuntimeManagementConfig`).
+#[utoipa::path(
+    get,
+    path = "/2021-07-20/functions/{name}/runtime-management-config",
+    operation_id = "aws_get_runtime_management_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+        Qualified,
+    ),
+    responses(
+        (status = 200, description = "The setting", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(super) async fn get_runtime_updates(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    RUNTIME_UPDATES.read(&shared, &context, &named).await
+}
+
+/// Change the setting for runtime updates (AWS Lambda's `PutRuntimeManagementConfig`).
+///
+/// It is stored and has no effect.
+#[utoipa::path(
+    put,
+    path = "/2021-07-20/functions/{name}/runtime-management-config",
+    operation_id = "aws_put_runtime_management_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+        Qualified,
+    ),
+    request_body = Value,
+    responses(
+        (status = 200, description = "The setting", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(super) async fn put_runtime_updates(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+    body: Bytes,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    RUNTIME_UPDATES
+        .write(&shared, &context, &named, &body)
+        .await
+}
+
+impl Choice {
+    async fn read(
+        &self,
+        shared: &Shared,
+        context: &Context,
+        named: &Named,
+    ) -> Result<Json<Value>, Error> {
+        let stored = attached::read(shared, context, named).await?;
+        let value = self.kind.get(&stored.record, named.qualifier.as_ref());
+        Ok(self.answer(context, named, value.unwrap_or(self.default)))
+    }
+
+    async fn write(
+        &self,
+        shared: &Shared,
+        context: &Context,
+        named: &Named,
+        body: &Bytes,
+    ) -> Result<Json<Value>, Error> {
+        let mut sent = Sent::read(body)?;
+        let value = match sent.text(self.member)? {
+            Some(value) if value == self.default || value == self.other => value,
+            value => {
+                return Err(mismatch(
+                    self.member,
+                    &json!(value),
+                    &format!("{} or {}", self.default, self.other),
+                ));
+            }
+        };
+        sent.finish("")?;
+        let edit = |function: &mut Function| {
+            self.kind.set(
+                function,
+                named.qualifier.as_ref(),
+                (value != self.default).then(|| value.clone()),
+            );
+            Ok(())
+        };
+        attached::change(shared, context, named, None, edit).await?;
+        Ok(self.answer(context, named, &value))
+    }
+
+    fn answer(&self, context: &Context, named: &Named, value: &str) -> Json<Value> {
+        Json(json!({self.member: value, "FunctionArn": attached::arn(context, named)}))
+    }
+}

@@ -24,6 +24,7 @@ use crate::function::{self, FunctionArgs, FunctionCommand};
 use crate::image::{self, ImageCommand};
 use crate::key::{self, KeyCommand};
 use crate::login::{self, LoginArgs};
+use crate::migrate::{self, MigrateCommand};
 use crate::new::{self, NewArgs};
 use crate::open_console::{self, ConsoleArgs};
 use crate::options::Options;
@@ -53,6 +54,10 @@ pub enum Command {
     /// Import container images without a registry
     #[command(subcommand)]
     Image(ImageCommand),
+
+    /// Copy functions from another platform
+    #[command(subcommand, after_help = EXIT_CODES)]
+    Migrate(MigrateCommand),
 
     /// Open the console in a browser
     #[command(after_help = EXIT_CODES)]
@@ -322,6 +327,7 @@ async fn perform(
         Command::Admin(command) => admin::run(options, command, console).await,
         Command::Space(command) => space::run(options, command, console).await,
         Command::Image(command) => image::run(options, command, console).await,
+        Command::Migrate(command) => Box::pin(migrate::run(options, command, console)).await,
         Command::Export(args) => backup::export(options, args, console).await,
         Command::Import(args) => backup::import(options, args, console).await,
         Command::Cluster(args) => cluster::run(options, args, console).await,

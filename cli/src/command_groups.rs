@@ -19,6 +19,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "image",
             "execution",
             "secret",
+            "migrate",
         ],
     ),
     (

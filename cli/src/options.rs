@@ -143,6 +143,10 @@ pub struct Options {
     #[arg(skip = local(EVENTS_PORT))]
     pub(crate) events_api: Url,
 
+    /// Opens an AWS account, if the program can
+    #[arg(skip)]
+    pub(crate) connect_account: Option<crate::ConnectAccount>,
+
     /// The context that the command uses
     #[arg(skip)]
     pub(crate) context: Option<SelectedContext>,
@@ -161,6 +165,15 @@ pub struct Options {
 }
 
 impl Options {
+    /// Lets commands read AWS accounts.
+    #[must_use]
+    pub fn with_aws(self, connect: crate::ConnectAccount) -> Self {
+        Self {
+            connect_account: Some(connect),
+            ..self
+        }
+    }
+
     /// Returns the options with the addresses of the requests: the selected ones, those of the context, or the defaults. The context also
     /// gives the space and the CA certificates, unless they are selected.
     pub(crate) fn with_context(&self, context: Option<SelectedContext>) -> Self {

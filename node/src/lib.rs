@@ -1,6 +1,8 @@
 //! A node of Hearth: connects the crates, starts them, and stops them in order.
 
 pub mod args;
+#[cfg(feature = "aws")]
+pub mod aws_account;
 pub mod dev;
 mod events;
 pub mod node;

@@ -60,7 +60,12 @@ fn main() -> ExitCode {
 
 async fn run(arguments: Arguments) -> ExitCode {
     match arguments.command {
-        Command::Operator(command) => cli::run(arguments.options, command).await,
+        Command::Operator(command) => {
+            let options = arguments.options;
+            #[cfg(feature = "aws")]
+            let options = options.with_aws(node::aws_account::connect);
+            cli::run(options, command).await
+        }
         Command::Completions(arguments) => print(&arguments.script(Arguments::command())),
         Command::Man(arguments) => arguments.write(Arguments::command()),
         Command::Settings(node) => match node.load() {

@@ -1,0 +1,187 @@
+//! `hearth migrate aws`: copies Lambda functions from an AWS account.
+//!
+//! Both sides speak AWS Lambda's API. One pass compares them, and with `--apply` also writes each difference. Nothing is stored
+//! between runs, nothing is deleted, and the account is only read.
+
+mod account;
+mod code;
+mod endpoint;
+mod function;
+mod layers;
+mod mappings;
+mod plan;
+mod settings;
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use protocol::Space;
+use serde_json::Value;
+
+pub use self::account::{AccountArgs, AccountError, ConnectAccount, LambdaAccount};
+use self::endpoint::{Endpoint, Source, Target};
+use self::plan::Plan;
+use crate::api::Api;
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::Options;
+
+const FUNCTIONS: &str = "/2015-03-31/functions";
+
+/// The subcommands of `hearth migrate`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum MigrateCommand {
+    /// Copy Lambda functions, layers, aliases and event sources from an AWS account; without --apply, only show the plan
+    Aws(AwsArgs),
+}
+
+/// Arguments of `hearth migrate aws`.
+#[derive(Debug, Clone, Args)]
+pub struct AwsArgs {
+    /// Names of the functions to copy [default: all functions and layers]
+    #[arg(value_name = "FUNCTION")]
+    functions: Vec<String>,
+
+    /// Carry out the plan
+    #[arg(long)]
+    apply: bool,
+
+    /// Enable the copies of enabled event source mappings, so that Hearth takes messages from their queues
+    #[arg(long)]
+    enable_event_sources: bool,
+
+    #[command(flatten)]
+    account: AccountArgs,
+}
+
+/// One pass over an account.
+struct Migration<'a> {
+    args: &'a AwsArgs,
+    source: Source,
+    target: Target,
+    plan: Plan,
+    /// The ARNs of layer versions here, by their ARNs in the account.
+    layers: BTreeMap<String, String>,
+    /// The account's event source mappings.
+    mappings: Vec<Value>,
+}
+
+/// Shows or carries out the plan.
+///
+/// # Errors
+/// When a side cannot be read, or after the other steps when one has failed.
+pub(crate) async fn run(
+    options: &Options,
+    MigrateCommand::Aws(args): &MigrateCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    check_space(options)?;
+    let connect = options
+        .connect_account
+        .ok_or_else(|| Failure::usage("this program was built without the feature aws"))?;
+    let mut migration = Migration {
+        args,
+        source: Source(connect(&args.account).map_err(Failure::usage)?),
+        target: Target {
+            api: Api::functions(options)?,
+            is_written: args.apply,
+        },
+        plan: Plan::default(),
+        layers: BTreeMap::new(),
+        mappings: Vec::new(),
+    };
+    migration
+        .target
+        .require(&format!("{FUNCTIONS}?MaxItems=1"))
+        .await?;
+    migration.mappings = migration
+        .source
+        .list(mappings::MAPPINGS, "EventSourceMappings")
+        .await?;
+    let mut names = args.functions.clone();
+    if names.is_empty() {
+        migration
+            .source
+            .require(&format!("{FUNCTIONS}?MaxItems=1"))
+            .await?;
+        let all = migration.source.list(FUNCTIONS, "Functions").await?;
+        names.extend(
+            all.iter()
+                .map(|function| text(&function["FunctionName"]).to_owned()),
+        );
+    }
+    names.sort();
+    names.dedup();
+    for (index, name) in names.iter().enumerate() {
+        if console.is_watched {
+            writeln!(console.err, "[{}/{}] {name}", index + 1, names.len())?;
+        }
+        let copied = Box::pin(migration.copy_function(name)).await;
+        migration.plan.check(&format!("function {name}"), copied);
+    }
+    // After the older versions that functions use, so that they get the higher numbers.
+    if args.functions.is_empty() {
+        let copied = migration.copy_newest_layers().await;
+        migration.plan.check("layers", copied);
+    }
+    migration.plan.print(args.apply, options, console)
+}
+
+/// AWS's API has no parameter for a space, so functions must not end up in another one than the selected.
+fn check_space(options: &Options) -> Result<(), Failure> {
+    let own = options.login.as_ref().and_then(|login| login.space.clone());
+    if options.space == own.unwrap_or_else(Space::default_space) {
+        return Ok(());
+    }
+    let message = format!(
+        "the space is {}, expected none: functions are copied to the space of the credential",
+        options.space
+    );
+    Err(Failure::usage(message).hint(
+        "use a key of `hearth key create --only-space SPACE` with --token-file, without --space",
+    ))
+}
+
+/// A string of a response; empty if it is absent.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The items of a list in a response.
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// An object with those of the members that have content.
+fn pick(object: &Value, members: &[&str]) -> Value {
+    let present = members.iter().filter(|member| !is_empty(&object[**member]));
+    present
+        .map(|member| (*member, object[*member].clone()))
+        .collect()
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(members) => members.values().all(is_empty),
+        Value::Bool(_) | Value::Number(_) => false,
+    }
+}
+
+/// The members of `wanted` that `present` lacks, or has with another value.
+fn differences<'a>(wanted: &'a Value, present: &Value) -> Vec<&'a str> {
+    let is_same = |one: &Value, other: &Value| one == other || is_empty(one) && is_empty(other);
+    let members = wanted.as_object().into_iter().flatten();
+    let different = members.filter(|(name, value)| !is_same(value, &present[name.as_str()]));
+    different.map(|(name, _)| name.as_str()).collect()
+}
+
+/// The version or alias at the end of a function's ARN.
+fn qualifier(arn: &Value) -> Option<&str> {
+    text(arn)
+        .split(':')
+        .nth(7)
+        .filter(|qualifier| *qualifier != "$LATEST")
+}

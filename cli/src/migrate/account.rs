@@ -1,0 +1,44 @@
+//! Read access to an AWS account. The program provides it, since this crate knows neither credentials nor signatures of AWS.
+
+use bytes::Bytes;
+use clap::Args;
+use futures_util::future::BoxFuture;
+
+/// Selects an account and a region.
+#[derive(Debug, Clone, Args)]
+pub struct AccountArgs {
+    /// Profile in AWS's configuration files [default: the usual chain of credentials]
+    #[arg(long, value_name = "NAME")]
+    pub profile: Option<String>,
+
+    /// Region to copy from [default: AWS_REGION, or that of the profile]
+    #[arg(long, value_name = "REGION")]
+    pub region: Option<String>,
+
+    /// Endpoint of the Lambda API to copy from [default: AWS_ENDPOINT_URL, or that of AWS]
+    #[arg(long, value_name = "URL")]
+    pub endpoint_url: Option<String>,
+}
+
+/// Opens an account, or says why it cannot.
+pub type ConnectAccount = fn(&AccountArgs) -> Result<Box<dyn LambdaAccount>, String>;
+
+/// The Lambda API of an account in one region.
+pub trait LambdaAccount: Send + Sync {
+    /// Sends a signed `GET` request for a percent-encoded path with its query.
+    fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes, AccountError>>;
+
+    /// Downloads an archive from a presigned URL.
+    fn download<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Bytes, AccountError>>;
+}
+
+/// Why a request to an account failed.
+#[derive(Debug)]
+pub struct AccountError {
+    /// The HTTP status, if there was a response.
+    pub status: Option<u16>,
+    /// Whether the same request may succeed soon.
+    pub is_transient: bool,
+    /// The cause.
+    pub message: String,
+}

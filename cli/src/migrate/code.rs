@@ -1,0 +1,248 @@
+//! Copies code and configuration: those of a function as it is now, and those of its versions.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::endpoint::{Endpoint, failed};
+use super::plan::Action;
+use super::{FUNCTIONS, Migration, differences, items, pick, text};
+use crate::failure::Failure;
+
+/// What a version consists of, in a form that both sides give alike.
+pub(super) struct Definition {
+    /// The members of `UpdateFunctionConfiguration`.
+    settings: Value,
+    /// The hash of its archive, or the reference of its image.
+    code: Value,
+    is_image: bool,
+}
+
+impl Definition {
+    /// Reads a response of `GetFunction`.
+    pub(super) fn of(function: &Value) -> Self {
+        let config = &function["Configuration"];
+        let is_image = config["PackageType"] == "Image";
+        let mut settings = pick(
+            config,
+            &[
+                "Role",
+                "Timeout",
+                "MemorySize",
+                "EphemeralStorage",
+                "TracingConfig",
+            ],
+        );
+        settings["Description"] = json!(text(&config["Description"]));
+        let mut variables = config["Environment"]["Variables"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
+        let logging = &config["LoggingConfig"];
+        settings["LoggingConfig"] = json!({"LogFormat": "Text"});
+        if logging["LogFormat"] == "JSON" {
+            settings["LoggingConfig"] = pick(
+                logging,
+                &["LogFormat", "ApplicationLogLevel", "SystemLogLevel"],
+            );
+            variables.retain(|name, _| {
+                !matches!(
+                    name.as_str(),
+                    "AWS_LAMBDA_LOG_FORMAT" | "AWS_LAMBDA_LOG_LEVEL"
+                )
+            });
+        }
+        settings["Environment"] = json!({"Variables": variables});
+        let code = if is_image {
+            settings["ImageConfig"] = pick(
+                &config["ImageConfigResponse"]["ImageConfig"],
+                &["EntryPoint", "Command", "WorkingDirectory"],
+            );
+            &function["Code"]["ImageUri"]
+        } else {
+            settings["Runtime"] = config["Runtime"].clone();
+            settings["Handler"] = config["Handler"].clone();
+            settings["Layers"] = items(&config["Layers"])
+                .iter()
+                .map(|layer| layer["Arn"].clone())
+                .collect();
+            &config["CodeSha256"]
+        };
+        Self {
+            settings,
+            code: code.clone(),
+            is_image,
+        }
+    }
+
+    fn differences(&self, present: &Self) -> Vec<&str> {
+        let mut members = differences(&self.settings, &present.settings);
+        members.extend((self.code != present.code).then_some("Code"));
+        members
+    }
+}
+
+impl Migration<'_> {
+    /// Gives a function what it has in the account. `before` is what it had here before its versions were copied.
+    pub(super) async fn copy_latest(
+        &mut self,
+        name: &str,
+        wanted: &Definition,
+        before: Option<Definition>,
+    ) -> Result<(), Failure> {
+        self.deploy(name, &format!("{FUNCTIONS}/{name}"), wanted)
+            .await?;
+        let (action, detail) = match before.map(|before| wanted.differences(&before)) {
+            None if wanted.is_image => (Action::Create, text(&wanted.code).to_owned()),
+            None => (Action::Create, text(&wanted.settings["Runtime"]).to_owned()),
+            Some(members) if members.is_empty() => (Action::Keep, String::new()),
+            Some(members) => (Action::Update, members.join(", ")),
+        };
+        self.plan.add(action, &format!("function {name}"), detail);
+        Ok(())
+    }
+
+    /// Publishes a version unless an equal one exists, and returns its number here. One that is only planned gets a placeholder.
+    pub(super) async fn copy_version(
+        &mut self,
+        name: &str,
+        number: &str,
+    ) -> Result<String, Failure> {
+        let path = format!("{FUNCTIONS}/{name}?Qualifier={number}");
+        let source = self.source.require(&path).await?;
+        let wanted = self.define(&source).await?;
+        let (action, version) = match self.find_version(name, &wanted).await? {
+            Some(version) => (Action::Keep, version),
+            None => {
+                self.deploy(name, &path, &wanted).await?;
+                (
+                    Action::Create,
+                    self.target
+                        .write(
+                            Method::POST,
+                            &format!("{FUNCTIONS}/{name}/versions"),
+                            &json!({}),
+                        )
+                        .await?,
+                )
+            }
+        };
+        let here = version["Version"].as_str();
+        let detail = here.map(|here| format!("version {here} here"));
+        self.plan.add(
+            action,
+            &format!("version {name}:{number}"),
+            detail.unwrap_or_default(),
+        );
+        Ok(here.map_or_else(|| format!("copy-of-{number}"), str::to_owned))
+    }
+
+    /// The definition that a function of the account gets here. Copies its layers.
+    pub(super) async fn define(&mut self, source: &Value) -> Result<Definition, Failure> {
+        if let Some(why) = source["Configuration"]["Environment"]["Error"]["Message"].as_str() {
+            return Err(failed(format!("its environment cannot be read: {why}")));
+        }
+        let mut wanted = Definition::of(source);
+        // The tag may have moved since the function was deployed.
+        if let Some(image) = source["Code"]["ResolvedImageUri"]
+            .as_str()
+            .filter(|_| wanted.is_image)
+        {
+            wanted.code = json!(image);
+        }
+        if let Some(Value::Array(layers)) = wanted.settings.get_mut("Layers") {
+            for layer in layers {
+                *layer = self.copy_layer(text(layer)).await?.into();
+            }
+        }
+        Ok(wanted)
+    }
+
+    async fn find_version(
+        &self,
+        name: &str,
+        wanted: &Definition,
+    ) -> Result<Option<Value>, Failure> {
+        let versions = self
+            .target
+            .list(&format!("{FUNCTIONS}/{name}/versions"), "Versions")
+            .await?;
+        for version in versions
+            .into_iter()
+            .filter(|version| version["Version"] != "$LATEST")
+        {
+            let present = self
+                .target
+                .require(&format!(
+                    "{FUNCTIONS}/{name}?Qualifier={}",
+                    text(&version["Version"])
+                ))
+                .await?;
+            if wanted.differences(&Definition::of(&present)).is_empty() {
+                return Ok(Some(version));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Creates or changes the function so that it has this definition.
+    async fn deploy(
+        &self,
+        name: &str,
+        source_path: &str,
+        wanted: &Definition,
+    ) -> Result<(), Failure> {
+        if !self.args.apply {
+            return Ok(());
+        }
+        let path = format!("{FUNCTIONS}/{name}");
+        let Some(present) = self.target.get(&path).await? else {
+            let mut body = wanted.settings.clone();
+            body["FunctionName"] = json!(name);
+            body["PackageType"] = json!(if wanted.is_image { "Image" } else { "Zip" });
+            let (code, architectures) = self.fetch_code(source_path, wanted).await?;
+            body["Code"] = code;
+            body["Architectures"] = architectures;
+            return self
+                .target
+                .write(Method::POST, FUNCTIONS, &body)
+                .await
+                .map(drop);
+        };
+        let present = Definition::of(&present);
+        if wanted.code != present.code {
+            let (mut body, architectures) = self.fetch_code(source_path, wanted).await?;
+            body["Architectures"] = architectures;
+            self.target
+                .write(Method::PUT, &format!("{path}/code"), &body)
+                .await?;
+        }
+        if !differences(&wanted.settings, &present.settings).is_empty() {
+            self.target
+                .write(
+                    Method::PUT,
+                    &format!("{path}/configuration"),
+                    &wanted.settings,
+                )
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `Code` and `Architectures`. The function is read again, since a location is valid for only ten minutes.
+    async fn fetch_code(
+        &self,
+        source_path: &str,
+        wanted: &Definition,
+    ) -> Result<(Value, Value), Failure> {
+        let source = self.source.require(source_path).await?;
+        let code = match wanted.is_image {
+            true => json!({"ImageUri": wanted.code}),
+            false => {
+                self.source
+                    .archive(text(&source["Code"]["Location"]))
+                    .await?
+            }
+        };
+        Ok((code, source["Configuration"]["Architectures"].clone()))
+    }
+}

@@ -1,0 +1,191 @@
+//! The two sides of a migration: the account, which is read, and the cluster, which is also written.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::{AccountError, LambdaAccount, items, text};
+use crate::api::{Answer, Api, Call};
+use crate::failure::{Exit, Failure};
+
+/// The pauses before retries. AWS throttles most of these operations at 15 requests a second.
+const PAUSES_MS: [u64; 4] = [250, 500, 1000, 2000];
+const PAGES_MAX: usize = 1000;
+/// A write may upload an archive.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) struct Source(pub(super) Box<dyn LambdaAccount>);
+
+pub(super) struct Target {
+    pub(super) api: Api,
+    /// False while the plan is only shown.
+    pub(super) is_written: bool,
+}
+
+/// A server of AWS Lambda's API.
+pub(super) trait Endpoint {
+    /// Its name in messages.
+    const NAME: &str;
+
+    /// Reads a resource, if it exists.
+    async fn get(&self, path: &str) -> Result<Option<Value>, Failure>;
+
+    async fn require(&self, path: &str) -> Result<Value, Failure> {
+        let found = self.get(path).await?;
+        found.ok_or_else(|| failed(format!("{} has no {path}", Self::NAME)))
+    }
+
+    /// Reads all pages of a list. That of a missing resource is empty.
+    async fn list(&self, path: &str, member: &str) -> Result<Vec<Value>, Failure> {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let (mut all, mut page) = (Vec::new(), self.get(path).await?.unwrap_or_default());
+        for _ in 0..PAGES_MAX {
+            all.extend_from_slice(items(&page[member]));
+            let marker = encode(text(&page["NextMarker"]));
+            if marker.is_empty() {
+                return Ok(all);
+            }
+            page = self
+                .require(&format!("{path}{separator}Marker={marker}"))
+                .await?;
+        }
+        Err(failed(format!(
+            "{path} of {} has more than {PAGES_MAX} pages",
+            Self::NAME
+        )))
+    }
+}
+
+impl Endpoint for Source {
+    const NAME: &str = "the account";
+
+    async fn get(&self, path: &str) -> Result<Option<Value>, Failure> {
+        let describe = |why: String| format!("cannot read {path} of the account: {why}");
+        match with_retries(|| self.0.get(path)).await {
+            Ok(body) => {
+                serde_json::from_slice(&body).map_err(|error| failed(describe(error.to_string())))
+            }
+            Err(error) => {
+                let exit = match error.status {
+                    Some(404) => return Ok(None),
+                    Some(401 | 403) => Exit::Unauthorised,
+                    None if error.is_transient => Exit::Unreachable,
+                    _ => Exit::Failed,
+                };
+                Err(Failure::new(exit, describe(error.message)))
+            }
+        }
+    }
+}
+
+impl Source {
+    /// Downloads an archive, and returns it as requests carry it.
+    pub(super) async fn archive(&self, location: &str) -> Result<Value, Failure> {
+        let archive = with_retries(|| self.0.download(location)).await;
+        let archive = archive
+            .map_err(|error| failed(format!("cannot download its code: {}", error.message)))?;
+        Ok(json!({"ZipFile": STANDARD.encode(archive)}))
+    }
+}
+
+impl Endpoint for Target {
+    const NAME: &str = "the cluster";
+
+    async fn get(&self, path: &str) -> Result<Option<Value>, Failure> {
+        let answer = self.call(Method::GET, path, None).await?;
+        match answer.status {
+            StatusCode::NOT_FOUND => Ok(None),
+            _ => parse(&answer).map(Some),
+        }
+    }
+}
+
+impl Target {
+    /// Sends a change and returns the response. While the plan is only shown, it sends nothing and returns null.
+    pub(super) async fn write(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, Failure> {
+        if !self.is_written {
+            return Ok(Value::Null);
+        }
+        parse(
+            &self
+                .call(method, path, Some(body.to_string().into_bytes()))
+                .await?,
+        )
+    }
+
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Vec<u8>>,
+    ) -> Result<Answer, Failure> {
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let segments: Vec<_> = path.split('/').skip(1).collect();
+        let call = match body {
+            Some(body) => Call::new(method, &segments, Some(body)).timeout(WRITE_TIMEOUT),
+            None => Call::new(method, &segments, None),
+        };
+        self.api
+            .call(if query.is_empty() {
+                call
+            } else {
+                call.query(query)
+            })
+            .await
+    }
+}
+
+/// Percent-encodes a path segment or the value of a parameter.
+pub(super) fn encode(text: &str) -> String {
+    url::form_urlencoded::byte_serialize(text.as_bytes())
+        .collect::<String>()
+        .replace('+', "%20")
+}
+
+pub(super) fn failed(message: String) -> Failure {
+    Failure::new(Exit::Failed, message)
+}
+
+fn parse(answer: &Answer) -> Result<Value, Failure> {
+    match answer.status {
+        StatusCode::NO_CONTENT => Ok(Value::Null),
+        status if status.is_success() => answer.json(),
+        _ => {
+            let (failure, body) = (answer.failure(), answer.json::<Value>().unwrap_or_default());
+            match body["message"]
+                .as_str()
+                .or_else(|| body["Message"].as_str())
+            {
+                Some(message) => Err(Failure::new(
+                    failure.exit,
+                    format!("the cluster refused it: {message}"),
+                )),
+                None => Err(failure),
+            }
+        }
+    }
+}
+
+async fn with_retries<'a>(
+    request: impl Fn() -> BoxFuture<'a, Result<Bytes, AccountError>>,
+) -> Result<Bytes, AccountError> {
+    for pause_ms in PAUSES_MS {
+        match request().await {
+            Err(error) if error.is_transient => {
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await
+            }
+            outcome => return outcome,
+        }
+    }
+    request().await
+}

@@ -1,0 +1,254 @@
+//! Copies one function with all that belongs to it, and lists what stays behind.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::code::Definition;
+use super::endpoint::{Endpoint, encode, failed};
+use super::plan::Action;
+use super::{FUNCTIONS, Migration, is_empty, items, qualifier, text};
+use crate::failure::Failure;
+
+/// Settings that are not copied: where they are in a configuration, and what that means.
+const UNSUPPORTED: [(&str, &str); 7] = [
+    (
+        "/VpcConfig/SubnetIds",
+        "it runs in the network of the nodes",
+    ),
+    ("/FileSystemConfigs", "no file system is mounted"),
+    (
+        "/KMSKeyArn",
+        "its variables are stored in plain text; move confidential ones to `hearth secret`",
+    ),
+    (
+        "/DeadLetterConfig",
+        "failed events are kept by `hearth dead-letter`",
+    ),
+    ("/SigningJobArn", "signatures of code are not checked"),
+    ("/DurableConfig", "there are no durable executions"),
+    ("/TenancyConfig", "tenants share instances"),
+];
+
+/// The numbers of versions here, by their numbers in the account.
+#[derive(Default)]
+pub(super) struct VersionNumbers(BTreeMap<String, String>);
+
+impl VersionNumbers {
+    /// The qualifier here. Aliases keep their names.
+    pub(super) fn translate<'a>(&'a self, qualifier: &'a str) -> Result<&'a str, Failure> {
+        match self.0.get(qualifier) {
+            Some(number) => Ok(number),
+            None if qualifier.parse::<u64>().is_err() => Ok(qualifier),
+            None => Err(failed(format!("version {qualifier} was not copied"))),
+        }
+    }
+}
+
+impl Migration<'_> {
+    pub(super) async fn copy_function(&mut self, name: &str) -> Result<(), Failure> {
+        let source = self
+            .source
+            .require(&format!("{FUNCTIONS}/{}", encode(name)))
+            .await?;
+        let config = &source["Configuration"];
+        if config["FunctionName"] != name {
+            return Err(failed(format!(
+                "expected only the name of the function, {}",
+                config["FunctionName"]
+            )));
+        }
+        let path = format!("{FUNCTIONS}/{name}");
+        let aliases = self
+            .source
+            .list(&format!("{path}/aliases"), "Aliases")
+            .await?;
+        let provisioned = format!("/2019-09-30/functions/{name}/provisioned-concurrency?List=ALL");
+        let provisioned = self
+            .source
+            .list(&provisioned, "ProvisionedConcurrencyConfigs")
+            .await?;
+        let mappings = self.mappings_of(name);
+        let before = self.target.get(&path).await?.as_ref().map(Definition::of);
+        let wanted = self.define(&source).await?;
+
+        let named = provisioned
+            .iter()
+            .chain(&mappings)
+            .filter_map(|user| qualifier(&user["FunctionArn"]));
+        let used = aliases.iter().flat_map(versions_of).chain(named);
+        let used = used.filter_map(|number| number.parse().ok()).collect();
+        let numbers = self.copy_versions(name, &used).await?;
+        self.copy_latest(name, &wanted, before).await?;
+        self.copy_settings(name, &source).await;
+        for alias in &aliases {
+            let resource = format!("alias {name}:{}", text(&alias["Name"]));
+            let copied = self.copy_alias(&resource, name, alias, &numbers).await;
+            self.plan.check(&resource, copied);
+        }
+        for config in &provisioned {
+            let copied = self.copy_provisioned(name, config, &numbers).await;
+            self.plan.check(&format!("provisioned {name}"), copied);
+        }
+        self.copy_mappings(name, &mappings, &numbers).await;
+        self.list_unsupported(name, config);
+        self.list_triggers(name).await
+    }
+
+    /// Copies the versions that are in use, the oldest first.
+    async fn copy_versions(
+        &mut self,
+        name: &str,
+        used: &BTreeSet<u64>,
+    ) -> Result<VersionNumbers, Failure> {
+        let all = self
+            .source
+            .list(&format!("{FUNCTIONS}/{name}/versions"), "Versions")
+            .await?;
+        let published = all
+            .iter()
+            .filter_map(|version| text(&version["Version"]).parse::<u64>().ok());
+        let unused = published.filter(|number| !used.contains(number)).count();
+        if unused > 0 {
+            self.plan.add(
+                Action::Skip,
+                &format!("versions {name}"),
+                format!("{unused} that no alias or event source uses"),
+            );
+        }
+        let mut numbers = VersionNumbers::default();
+        for number in used {
+            let number = number.to_string();
+            let copied = self.copy_version(name, &number).await;
+            if let Some(here) = self.plan.check(&format!("version {name}:{number}"), copied) {
+                numbers.0.insert(number, here);
+            }
+        }
+        Ok(numbers)
+    }
+
+    async fn copy_alias(
+        &mut self,
+        resource: &str,
+        function: &str,
+        alias: &Value,
+        numbers: &VersionNumbers,
+    ) -> Result<(), Failure> {
+        let (name, version) = (
+            text(&alias["Name"]),
+            numbers.translate(text(&alias["FunctionVersion"]))?,
+        );
+        if version == "$LATEST" {
+            self.plan.add(
+                Action::Skip,
+                resource,
+                "an alias of $LATEST: call the function without a qualifier",
+            );
+            return Ok(());
+        }
+        let mut translated = BTreeMap::new();
+        for (number, weight) in weights(alias) {
+            translated.insert(numbers.translate(number)?, weight);
+        }
+        // Equal versions have become one.
+        translated.remove(version);
+        let mut wanted = json!({
+            "FunctionVersion": version,
+            "Description": text(&alias["Description"]),
+            "RoutingConfig": {"AdditionalVersionWeights": translated},
+        });
+        let all = format!("{FUNCTIONS}/{function}/aliases");
+        let path = format!("{all}/{name}");
+        let action = Action::to_reach(&wanted, self.target.get(&path).await?.as_ref());
+        if action == Action::Create {
+            wanted["Name"] = json!(name);
+            self.target.write(Method::POST, &all, &wanted).await?;
+        } else if action == Action::Update {
+            self.target.write(Method::PUT, &path, &wanted).await?;
+        }
+        self.plan.add(action, resource, "");
+        let qualified = format!("{function}:{name}");
+        let copied = self.copy_url(&qualified).await;
+        self.plan.check(&format!("url {qualified}"), copied);
+        self.list_triggers(&qualified).await
+    }
+
+    fn list_unsupported(&mut self, name: &str, config: &Value) {
+        let resource = format!("setting {name}");
+        let role = text(&config["Role"]).rsplit('/').next().unwrap_or_default();
+        self.plan.add(
+            Action::Skip,
+            &resource,
+            format!("Role: it gets no credentials of {role}; add keys if it calls AWS"),
+        );
+        for (pointer, consequence) in UNSUPPORTED {
+            if config
+                .pointer(pointer)
+                .is_some_and(|value| !is_empty(value))
+            {
+                let member = pointer.split('/').nth(1).unwrap_or_default();
+                self.plan
+                    .add(Action::Skip, &resource, format!("{member}: {consequence}"));
+            }
+        }
+        if config["SnapStart"]["ApplyOn"] == "PublishedVersions" {
+            self.plan.add(
+                Action::Skip,
+                &resource,
+                "SnapStart: instances start without a snapshot",
+            );
+        }
+    }
+
+    /// Services that push events to a function are known to Lambda only by its policy.
+    async fn list_triggers(&mut self, qualified: &str) -> Result<(), Failure> {
+        let response = self
+            .source
+            .get(&qualified_path("2015-03-31", qualified, "policy"))
+            .await?
+            .unwrap_or_default();
+        let policy: Value = serde_json::from_str(text(&response["Policy"])).unwrap_or_default();
+        for statement in items(&policy["Statement"]) {
+            let callers = [
+                "/Condition/ArnLike/AWS:SourceArn",
+                "/Principal/Service",
+                "/Principal/AWS",
+            ];
+            if let Some(caller) = callers
+                .iter()
+                .find_map(|pointer| statement.pointer(pointer)?.as_str())
+            {
+                self.plan.add(
+                    Action::Skip,
+                    &format!("trigger {qualified}"),
+                    format!("{caller} keeps calling the function in AWS"),
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The path of a resource of `NAME` or `NAME:QUALIFIER`.
+pub(super) fn qualified_path(api_version: &str, qualified: &str, resource: &str) -> String {
+    match qualified.split_once(':') {
+        Some((name, qualifier)) => {
+            format!("/{api_version}/functions/{name}/{resource}?Qualifier={qualifier}")
+        }
+        None => format!("/{api_version}/functions/{qualified}/{resource}"),
+    }
+}
+
+fn weights(alias: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    alias["RoutingConfig"]["AdditionalVersionWeights"]
+        .as_object()
+        .into_iter()
+        .flatten()
+}
+
+fn versions_of(alias: &Value) -> impl Iterator<Item = &str> {
+    weights(alias)
+        .map(|(number, _)| number.as_str())
+        .chain([text(&alias["FunctionVersion"])])
+}

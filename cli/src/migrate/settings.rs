@@ -1,0 +1,188 @@
+//! Copies the settings that have operations of their own: tags, concurrency, retries and URLs.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::endpoint::Endpoint;
+use super::function::{VersionNumbers, qualified_path};
+use super::plan::Action;
+use super::{Migration, is_empty, pick, qualifier, text};
+use crate::failure::Failure;
+
+impl Migration<'_> {
+    /// `source` is the response of `GetFunction`.
+    pub(super) async fn copy_settings(&mut self, name: &str, source: &Value) {
+        let outcomes = [
+            ("tags", self.copy_tags(name, &source["Tags"]).await),
+            (
+                "concurrency",
+                self.copy_reserved(name, &source["Concurrency"]).await,
+            ),
+            ("retries", self.copy_retries(name).await),
+            ("url", self.copy_url(name).await),
+        ];
+        for (kind, outcome) in outcomes {
+            self.plan.check(&format!("{kind} {name}"), outcome);
+        }
+    }
+
+    pub(super) async fn copy_url(&mut self, qualified: &str) -> Result<(), Failure> {
+        let path = qualified_path("2021-10-31", qualified, "url");
+        let Some(source) = self.source.get(&path).await? else {
+            return Ok(());
+        };
+        let comparable = |config: &Value| {
+            let cors = [
+                "AllowCredentials",
+                "AllowHeaders",
+                "AllowMethods",
+                "AllowOrigins",
+                "ExposeHeaders",
+                "MaxAge",
+            ];
+            let mut members = pick(config, &["AuthType", "InvokeMode"]);
+            members["Cors"] = pick(&config["Cors"], &cors);
+            members
+        };
+        let (wanted, present) = (comparable(&source), self.target.get(&path).await?);
+        let action = Action::to_reach(&wanted, present.as_ref().map(comparable).as_ref());
+        let config = match action {
+            Action::Create => self.target.write(Method::POST, &path, &wanted).await?,
+            Action::Update => self.target.write(Method::PUT, &path, &wanted).await?,
+            _ => present.unwrap_or_default(),
+        };
+        let detail = format!(
+            "AuthType {} {}",
+            text(&wanted["AuthType"]),
+            text(&config["FunctionUrl"])
+        );
+        self.plan
+            .add(action, &format!("url {qualified}"), detail.trim_end());
+        Ok(())
+    }
+
+    pub(super) async fn copy_provisioned(
+        &mut self,
+        name: &str,
+        config: &Value,
+        numbers: &VersionNumbers,
+    ) -> Result<(), Failure> {
+        let member = "RequestedProvisionedConcurrentExecutions";
+        let qualifier = qualifier(&config["FunctionArn"]).unwrap_or_default();
+        let here = format!("{name}:{}", numbers.translate(qualifier)?);
+        let path = qualified_path("2019-09-30", &here, "provisioned-concurrency");
+        let action = Action::to_reach(
+            &pick(config, &[member]),
+            self.target.get(&path).await?.as_ref(),
+        );
+        if action != Action::Keep {
+            self.target
+                .write(
+                    Method::PUT,
+                    &path,
+                    &json!({"ProvisionedConcurrentExecutions": config[member]}),
+                )
+                .await?;
+        }
+        self.plan.add(
+            action,
+            &format!("provisioned {name}:{qualifier}"),
+            config[member].to_string(),
+        );
+        Ok(())
+    }
+
+    async fn copy_tags(&mut self, name: &str, tags: &Value) -> Result<(), Failure> {
+        let mut tags = tags.as_object().cloned().unwrap_or_default();
+        // AWS's own, such as those of CloudFormation, cannot be set.
+        tags.retain(|key, _| !key.starts_with("aws:"));
+        if tags.is_empty() {
+            return Ok(());
+        }
+        let (path, wanted) = (format!("/2017-03-31/tags/{name}"), Value::Object(tags));
+        let present = self.target.get(&path).await?.unwrap_or_default();
+        let action = Action::to_reach(
+            &wanted,
+            present.get("Tags").filter(|tags| **tags != json!({})),
+        );
+        if action != Action::Keep {
+            self.target
+                .write(Method::POST, &path, &json!({"Tags": wanted}))
+                .await?;
+        }
+        self.plan.add(action, &format!("tags {name}"), "");
+        Ok(())
+    }
+
+    async fn copy_reserved(&mut self, name: &str, wanted: &Value) -> Result<(), Failure> {
+        let Some(reserved) = wanted["ReservedConcurrentExecutions"].as_u64() else {
+            return Ok(());
+        };
+        let present = self
+            .target
+            .get(&qualified_path("2019-09-30", name, "concurrency"))
+            .await?;
+        let action = Action::to_reach(
+            wanted,
+            present.as_ref().filter(|present| !is_empty(present)),
+        );
+        if action != Action::Keep {
+            self.target
+                .write(
+                    Method::PUT,
+                    &qualified_path("2017-10-31", name, "concurrency"),
+                    wanted,
+                )
+                .await?;
+        }
+        self.plan
+            .add(action, &format!("concurrency {name}"), reserved.to_string());
+        Ok(())
+    }
+
+    async fn copy_retries(&mut self, name: &str) -> Result<(), Failure> {
+        let path = qualified_path("2019-09-25", name, "event-invoke-config");
+        for source in self
+            .source
+            .list(&format!("{path}/list"), "FunctionEventInvokeConfigs")
+            .await?
+        {
+            if let Some(qualifier) = qualifier(&source["FunctionArn"]) {
+                self.plan.add(
+                    Action::Skip,
+                    &format!("retries {name}:{qualifier}"),
+                    "versions and aliases have no retries or destinations of their own",
+                );
+                continue;
+            }
+            for outcome in ["OnSuccess", "OnFailure"] {
+                if let Some(arn) = source["DestinationConfig"][outcome]["Destination"].as_str() {
+                    self.plan.add(
+                        Action::Skip,
+                        &format!("destination {name}"),
+                        format!("{outcome}: {arn} would get notifications in another format"),
+                    );
+                }
+            }
+            let wanted = pick(
+                &source,
+                &["MaximumRetryAttempts", "MaximumEventAgeInSeconds"],
+            );
+            if is_empty(&wanted) {
+                continue;
+            }
+            let action = Action::to_reach(&wanted, self.target.get(&path).await?.as_ref());
+            if action != Action::Keep {
+                // An update keeps the destinations that were set here.
+                let method = if action == Action::Create {
+                    Method::PUT
+                } else {
+                    Method::POST
+                };
+                self.target.write(method, &path, &wanted).await?;
+            }
+            self.plan.add(action, &format!("retries {name}"), "");
+        }
+        Ok(())
+    }
+}

@@ -121,3 +121,19 @@ async fn zip_function_keeps_url_and_format_when_deployed_again() {
     let output = stdout_of("redeploy.py", client("redeploy.py", &sandbox)).await;
     assert!(output.contains("ok: the format stays"), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_admins_subscribe_to_system_events() {
+    let sandbox = Sandbox::builder().nodes(1).auth_required().start().await;
+    sandbox.register(&javascript("log", "probe.echo")).await;
+    let node = sandbox.node(0);
+    let request = node
+        .request(Method::GET, &node.config_url("/"))
+        .build()
+        .unwrap();
+    let admin = request.headers()["authorization"].to_str().unwrap();
+    let mut program = client("system_events.py", &sandbox);
+    program.env("ADMIN_AUTHORIZATION", admin);
+    let output = stdout_of("system_events.py", program).await;
+    assert!(output.contains("ok: members may subscribe"), "{output}");
+}

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use accounts::Caller;
+use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
@@ -39,6 +41,11 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
 
     /// Reads and checks a record. `id` comes from the path of an update.
     fn read(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Error>;
+
+    /// Checks that a caller who may write to the space may also store this record.
+    fn authorize(&self, _caller: &Caller) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// The metadata that its owner sets.
     fn metadata(&self) -> Option<&BTreeMap<String, String>>;
@@ -106,10 +113,12 @@ async fn list<R: ApiRecord>(
 async fn create<R: ApiRecord>(
     State(shared): State<Arc<Shared>>,
     Segments(space): Segments<String>,
+    Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
     let (_, body) = read_body(&shared, request).await?;
     let record = R::read(&space, None, &body)?;
+    record.authorize(&caller)?;
     let stored = shared.catalog().create(record).await?;
     Ok((StatusCode::CREATED, answer(&shared, stored).await?).into_response())
 }
@@ -125,10 +134,12 @@ async fn read<R: ApiRecord>(
 async fn replace<R: ApiRecord>(
     State(shared): State<Arc<Shared>>,
     Named { space, id, .. }: Named<R>,
+    Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
     let (fields, body) = read_body(&shared, request).await?;
     let record = R::read(&space, Some(&id), &body)?;
+    record.authorize(&caller)?;
     let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
     let stored = shared.catalog().update(record, expected).await?;
     answer(&shared, stored).await

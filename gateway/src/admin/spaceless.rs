@@ -18,6 +18,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::filter::MetadataFilter;
+use super::records::ApiRecord;
 use super::{JsonLine, Segments, gone, read_body, tags, with_warning};
 use crate::auth;
 use crate::error::Error;
@@ -199,6 +200,7 @@ async fn delete_function(
 )]
 async fn create_subscription(
     State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Spaceless> {
     let (_, body) = read_body(&shared, request).await?;
@@ -210,6 +212,7 @@ async fn create_subscription(
         why @ (subscription::Invalid::UnknownFunction(_)
         | subscription::Invalid::UnknownAuthorizer(_)) => Error::invalid_subscription(&why),
     })?;
+    subscription.authorize(&caller)?;
     let id = spaceless_id(&subscription);
     match shared.catalog().create(subscription).await {
         Ok(stored) => {

@@ -169,6 +169,7 @@ impl TestNode {
             memory_max_mb: 10_000,
             snapshot_path: dir.path().join("functions"),
             quotas: None,
+            packages: None,
             propagate: None,
             tracker: TaskTracker::new(),
             settings: Arc::new(settings),

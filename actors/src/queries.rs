@@ -1,4 +1,4 @@
-//! Carries queries between the monitors of the nodes. Queries and answers are opaque bytes here.
+//! Carries queries between the monitors of the nodes, and between their stores of zip archives. Queries and answers are opaque bytes here.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -24,6 +24,7 @@ pub trait QueryHandler: Send + Sync {
 pub struct PeerQueries {
     pub(crate) routes: Reader<RouteTable>,
     pub(crate) client: Arc<dyn PeerClient>,
+    pub(crate) packages: Option<packages::Packages>,
     /// Weak, since the handler sends queries as well.
     pub(crate) handler: Arc<OnceLock<Weak<dyn QueryHandler>>>,
 }
@@ -56,6 +57,11 @@ impl PeerQueries {
     }
 
     pub(crate) async fn answer(&self, query: Bytes) -> Option<Bytes> {
+        if let Some(packages) = &self.packages
+            && let Some(answer) = packages.answer(&query).await
+        {
+            return Some(answer);
+        }
         self.handler.get()?.upgrade()?.answer(query).await
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use config::Store;
 use config::store::{self, Entry, Precondition, Transaction, Write};
+use packages::{ArchiveRecord, archives_of};
 use protocol::{Component, Effect, ErrorCode, Failure, Record, SecretRecord};
 use serde_json::Value;
 use vault::Vault;
@@ -126,6 +127,30 @@ impl Backup {
         Ok(records)
     }
 
+    /// Checks that the zip archives of a record were uploaded: the document only names them.
+    async fn check_archives(&self, key: &str, value: &Value) -> Result<(), Error> {
+        let Some((space, archives)) = archives_of(key, value) else {
+            return Ok(());
+        };
+        for archive in archives {
+            let entry = self
+                .store
+                .get(&ArchiveRecord::key_for(&space, archive.sha256))
+                .await?;
+            let Some(entry) = entry.filter(|entry| ArchiveRecord::confirms(entry, &archive)) else {
+                return Err(Error::Record {
+                    key: key.to_owned(),
+                    why: crate::archives::missing(&space, &archive),
+                });
+            };
+            // A new revision postpones the removal of an archive that nothing uses yet.
+            self.store
+                .put(&entry.key, entry.value, Some(Precondition::Present))
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn read(&self) -> Result<Records, Error> {
         let mut records = Records::new();
         for kind in BACKUP_KINDS {
@@ -163,6 +188,7 @@ impl Backup {
         let backup_key = records.remove(vault::RECORD);
         for (key, value) in &records {
             check(key, value)?;
+            self.check_archives(key, value).await?;
         }
         let existing = self.read().await?;
         self.reseal(&mut records, backup_key.as_ref(), from, &existing)

@@ -12,6 +12,7 @@ use config::settings::{SchedulesSettings, SecretsSettings, VersionsSettings};
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{Entry, Error as StoreError, Listing};
 use config::{Revision, Store};
+use packages::Packages;
 use protocol::Space;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -41,6 +42,7 @@ pub struct Catalog {
     pub(crate) apply_timeout: Duration,
     pub(crate) schedules: SchedulesSettings,
     pub(crate) quotas: Option<Quotas>,
+    pub(crate) packages: Option<Packages>,
     pub(crate) secrets: SecretsSettings,
     pub(crate) versions: VersionsSettings,
     pub(crate) vault: Vault,
@@ -64,6 +66,7 @@ impl Catalog {
             apply_timeout,
             schedules,
             quotas: None,
+            packages: None,
             secrets,
             versions: VersionsSettings::default(),
             vault,

@@ -112,6 +112,9 @@ pub enum Error {
     /// A version or an alias.
     #[error(transparent)]
     Version(#[from] VersionError),
+    /// A zip archive is missing or too large.
+    #[error(transparent)]
+    Package(#[from] packages::Error),
     /// A secret cannot be sealed.
     #[error(transparent)]
     Vault(#[from] vault::Error),
@@ -177,6 +180,7 @@ impl Error {
             | Self::UnknownSecret { .. }
             | Self::SecretSize { .. } => ErrorCode::InvalidRequest,
             Self::Version(error) => error.code(),
+            Self::Package(error) => error.code(),
             Self::Vault(error) => error.code(),
             Self::Contended(_) => ErrorCode::Overloaded,
             Self::ProcessesOff => ErrorCode::Forbidden,

@@ -15,10 +15,14 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::output::OutputFormat;
 
+mod code;
+
+use code::Code;
+
 /// Arguments of `hearth export`.
 #[derive(Debug, Clone, Args)]
 pub struct ExportArgs {
-    /// New file to write to, which only its owner can read [default: standard output]
+    /// New file to write to, which only its owner can read; zip archives of functions and layers go to the directory FILE.code [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
 
@@ -45,11 +49,16 @@ pub(crate) async fn export(
     args: &ExportArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?
-        .call(Call::get(&["v1", "export"]))
-        .await?
-        .accept()?;
+    let api = Api::config(options)?;
+    let answer = api.call(Call::get(&["v1", "export"])).await?.accept()?;
+    let code = Code::of(answer.text().as_bytes());
     let Some(file) = &args.out else {
+        if !code.is_empty() {
+            writeln!(
+                console.err,
+                "warning: this export lacks the zip archives of functions and layers: use --out FILE"
+            )?;
+        }
         return Ok(console.json(&answer.text())?);
     };
     let shown = file.display();
@@ -65,6 +74,11 @@ pub(crate) async fn export(
     write().map_err(|error: std::io::Error| {
         Failure::new(Exit::Failed, format!("cannot write {shown}: {error}"))
     })?;
+    if !code.is_empty() {
+        let dir = code::directory(file);
+        code.download(&api, &dir).await?;
+        console.text(&format!("exported the zip archives to {}", dir.display()))?;
+    }
     Ok(console.text(&format!("exported the configuration to {shown}"))?)
 }
 
@@ -83,8 +97,14 @@ pub(crate) async fn import(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let document = console.read(&args.file)?;
+    let api = Api::config(options)?;
+    if args.file.as_os_str() != "-" {
+        Code::of(&document)
+            .upload(&api, &code::directory(&args.file))
+            .await?;
+    }
     let call = Call::new(Method::POST, &["v1", "import"], Some(document));
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let answer = api.call(call).await?.accept()?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }

@@ -1,6 +1,6 @@
 //! The messages between the node and the init process of a container.
 //!
-//! The node writes [`Prepare`], the layers of the image, and [`Start`] to the standard input of the init process, which answers each
+//! The node writes [`Prepare`], [`Mount`] and [`Start`] to the standard input of the init process, which answers each
 //! with a [`Reply`] on its standard output. After the last reply, both pipes belong to the program. Both sides are the same binary.
 
 use std::io::{self, ErrorKind};
@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::seccomp::Filter;
-use crate::{Cgroup, Program, wait};
+use crate::{Cgroup, Program, ReadOnlyDir, wait};
 
 /// What a container needs whatever its image is.
 #[derive(Debug, Serialize, Deserialize)]
@@ -26,6 +26,14 @@ pub(crate) struct Prepare {
     pub(crate) hosts: String,
     pub(crate) resolv_conf: String,
     pub(crate) allowed_calls: Filter,
+}
+
+/// The files of a container.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Mount {
+    /// The layers of its image, lowest first.
+    pub(crate) layers: Vec<PathBuf>,
+    pub(crate) directories: Vec<ReadOnlyDir>,
 }
 
 /// What a container runs.

@@ -3,6 +3,8 @@
 //! and frees the container's mounts and namespaces.
 
 mod command;
+mod directories;
+mod extensions;
 mod kernel_mounts;
 mod mount;
 mod privileges;
@@ -11,8 +13,8 @@ mod user;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, RawFd};
-use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use nix::sched::{CloneFlags, unshare};
@@ -27,7 +29,7 @@ pub(crate) use self::mount::open_read_only;
 pub(crate) use self::privileges::parse_capabilities;
 use self::user::User;
 use crate::Error;
-use crate::channel::{self, Prepare, Reply, Start};
+use crate::channel::{self, Mount, Prepare, Reply, Start};
 use crate::container::EXIT_FILE;
 use crate::error::Context;
 
@@ -47,12 +49,16 @@ pub fn main() -> ExitCode {
 /// Returns the program's exit code; `None` if a step failed, or the node closed the pipe before the start.
 fn serve() -> Option<u8> {
     let mut prepared = handle(prepare)?;
-    handle(|layers: Vec<PathBuf>| root::enter(&layers))?;
-    let (command, reads_stdin) = handle(|start: Start| {
+    handle(|request: Mount| directories::enter_root(&request))?;
+    let (command, reads_stdin, extensions_api) = handle(|start: Start| {
         let command = confine(&start, prepared.mounts, &prepared.hostname)?;
-        Ok((command, start.program.reads_stdin))
+        Ok((
+            command,
+            start.program.reads_stdin,
+            start.program.extensions_api,
+        ))
     })?;
-    let code = run(command, reads_stdin);
+    let code = run(command, reads_stdin, extensions_api);
     // For a node that adopted the container: only the parent of a process can read its exit code.
     let _ = write!(prepared.exit_file, "{code}");
     Some(code)
@@ -126,8 +132,11 @@ fn confine(start: &Start, mounts: KernelMounts, hostname: &str) -> Result<Comman
     command::build(program, &user, hostname)
 }
 
-fn run(mut command: Command, reads_stdin: bool) -> u8 {
-    let outcome = command::spawn(&mut command, reads_stdin).and_then(|child| supervise(child.id()));
+fn run(mut command: Command, reads_stdin: bool, extensions_api: Option<SocketAddr>) -> u8 {
+    let outcome = extensions_api
+        .map_or(Ok(()), |api| extensions::start(api, &command))
+        .and_then(|()| command::spawn(&mut command, reads_stdin))
+        .and_then(|child| supervise(child.id()));
     outcome.unwrap_or_else(|error| {
         let _ = writeln!(
             io::stderr(),

@@ -22,4 +22,4 @@ pub use network::resolver::resolv_conf;
 pub use network::{Bridge, Subnet};
 pub use runtime::Runtime;
 pub use sandbox::{Sandbox, Started};
-pub use spec::{Limits, Program, WritablePaths};
+pub use spec::{Limits, Program, ReadOnlyDir, WritablePaths};

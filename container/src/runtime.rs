@@ -99,7 +99,7 @@ impl Runtime {
         let sandbox = self.prepare(None)?;
         let layer = sandbox.container().resources.dir.join("empty");
         fs::create_dir(&layer).context("creating a layer")?;
-        sandbox.mount(&[layer])
+        sandbox.mount(&[layer], &[])
     }
 
     /// Does all that does not depend on the image, which is most of the work of a start. Without a bridge, the container has only

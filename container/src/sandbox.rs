@@ -9,12 +9,12 @@ use std::sync::Arc;
 use nix::sched::{CloneFlags, setns};
 use serde::Serialize;
 
-use crate::channel::{self, Reply, Start};
+use crate::channel::{self, Mount, Reply, Start};
 use crate::error::Context;
 use crate::init::parse_capabilities;
 use crate::runtime::on_own_thread;
 use crate::seccomp::Profile;
-use crate::{Container, Error, Limits, Output, Program};
+use crate::{Container, Error, Limits, Output, Program, ReadOnlyDir};
 
 /// A container whose init process waits for [`Sandbox::mount`] and then for [`Sandbox::start`]. It exits if the node does.
 #[derive(Debug)]
@@ -56,18 +56,21 @@ impl Sandbox {
         })
     }
 
-    /// Mounts the layers of an image, lowest first, as the root.
+    /// Mounts the layers of an image, lowest first, as the root, and directories over it.
     ///
     /// # Errors
     /// When overlayfs cannot be used, or the disk is full.
-    pub fn mount(&self, layers: &[PathBuf]) -> Result<(), Error> {
+    pub fn mount(&self, layers: &[PathBuf], directories: &[ReadOnlyDir]) -> Result<(), Error> {
         if !(1..=LAYERS_MAX).contains(&layers.len()) {
             return Err(Error::Invalid(format!(
                 "the image has {} layers, expected 1 to {LAYERS_MAX}",
                 layers.len()
             )));
         }
-        self.request(&layers)
+        self.request(&Mount {
+            layers: layers.to_vec(),
+            directories: directories.to_vec(),
+        })
     }
 
     /// Starts the program.

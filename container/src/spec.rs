@@ -1,6 +1,7 @@
 //! What a container runs, and within which limits.
 
 use std::fmt;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,8 @@ pub struct Program {
     pub secrets_dir: String,
     /// Names and contents.
     pub secret_files: Vec<(String, Vec<u8>)>,
+    /// With the address of a Lambda Runtime API, the programs in `/opt/extensions` are started first.
+    pub extensions_api: Option<std::net::SocketAddr>,
 }
 
 /// What remains writable below a read-only root.
@@ -34,6 +37,15 @@ pub struct WritablePaths {
     pub tmp_bytes: u64,
     /// The directories that the image declares as volumes.
     pub volumes: Vec<String>,
+}
+
+/// A directory of the machine that is mounted read-only over the image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadOnlyDir {
+    /// Its absolute path on the machine.
+    pub source: PathBuf,
+    /// Its path in the container, which is created if it is missing.
+    pub target: String,
 }
 
 /// The limits of a container.

@@ -27,6 +27,7 @@ use crate::{body, console, headers, health, openapi};
 mod access;
 mod activity;
 mod aliases;
+mod archives;
 mod backup;
 mod cors;
 mod dead_letter_search;
@@ -64,6 +65,7 @@ pub(crate) fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(backup::export))
         .routes(routes!(backup::import))
         .routes(routes!(images::import))
+        .routes(routes!(archives::download, archives::upload))
         .merge(accounts())
         .merge(all_records())
         .merge(versions())

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::destination::Destination;
 use crate::id::{FunctionId, InstanceKey, SecretName, Space};
+use crate::package::Package;
 use crate::quota::RateSpec;
 use crate::record::Record;
 use crate::secret::SecretUse;
@@ -120,6 +121,9 @@ pub struct ContainerProvider {
     /// Secrets of the space that its instances get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretUse>,
+    /// Zip archives that are mounted over the image; only with the `lambda` contract.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub package: Option<Box<Package>>,
 }
 
 /// `provider` of type `process`.

@@ -1,11 +1,13 @@
 //! What the runtimes of functions of type `container` share: the engine and the native runtime.
 
 pub(crate) mod firewall;
+pub(crate) mod package;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use config::settings::{ContainersSettings, DockerSettings};
+use packages::Packages;
 use protocol::function::{ContainerProvider, Contract, Provider, SECRETS_VARIABLE};
 use protocol::{Function, Generation, NodeId, Phases};
 use tokio_util::sync::CancellationToken;
@@ -43,6 +45,8 @@ pub struct Setup {
     pub secrets: SecretDirs,
     /// The node's settings for functions of the `lambda` contract.
     pub lambda: Lambda,
+    /// The zip archives of functions; without them, such functions do not start.
+    pub packages: Option<Packages>,
     /// Runs its tasks.
     pub tasks: TaskTracker,
     /// Cancels its tasks.
@@ -137,8 +141,13 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
     let sandbox = function.sandbox();
     let text = format!("{why}{output}").to_lowercase();
     if text.contains("bind source path does not exist") {
-        hints.push_str(
-            "; the engine does not see secrets.dir of this node: both need it at the same path",
+        let setting = if text.contains("/packages/trees/") {
+            "node.data_dir"
+        } else {
+            "secrets.dir"
+        };
+        hints = format!(
+            "; the engine does not see {setting} of this node: both need it at the same path"
         );
     }
     let hint = if sandbox.read_only_root && text.contains("read-only file system") {

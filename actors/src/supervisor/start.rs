@@ -77,6 +77,8 @@ pub struct Parts {
     pub snapshot_path: PathBuf,
     /// Rate and concurrency limits; `None` for no limits.
     pub quotas: Option<Quotas>,
+    /// The zip archives of functions and layers; `None` to store none.
+    pub packages: Option<packages::Packages>,
     /// Connects spans with trace context.
     pub propagate: Option<Arc<dyn Propagate>>,
     /// Tracks every task.
@@ -227,6 +229,7 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         (settings.schedules.clone(), settings.secrets.clone()),
     )
     .with_versions(settings.versions.clone())
+    .with_packages(parts.packages.clone())
     .with_quotas(parts.quotas.clone());
     let backup = Backup::new(Arc::clone(&parts.store), parts.vault);
     let view = View::new(view::Parts {
@@ -246,6 +249,7 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         handle: handle.clone(),
     });
     let queries = PeerQueries {
+        packages: parts.packages,
         routes: routes.reader(),
         client: Arc::clone(&parts.client),
         handler: Arc::default(),

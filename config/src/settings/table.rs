@@ -64,7 +64,13 @@ fn rows(page: &mut String, key: &str, kind: &Kind, default: Option<&toml::Value>
                 let key = format!("{key}.{}", field.name);
                 let default = default.and_then(|table| table.get(field.name));
                 match &field.kind {
-                    Kind::Section(_) | Kind::Map(_) => rows(page, &key, &field.kind, default),
+                    Kind::Section(_) | Kind::Map(Kind::Section(_)) => {
+                        rows(page, &key, &field.kind, default);
+                    }
+                    Kind::Map(_) => {
+                        let key = format!("{key}.<NAME>");
+                        row(page, &key, &variable(&key), field, None);
+                    }
                     _ => {
                         row(page, &key, &variable(&key), field, default);
                         rows(page, &key, &field.kind, None);

@@ -1,13 +1,13 @@
 //! Exports the whole configuration of the cluster as one document, and imports it into an empty cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use accounts::{Caller, UserId};
 use axum::Extension;
 use axum::extract::{Request, State};
-use protocol::Failure;
 use protocol::api::Errors;
+use protocol::{Failure, Space};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -33,6 +33,18 @@ pub(super) struct Export {
     version: String,
     /// All records, by their keys: passwords and API keys as hashes, secrets sealed.
     records: BTreeMap<String, Value>,
+    /// The zip archives that the records use. Download them with the export, and upload them before an import.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    archives: Vec<ExportedArchive>,
+}
+
+/// A zip archive, at `/v1/spaces/{space}/archives/{sha256}`.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+struct ExportedArchive {
+    /// Its space.
+    space: Space,
+    /// Its SHA-256, in hexadecimal digits.
+    sha256: String,
 }
 
 /// The result of an import.
@@ -52,11 +64,22 @@ pub(super) struct Imported {
 )]
 pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Export>, Error> {
     let records = shared.node.backup().export().await.map_err(Failure::from)?;
+    let mut archives = BTreeSet::new();
+    for (space, used) in records
+        .iter()
+        .filter_map(|(key, value)| packages::archives_of(key, value))
+    {
+        archives.extend(used.iter().map(|archive| ExportedArchive {
+            space: space.clone(),
+            sha256: archive.sha256.to_string(),
+        }));
+    }
     Ok(JsonLine(Export {
         format: FORMAT,
         cluster: shared.node.cluster().cluster,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         records,
+        archives: archives.into_iter().collect(),
     }))
 }
 

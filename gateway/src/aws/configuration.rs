@@ -10,8 +10,13 @@ use protocol::version::LATEST;
 use serde_json::{Map, Value, json};
 
 use super::Context;
-use super::sent::{Sent, mismatch};
+use super::code::CodeReference;
+use super::sent::{Sent, refuse};
 use crate::error::{AwsKind, Error};
+use crate::surface::Shared;
+
+mod package;
+mod stored;
 
 /// The prefix of AWS values in a record's metadata; no tag may begin with it.
 const AWS_PREFIX: &str = "aws:";
@@ -23,11 +28,8 @@ const DELIVERY_MODIFIED: &str = "aws:eventInvokeConfigLastModified";
 /// Lambda's default timeout, in seconds.
 const TIMEOUT_SECONDS: u32 = 3;
 
-/// Valid values of `Timeout`, in seconds.
-const TIMEOUT_RANGE: (u32, u32) = (1, 900);
-
-/// Valid values of `MemorySize`, in MiB.
-const MEMORY_RANGE: (u32, u32) = (128, 10_240);
+/// The least `MemorySize`, and its default, in MiB.
+const MEMORY_MB_MIN: u32 = 128;
 
 /// The longest description, in characters.
 const DESCRIPTION_CHARACTERS_MAX: usize = 256;
@@ -41,10 +43,12 @@ pub(super) struct Changes {
     memory_mb: Option<u32>,
     env: Option<BTreeMap<String, String>>,
     image: Option<ImageConfig>,
+    package: package::PackageChanges,
+    stored: stored::StoredMembers,
 }
 
 /// How an image is started. It is replaced as a whole.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 struct ImageConfig {
     entrypoint: Vec<String>,
     command: Vec<String>,
@@ -56,7 +60,11 @@ impl Changes {
     ///
     /// # Errors
     /// When a member is invalid, which the error names.
-    pub(super) fn take(sent: &mut Sent) -> Result<Self, Error> {
+    pub(super) async fn take(
+        shared: &Shared,
+        context: &Context,
+        sent: &mut Sent,
+    ) -> Result<Self, Error> {
         let env = match sent.object("Environment")? {
             None => None,
             Some(mut environment) => {
@@ -79,28 +87,41 @@ impl Changes {
                 Some(image)
             }
         };
-        let description = sent.text("Description")?;
-        if let Some(text) = &description
-            && text.chars().count() > DESCRIPTION_CHARACTERS_MAX
-        {
-            let expected = "a string of at most 256 characters";
-            return Err(mismatch("Description", &json!(text), expected));
-        }
+        let seconds_max = u32::try_from(shared.lambda.timeout_max.as_secs()).unwrap_or(u32::MAX);
+        let mb_max = u32::try_from(shared.lambda.memory_max.as_u64() >> 20).unwrap_or(u32::MAX);
         Ok(Self {
             role: sent.text("Role")?,
-            description,
-            timeout_seconds: sent.number("Timeout", TIMEOUT_RANGE)?,
-            memory_mb: sent.number("MemorySize", MEMORY_RANGE)?,
+            description: sent.short_text("Description", DESCRIPTION_CHARACTERS_MAX)?,
+            timeout_seconds: sent.number("Timeout", (1, seconds_max))?,
+            memory_mb: sent.number("MemorySize", (MEMORY_MB_MIN, mb_max))?,
             env,
             image,
+            stored: stored::StoredMembers::take(sent)?,
+            package: package::PackageChanges::take(shared, context, sent).await?,
         })
+    }
+
+    /// The `provider` of a new function with this code.
+    ///
+    /// # Errors
+    /// When an archive comes without runtime or handler.
+    pub(super) fn new_provider(&self, code: &CodeReference) -> Result<Value, Error> {
+        match code {
+            CodeReference::Image(image) => Ok(json!({"image": image, "contract": "lambda"})),
+            CodeReference::Zip(archive) => self.package.new_provider(*archive),
+        }
+    }
+
+    /// Whether they name a runtime, whose base image must be resolved.
+    pub(super) fn has_runtime(&self) -> bool {
+        self.package.runtime.is_some()
     }
 
     /// Adds Lambda's defaults for a new function.
     pub(super) fn with_defaults(self) -> Self {
         Self {
             timeout_seconds: self.timeout_seconds.or(Some(TIMEOUT_SECONDS)),
-            memory_mb: self.memory_mb.or(Some(MEMORY_RANGE.0)),
+            memory_mb: self.memory_mb.or(Some(MEMORY_MB_MIN)),
             ..self
         }
     }
@@ -111,32 +132,60 @@ impl Changes {
     /// When functions of its type have no such setting.
     pub(super) fn apply(&self, function: &mut Function) -> Result<(), Error> {
         if let Some(seconds) = self.timeout_seconds {
-            function.limits.get_or_insert_default().timeout_ms = Some(seconds * 1000);
+            function.limits.get_or_insert_default().timeout_ms = Some(seconds.saturating_mul(1000));
         }
         if let Some(mb) = self.memory_mb {
             function.limits.get_or_insert_default().memory_mb = Some(mb);
         }
-        if let Some(env) = &self.env {
-            match &mut function.provider {
-                Provider::Container(container) => container.env.clone_from(env),
-                Provider::Process(process) => process.env.clone_from(env),
-                _ => return Err(unsupported_setting(function, "Environment")),
-            }
-        }
         if let Some(image) = &self.image {
-            let Provider::Container(container) = &mut function.provider else {
-                return Err(unsupported_setting(function, "ImageConfig"));
-            };
-            container.entrypoint.clone_from(&image.entrypoint);
-            container.command.clone_from(&image.command);
-            container
-                .working_directory
-                .clone_from(&image.working_directory);
+            image.apply(function)?;
         }
+        self.package.apply(function)?;
         set_metadata(function, ROLE, self.role.as_deref());
         set_metadata(function, DESCRIPTION, self.description.as_deref());
+        let mut env = self.env.clone().unwrap_or_else(|| environment(function));
+        self.stored.apply(function);
+        env.extend(stored::log_variables(function));
+        match &mut function.provider {
+            Provider::Container(container) => container.env = env,
+            Provider::Process(process) => process.env = env,
+            _ if self.env.is_some() => return Err(unsupported_setting(function, "Environment")),
+            _ => {}
+        }
         Ok(())
     }
+}
+
+impl ImageConfig {
+    fn apply(&self, function: &mut Function) -> Result<(), Error> {
+        let Provider::Container(container) = &mut function.provider else {
+            return Err(unsupported_setting(function, "ImageConfig"));
+        };
+        if container.package.is_none() {
+            container.entrypoint.clone_from(&self.entrypoint);
+            container.command.clone_from(&self.command);
+            container
+                .working_directory
+                .clone_from(&self.working_directory);
+        } else if *self != Self::default() {
+            return Err(refuse(
+                "ImageConfig is set, expected none for PackageType Zip",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The variables that a client has set.
+fn environment(function: &Function) -> BTreeMap<String, String> {
+    let mut env = match &function.provider {
+        Provider::Container(container) => container.env.clone(),
+        Provider::Process(process) => process.env.clone(),
+        _ => BTreeMap::new(),
+    };
+    let derived = stored::log_variables(function);
+    env.retain(|name, _| !derived.contains_key(name));
+    env
 }
 
 fn unsupported_setting(function: &Function, member: &str) -> Error {
@@ -249,14 +298,19 @@ pub(super) fn to_json(context: &Context, stored: &Versioned<Function>) -> Map<St
     if let Some(role) = metadata(ROLE) {
         fields.insert("Role".to_owned(), json!(role));
     }
-    let env = match &function.provider {
-        Provider::Container(container) => {
-            fields.extend(image_fields(container));
-            &container.env
+    let mut more = stored::fields(function);
+    if let Provider::Container(container) = &function.provider {
+        more.push(("Architectures", json!([architecture()])));
+        match &container.package {
+            Some(package) => more.extend(package::fields(context, container, package)),
+            None => fields.extend(image_fields(container)),
         }
-        Provider::Process(process) => &process.env,
-        _ => return fields,
-    };
+    }
+    fields.extend(
+        more.into_iter()
+            .map(|(name, value)| (name.to_owned(), value)),
+    );
+    let env = environment(function);
     if !env.is_empty() {
         fields.insert("Environment".to_owned(), json!({"Variables": env}));
     }
@@ -266,7 +320,6 @@ pub(super) fn to_json(context: &Context, stored: &Versioned<Function>) -> Map<St
 fn image_fields(container: &ContainerProvider) -> Map<String, Value> {
     let mut fields = Map::new();
     fields.insert("PackageType".to_owned(), json!("Image"));
-    fields.insert("Architectures".to_owned(), json!([architecture()]));
     if let Some(hash) = hash(container) {
         fields.insert("CodeSha256".to_owned(), json!(hash));
     }
@@ -292,15 +345,18 @@ fn hash(container: &ContainerProvider) -> Option<&str> {
     Some(digest.strip_prefix("sha256:").unwrap_or(digest))
 }
 
-/// The hash of a function's image, if it has one.
-pub(super) fn code_hash(function: &Function) -> Option<&str> {
+/// The hash of a function's archive or image, if it has one.
+pub(super) fn code_hash(function: &Function) -> Option<String> {
+    if let Some(package) = function.package() {
+        return Some(super::code::sha256(&package.code));
+    }
     match &function.provider {
-        Provider::Container(container) => hash(container),
+        Provider::Container(container) => hash(container).map(str::to_owned),
         _ => None,
     }
 }
 
-/// The location of a function's code.
+/// The location of a function's image.
 pub(super) fn code(function: &Function) -> Value {
     let Provider::Container(container) = &function.provider else {
         return json!({});

@@ -1,4 +1,4 @@
-//! Creates, changes, reads and deletes functions for AWS's clients. Their code is a container image.
+//! Creates, changes, reads and deletes functions for AWS's clients.
 
 use std::sync::Arc;
 
@@ -9,13 +9,12 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use catalog::Versioned;
 use http::StatusCode;
-use protocol::function::Provider;
 use protocol::{Function, Qualifier};
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use utoipa::IntoParams;
 
+use super::code::Code;
 use super::configuration::{self, Changes};
+use super::download::Endpoint;
 use super::invoke::Qualified;
 use super::name::{Named, invalid};
 use super::sent::{Sent, mismatch};
@@ -24,6 +23,11 @@ use crate::admin::{Query, Segments};
 use crate::auth;
 use crate::error::{AwsKind, Error};
 use crate::surface::Shared;
+
+pub(super) mod create;
+pub(super) mod list;
+
+pub(super) use list::Page;
 
 /// How often a change is tried when others change the record at the same time.
 pub(super) const TRIES: usize = 5;
@@ -35,49 +39,6 @@ pub(super) enum Image {
     Keep,
     /// The image is resolved again.
     Resolve,
-}
-
-/// Create a function (AWS Lambda's `CreateFunction`).
-///
-/// `PackageType` is `Image`, with `Code.ImageUri`. The image is called by Lambda's own contract.
-#[utoipa::path(
-    post,
-    path = "/2015-03-31/functions",
-    operation_id = "aws_create_function",
-    tag = "aws",
-    request_body = Value,
-    responses(
-        (status = 201, description = "The configuration of the function", body = Value),
-        (status = 409, description = "There is a function of that name"),
-    ),
-)]
-pub(super) async fn create(
-    State(shared): State<Arc<Shared>>,
-    context: Context,
-    body: Bytes,
-) -> Result<Response, Error> {
-    context.may(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
-    let function = new_function(&context, &mut sent)?;
-    let should_publish = sent.flag("Publish")?;
-    sent.finish("")?;
-    auth::may_register(&context.caller, &function)?;
-    let id = function.function_id.clone();
-    let stored = match shared.catalog().create(function).await {
-        Ok(stored) => stored,
-        Err(catalog::Error::Exists { .. }) => {
-            return Err(Error::aws(
-                AwsKind::ResourceConflict,
-                format!("Function already exist: {id}"),
-            ));
-        }
-        Err(error) => return Err(error.into()),
-    };
-    let response = match should_publish {
-        true => publish_stored(&shared, &context, &stored).await?,
-        false => configuration::to_json(&context, &stored),
-    };
-    Ok((StatusCode::CREATED, Json(response)).into_response())
 }
 
 /// Publishes the function that was just stored, unless it has been changed since.
@@ -95,64 +56,6 @@ async fn publish_stored(
         false => Err(changed_meanwhile()),
     };
     versions::publish_if(shared, context, &named, None, is_unchanged).await
-}
-
-fn new_function(context: &Context, sent: &mut Sent) -> Result<Function, Error> {
-    let name = sent.text("FunctionName")?;
-    let expected = "a function's name";
-    let name = name.ok_or_else(|| mismatch("FunctionName", &Value::Null, expected))?;
-    let named = Named::read(&name, None)?;
-    if named.qualifier.is_some() {
-        return Err(invalid("functionName", &name, "a name without a qualifier"));
-    }
-    match sent.text("PackageType")?.as_deref() {
-        Some("Image") | None => {}
-        Some(other) => {
-            return Err(Error::aws(
-                AwsKind::InvalidParameterValue,
-                format!(
-                    "PackageType is {other}, expected Image: functions are deployed as container images here, with Code.ImageUri"
-                ),
-            ));
-        }
-    }
-    let mut code = sent.object("Code")?.unwrap_or_else(Sent::empty);
-    let image = image_uri(&mut code, "Code.")?;
-    code.finish("Code.")?;
-    check_architectures(sent)?;
-    let tags = configuration::take_tags(sent)?;
-    let changes = Changes::take(sent)?.with_defaults();
-    let record = json!({
-        "functionId": named.id,
-        "type": "container",
-        "provider": {"image": image, "contract": "lambda"},
-        "metadata": tags,
-    });
-    let mut function = parse(context, &record)?;
-    changes.apply(&mut function)?;
-    configuration::note_change(&mut function);
-    validate(context, function)
-}
-
-/// Takes the image from a function's code. An archive is refused.
-fn image_uri(code: &mut Sent, within: &str) -> Result<String, Error> {
-    for member in ["ZipFile", "S3Bucket", "S3Key", "S3ObjectVersion"] {
-        if code.take(member).is_some() {
-            return Err(Error::aws(
-                AwsKind::InvalidParameterValue,
-                format!(
-                    "{within}{member} is set, expected {within}ImageUri: functions are deployed as container images here"
-                ),
-            ));
-        }
-    }
-    let image = code.text("ImageUri")?.filter(|image| !image.is_empty());
-    image.ok_or_else(|| {
-        Error::aws(
-            AwsKind::InvalidParameterValue,
-            format!("{within}ImageUri is not set, expected the reference of a container image"),
-        )
-    })
 }
 
 /// Checks that the requested architecture is the node's, where the image runs.
@@ -258,7 +161,7 @@ pub(super) async fn read(
     }
 }
 
-/// Change the image of a function (AWS Lambda's `UpdateFunctionCode`).
+/// Change the code of a function (AWS Lambda's `UpdateFunctionCode`).
 #[utoipa::path(
     put,
     path = "/2015-03-31/functions/{name}/code",
@@ -281,37 +184,29 @@ pub(super) async fn update_code(
     context.may(Scope::Write)?;
     let named = Named::read(&name, None)?;
     let mut sent = Sent::read(&body)?;
-    let image = image_uri(&mut sent, "")?;
     let revision_id = sent.text("RevisionId")?;
     let is_dry_run = sent.flag("DryRun")?;
     let should_publish = sent.flag("Publish")?;
     check_architectures(&mut sent)?;
+    let code = Code::take(&shared, &context, &mut sent, "").await?;
     sent.finish("")?;
-    let edit = |function: &mut Function| match &mut function.provider {
-        Provider::Container(container) => {
-            container.image.clone_from(&image);
-            Ok(())
-        }
-        _ => Err(Error::aws(
-            AwsKind::InvalidParameterValue,
-            format!(
-                "ImageUri is set, and function {} is of type {}, which has no image",
-                named.id,
-                function.type_name()
-            ),
-        )),
-    };
-    let stored = if is_dry_run {
-        let mut stored = read(&shared, &context, &named).await?;
-        if revision_id.is_some_and(|id| id != configuration::revision_id(&stored)) {
-            return Err(changed_meanwhile());
-        }
-        edit(Arc::make_mut(&mut stored.record))?;
-        stored
-    } else {
+    let reference = code.reference();
+    // Tried first, so that a refused change stores no archive.
+    let mut stored = read(&shared, &context, &named).await?;
+    if revision_id
+        .as_ref()
+        .is_some_and(|id| *id != configuration::revision_id(&stored))
+    {
+        return Err(changed_meanwhile());
+    }
+    reference.apply(Arc::make_mut(&mut stored.record))?;
+    shared.catalog().check_package_size(&stored.record)?;
+    if !is_dry_run {
+        code.store(&shared, &context).await?;
         let options = (Image::Resolve, revision_id.as_deref());
-        change(&shared, &context, &named, options, edit).await?
-    };
+        let edit = |function: &mut Function| reference.apply(function);
+        stored = change(&shared, &context, &named, options, edit).await?;
+    }
     let response = match should_publish && !is_dry_run {
         true => publish_stored(&shared, &context, &stored).await?,
         false => configuration::to_json(&context, &stored),
@@ -342,10 +237,15 @@ pub(super) async fn update_configuration(
     context.may(Scope::Write)?;
     let named = Named::read(&name, None)?;
     let mut sent = Sent::read(&body)?;
-    let changes = Changes::take(&mut sent)?;
+    let changes = Changes::take(&shared, &context, &mut sent).await?;
     let revision_id = sent.text("RevisionId")?;
     sent.finish("")?;
-    let options = (Image::Keep, revision_id.as_deref());
+    let image = if changes.has_runtime() {
+        Image::Resolve
+    } else {
+        Image::Keep
+    };
+    let options = (image, revision_id.as_deref());
     let edit = |function: &mut Function| changes.apply(function);
     let stored = change(&shared, &context, &named, options, edit).await?;
     Ok(Json(configuration::to_json(&context, &stored)))
@@ -368,17 +268,42 @@ pub(super) async fn get(
     Segments(name): Segments<String>,
     Query(query): Query<Qualified>,
     context: Context,
+    endpoint: Endpoint,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
     let named = Named::read(&name, query.qualifier.as_deref())?;
     let qualified = versions::find(&shared, &context, &named).await?;
     let function = &qualified.stored.record;
+    let code = match function.package() {
+        None => configuration::code(function),
+        Some(package) => {
+            let location = endpoint
+                .location(&shared, &context.space, package.code)
+                .await?;
+            json!({"RepositoryType": "S3", "Location": location})
+        }
+    };
+    // Tags and reserved concurrency belong to the function, not to a version.
+    let latest = match named.qualifier {
+        None => qualified.stored.clone(),
+        Some(_) => {
+            read(
+                &shared,
+                &context,
+                &Named {
+                    qualifier: None,
+                    ..named
+                },
+            )
+            .await?
+        }
+    };
     let mut response = json!({
         "Configuration": qualified.configuration(&context),
-        "Code": configuration::code(function),
-        "Tags": configuration::tags(function),
+        "Code": code,
+        "Tags": configuration::tags(&latest.record),
     });
-    let limits = function.limits.as_ref();
+    let limits = latest.record.limits.as_ref();
     if let Some(max) = limits.and_then(|limits| limits.concurrent) {
         response["Concurrency"] = json!({"ReservedConcurrentExecutions": max});
     }
@@ -407,98 +332,6 @@ pub(super) async fn get_configuration(
     let named = Named::read(&name, query.qualifier.as_deref())?;
     let qualified = versions::find(&shared, &context, &named).await?;
     Ok(Json(qualified.configuration(&context)))
-}
-
-/// Selects a page of a list.
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct Page {
-    /// `NextMarker` of the page before.
-    #[serde(default, rename = "Marker")]
-    pub(super) marker: Option<String>,
-    /// The largest number of items, from 1 to 10000.
-    #[serde(default, rename = "MaxItems")]
-    #[param(value_type = Option<u32>, minimum = 1, maximum = 10_000)]
-    pub(super) max_items: Option<String>,
-}
-
-impl Page {
-    /// Selects the items of the page, and the marker of the next one. `all` must be sorted by name.
-    ///
-    /// # Errors
-    /// When `MaxItems` is out of range.
-    pub(super) fn select<T>(
-        &self,
-        all: Vec<T>,
-        name: impl Fn(&T) -> String,
-        len_max: usize,
-    ) -> Result<(Vec<T>, Option<String>), Error> {
-        let requested = match self.max_items.as_deref() {
-            None => len_max,
-            Some(text) => {
-                let number = text.parse::<usize>().ok();
-                let number = number.filter(|number| (1..=10_000).contains(number));
-                number.ok_or_else(|| invalid("maxItems", text, "1 to 10000"))?
-            }
-        };
-        let rest = all.into_iter().skip_while(|item| {
-            let marker = self.marker.as_deref().filter(|marker| !marker.is_empty());
-            marker.is_some_and(|marker| name(item).as_str() <= marker)
-        });
-        let mut page: Vec<_> = rest.collect();
-        let len = requested.min(len_max);
-        let has_more = page.len() > len;
-        page.truncate(len);
-        let next = page.last().filter(|_| has_more).map(name);
-        Ok((page, next))
-    }
-}
-
-/// Selects functions.
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct FunctionFilter {
-    /// Not supported: `ALL` would list versions too, which `ListVersionsByFunction` does.
-    #[serde(default, rename = "FunctionVersion")]
-    function_version: Option<String>,
-}
-
-/// List functions (AWS Lambda's `ListFunctions`).
-#[utoipa::path(
-    get,
-    path = "/2015-03-31/functions",
-    operation_id = "aws_list_functions",
-    tag = "aws",
-    params(FunctionFilter, Page),
-    responses((status = 200, description = "A page of functions, sorted by name", body = Value)),
-)]
-pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Query(filter): Query<FunctionFilter>,
-    Query(page): Query<Page>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    if let Some(version) = filter.function_version {
-        return Err(Error::aws(
-            AwsKind::InvalidParameterValue,
-            format!(
-                "FunctionVersion is {version}, which is not supported here: ListVersionsByFunction lists the versions of a function"
-            ),
-        ));
-    }
-    let mut all = shared
-        .catalog()
-        .list::<Function>(context.space.as_str())
-        .await?;
-    all.sort_by(|one, other| one.record.function_id.cmp(&other.record.function_id));
-    let name = |stored: &Versioned<Function>| stored.record.function_id.to_string();
-    let (functions, next) = page.select(all, name, shared.lambda.page_len_max)?;
-    let functions: Vec<_> = functions
-        .iter()
-        .map(|stored| configuration::to_json(&context, stored))
-        .collect();
-    Ok(Json(json!({"Functions": functions, "NextMarker": next})))
 }
 
 /// Delete a function (AWS Lambda's `DeleteFunction`).
@@ -541,30 +374,5 @@ pub(super) async fn delete(
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(catalog::Error::NotFound { .. }) => Err(context.not_found(&named)),
         Err(error) => Err(error.into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pages_follow_each_other_without_a_gap() {
-        let all = ["a", "b", "c", "d", "e"].map(str::to_owned).to_vec();
-        let page = |marker: Option<&str>, max: &str| {
-            let page = Page {
-                marker: marker.map(str::to_owned),
-                max_items: Some(max.to_owned()),
-            };
-            page.select(all.clone(), String::clone, 3)
-        };
-        let (first, marker) = page(None, "2").unwrap();
-        assert_eq!((first, marker.as_deref()), (all[..2].to_vec(), Some("b")));
-        let (second, marker) = page(Some("b"), "100").unwrap();
-        assert_eq!((second, marker), (all[2..].to_vec(), None));
-        let (most, marker) = page(None, "100").unwrap();
-        assert_eq!((most.len(), marker.as_deref()), (3, Some("c")));
-        assert!(page(None, "0").is_err());
-        assert!(page(None, "many").is_err());
     }
 }

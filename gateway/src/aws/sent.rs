@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::body::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::name::invalid;
 use crate::error::{AwsKind, Error};
@@ -14,18 +14,11 @@ pub(super) struct Sent(Map<String, Value>);
 
 /// Whether a member asks for what Hearth does anyway.
 fn is_default(name: &str, value: &Value) -> bool {
-    let default = match name {
-        "TracingConfig" => json!({"Mode": "PassThrough"}),
-        "SnapStart" => json!({"ApplyOn": "None"}),
-        "EphemeralStorage" => json!({"Size": 512}),
-        "LoggingConfig" => json!({"LogFormat": "Text"}),
-        _ => return is_empty(value),
-    };
-    *value == default || is_empty(value)
+    is_empty(value) || (name == "S3ObjectStorageMode" && value == "COPY")
 }
 
 /// Whether a member has no content: clients send empty lists to remove something.
-fn is_empty(value: &Value) -> bool {
+pub(super) fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::String(text) => text.is_empty(),
@@ -71,6 +64,25 @@ impl Sent {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
             Some(other) => Err(mismatch(name, &other, "a string")),
+        }
+    }
+
+    /// Takes a string of a limited number of characters.
+    ///
+    /// # Errors
+    /// When it is something else, or longer.
+    pub(super) fn short_text(
+        &mut self,
+        name: &str,
+        len_max: usize,
+    ) -> Result<Option<String>, Error> {
+        match self.text(name)? {
+            Some(text) if text.chars().count() > len_max => Err(mismatch(
+                name,
+                &text.into(),
+                &format!("a string of at most {len_max} characters"),
+            )),
+            text => Ok(text),
         }
     }
 
@@ -159,6 +171,11 @@ impl Sent {
     }
 }
 
+/// The error for members that are well-formed, but cannot be used.
+pub(super) fn refuse(message: impl Into<String>) -> Error {
+    Error::aws(AwsKind::InvalidParameterValue, message)
+}
+
 /// The error for a member whose value is not as expected.
 pub(super) fn mismatch(name: &str, value: &Value, expected: &str) -> Error {
     let mut letters = name.chars();
@@ -173,6 +190,8 @@ pub(super) fn mismatch(name: &str, value: &Value, expected: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn sent(value: Value) -> Sent {
@@ -183,13 +202,12 @@ mod tests {
     fn unsupported_members_are_refused_by_name() {
         let nothing = json!({
             "Layers": [], "VpcConfig": {"SubnetIds": [], "SecurityGroupIds": []}, "KMSKeyArn": "",
-            "TracingConfig": {"Mode": "PassThrough"}, "SnapStart": {"ApplyOn": "None"},
+            "S3ObjectStorageMode": "COPY",
         });
         sent(nothing).finish("").unwrap();
         for (name, value) in [
-            ("Layers", json!(["arn:aws:lambda:r:1:layer:x:1"])),
-            ("VpcConfig", json!({"SubnetIds": ["s"]})),
-            ("TracingConfig", json!({"Mode": "Active"})),
+            ("FileSystemConfigs", json!([{"Arn": "a"}])),
+            ("S3ObjectStorageMode", json!("REFERENCE")),
             ("Surprise", json!(1)),
         ] {
             let error = sent(json!({name: value})).finish("").unwrap_err();

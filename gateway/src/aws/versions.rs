@@ -34,7 +34,16 @@ pub(super) struct QualifiedFunction {
 }
 
 impl QualifiedFunction {
-    fn of_version(version: Versioned<PublishedVersion>) -> Self {
+    pub(super) fn latest(stored: Versioned<Function>) -> Self {
+        Self {
+            stored,
+            description: None,
+            alias: None,
+            published_at: None,
+        }
+    }
+
+    pub(super) fn of_version(version: Versioned<PublishedVersion>) -> Self {
         Self {
             description: version.record.description.clone(),
             stored: Versioned {
@@ -78,12 +87,7 @@ pub(super) async fn find(
     let version = match &named.qualifier {
         None | Some(Qualifier::Latest) => {
             let stored = read(shared, context, named).await?;
-            return Ok(QualifiedFunction {
-                stored,
-                description: None,
-                alias: None,
-                published_at: None,
-            });
+            return Ok(QualifiedFunction::latest(stored));
         }
         Some(Qualifier::Version(version)) => catalog.version(space, id, *version).await,
         Some(Qualifier::Alias(name)) => match catalog.alias(space, id, name.as_str()).await {
@@ -229,7 +233,7 @@ pub(super) async fn list(
 }
 
 /// A text that sorts versions by their number, after the function as it is now.
-fn sort_key(function: &Function) -> String {
+pub(super) fn sort_key(function: &Function) -> String {
     match function.version {
         None => LATEST.to_owned(),
         Some(version) => format!("{:010}", version.number()),
@@ -250,5 +254,6 @@ pub(super) async fn delete(
     let deleted = catalog.delete_version(context.space.as_str(), named.id.as_str(), version);
     deleted
         .await
-        .map_err(|error| refused(error, context, named))
+        .map_err(|error| refused(error, context, named))?;
+    super::attached::forget(shared, context, named).await
 }

@@ -44,6 +44,16 @@ impl EdgeLimits {
         }
     }
 
+    /// The same permits, with another size and time limit for a body that has an archive.
+    pub(crate) fn for_upload(&self, bytes_max: u64, timeout: std::time::Duration) -> Self {
+        let mut settings = self.settings.clone();
+        (settings.body_max.0, settings.body_timeout) = (bytes_max, timeout);
+        Self {
+            settings,
+            bodies: Arc::clone(&self.bodies),
+        }
+    }
+
     /// A reservation for a body that has no bytes yet.
     pub(crate) fn room(&self) -> Room {
         Room {

@@ -59,6 +59,18 @@ fn store_error(error: &config::store::Error) -> Error {
 }
 
 /// The status of a failed operation on a record; Event Gateway's own, if it has one.
+impl From<packages::Error> for Error {
+    fn from(error: packages::Error) -> Self {
+        match &error {
+            packages::Error::SpaceFull { .. } => {
+                Self::aws(super::AwsKind::CodeStorageExceeded, error.to_string())
+            }
+            packages::Error::Store(error) => store_error(error),
+            _ => Failure::from(&error).into(),
+        }
+    }
+}
+
 impl From<catalog::Error> for Error {
     fn from(error: catalog::Error) -> Self {
         let (code, message) = (error.code(), error.to_string());
@@ -108,6 +120,7 @@ impl From<catalog::Error> for Error {
             catalog::Error::Store(error) | catalog::Error::Vault(vault::Error::Store(error)) => {
                 return store_error(&error);
             }
+            catalog::Error::Package(error) => return error.into(),
             catalog::Error::Vault(error) => return Failure::from(&error).into(),
         };
         Self::refused(status, code, message)

@@ -152,7 +152,7 @@ async fn missing_resources_return_aws_errors() {
     let answer = send(&sandbox, Call::new("PATCH", INVOKE)).await;
     assert_eq!(answer.status, 405);
     assert_eq!(answer.header("allow"), Some("POST"));
-    let answer = send(&sandbox, Call::get("/2018-10-31/layers")).await;
+    let answer = send(&sandbox, Call::get("/2025-11-30/capacity-providers")).await;
     assert_eq!(
         answer.header("x-amzn-errortype"),
         Some("UnknownOperationException")

@@ -2,11 +2,13 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::path::Path;
 
 use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, RestartPolicy,
     RestartPolicyNameEnum,
 };
+use container::ReadOnlyDir;
 use protocol::Function;
 use protocol::function::Contract;
 
@@ -33,6 +35,8 @@ pub(super) struct ContainerParameters<'a> {
     pub(super) instance_token: Option<&'a InstanceToken>,
     /// The files of its secrets.
     pub(super) secrets: Option<&'a SecretDir>,
+    /// The directories of its code and layers.
+    pub(super) directories: Vec<ReadOnlyDir>,
     /// The environment variables of its contract.
     pub(super) variables: Vec<(&'static str, String)>,
 }
@@ -63,6 +67,11 @@ pub(super) fn body(
         labels.insert(name::labels::SANDBOX.to_owned(), sandbox.to_owned());
         network = format!("container:{sandbox}");
     }
+    let directories = parameters.directories.iter();
+    let mut mounts: Vec<_> = directories
+        .map(|dir| mount(&dir.source, &dir.target))
+        .collect();
+    mounts.extend(parameters.secrets.map(|dir| mount(dir.path(), SECRETS_DIR)));
     let is_stdio = contract == Contract::Stdio;
     Ok(ContainerCreateBody {
         image: Some(parameters.image),
@@ -78,7 +87,10 @@ pub(super) fn body(
         attach_stdout: Some(is_stdio),
         attach_stderr: Some(is_stdio),
         host_config: Some(HostConfig {
-            mounts: parameters.secrets.map(|dir| vec![mount(dir)]),
+            mounts: (!mounts.is_empty()).then_some(mounts),
+            // A container in a sandbox has the hosts of the sandbox.
+            extra_hosts: (contract == Contract::Lambda && parameters.sandbox.is_none())
+                .then(super::extensions::hosts),
             port_bindings: parameters.published.map(|at| reach::bindings(port, at)),
             ..host_config(docker, function, contract, network)
         }),
@@ -86,11 +98,11 @@ pub(super) fn body(
     })
 }
 
-/// The mount of a container's secret files.
-fn mount(dir: &SecretDir) -> Mount {
+/// A read-only mount of a directory of the node.
+fn mount(source: &Path, target: &str) -> Mount {
     Mount {
-        target: Some(SECRETS_DIR.into()),
-        source: Some(dir.path().to_string_lossy().into_owned()),
+        target: Some(target.into()),
+        source: Some(source.to_string_lossy().into_owned()),
         typ: Some(MountType::BIND),
         read_only: Some(true),
         ..Mount::default()

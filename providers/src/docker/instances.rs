@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use packages::Unpacked;
 use protocol::InstanceId;
 
 use super::freeze::Freezer;
@@ -41,6 +42,8 @@ pub(super) struct RunningContainer {
     pub(super) freezer: Freezer,
     /// The network sandbox that it has joined.
     sandbox: Option<Sandbox>,
+    /// The directories of its code and layers.
+    package: Option<Unpacked>,
 }
 
 impl Instances {
@@ -63,6 +66,13 @@ impl Instances {
             up.instance_token = instance_token;
             up.secrets = secrets;
             up.firewall_rule = firewall_rule;
+        }
+    }
+
+    /// Keeps the directories of a package until its container has exited.
+    pub(super) fn set_package(&self, id: &InstanceId, package: Option<Unpacked>) {
+        if let Some(up) = self.up().get_mut(id) {
+            up.package = package;
         }
     }
 

@@ -17,7 +17,7 @@ use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
 use super::{Docker, diagnostics, image, lambda, logs, name, sandbox};
-use crate::containers::{PORT_DEFAULT, micros, port, start_failed, start_timeout_error};
+use crate::containers::{PORT_DEFAULT, micros, package, port, start_failed, start_timeout_error};
 use crate::contract::exit::out_of_memory;
 use crate::contract::lambda::Server;
 use crate::contract::ready::{NotReady, wait_ready_in};
@@ -68,6 +68,9 @@ async fn start_until(
         let created = create(docker, spec, contract, attempt, phases).await?;
         let began = Instant::now();
         logs::capture_from_start(docker, &spec.function, &created.id, &running).await?;
+        if let (Some(api), Some(log)) = (&created.api, docker.shared.instances.log(&created.id)) {
+            api.observe(&log);
+        }
         if let Some(created) = start_created(docker, spec, created, attempt).await? {
             phases.start = Some(micros(began));
             break created;
@@ -117,6 +120,8 @@ pub(super) async fn create(
     let (mut image, pulled) = image::ensure(docker, &spec.function).await?;
     phases.pull = pulled.or(phases.pull);
     let began = Instant::now();
+    let (spec, unpacked) = package::prepare(&shared.setup, spec).await?;
+    let spec = &*spec;
     let name = name::container(&shared.setup, spec);
     let mut guard = Guard::new(docker, &name);
     let files = &spec.secrets.files;
@@ -152,6 +157,7 @@ pub(super) async fn create(
             published,
             instance_token: instance_token.as_ref(),
             secrets: guard.secrets.as_ref(),
+            directories: package::mounts(unpacked.as_ref()),
             variables: variables.unwrap_or_default(),
         };
         let body = body(docker, spec, contract, parameters)?;
@@ -187,6 +193,7 @@ pub(super) async fn create(
         why: format!("the engine named the container {id:?}"),
     })?;
     let end = guard.created(&id, instance_token);
+    shared.instances.set_package(&id, unpacked);
     let has_sandbox = sandbox.is_some();
     if let Some(sandbox) = sandbox {
         shared.instances.set_sandbox(&id, sandbox);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use container::{Cgroup, Container, Exit, Output};
 use images::Image;
+use packages::Unpacked;
 use protocol::{Function, InstanceId};
 use tokio::net::TcpStream;
 use tokio::net::unix::pipe::Receiver;
@@ -20,7 +21,7 @@ use crate::callers::InstanceToken;
 use crate::containers::port;
 use crate::contract::exit::out_of_memory;
 use crate::contract::{HttpInstance, InstanceExit};
-use crate::output::{RunningInvocations, Writer, read_pipes};
+use crate::output::{InstanceLog, RunningInvocations, Writer, read_pipes};
 use crate::{Error, Invoke, ProviderEvent};
 
 #[derive(Debug)]
@@ -37,6 +38,8 @@ pub(super) struct Instance {
     address: Option<Ipv4Addr>,
     /// Holding it keeps its layers on the disk.
     image: Arc<Image>,
+    /// The same for the directories of its zip package.
+    _package: Option<Unpacked>,
     /// Both are missing while a container of an earlier run waits for its adoption.
     writer: Mutex<Option<Writer>>,
     token: Mutex<Option<InstanceToken>>,
@@ -50,6 +53,7 @@ impl Instance {
         container: &Container,
         labels: Labels,
         image: Arc<Image>,
+        package: Option<Unpacked>,
     ) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self {
             id: container.id().parse().map_err(start_error)?,
@@ -62,6 +66,7 @@ impl Instance {
             removed: CancellationToken::new(),
             address: container.address(),
             image,
+            _package: package,
             writer: Mutex::default(),
             token: Mutex::default(),
         }))
@@ -114,6 +119,10 @@ impl Instance {
         self.end.why().unwrap_or_default().to_owned()
     }
 
+    pub(super) fn log(&self) -> Option<InstanceLog> {
+        lock(&self.writer).as_ref().map(Writer::log).cloned()
+    }
+
     pub(super) fn output_tail(&self) -> String {
         lock(&self.writer)
             .as_ref()
@@ -122,6 +131,9 @@ impl Instance {
     }
 
     pub(super) async fn stop(&self, grace: Duration) -> Result<(), Error> {
+        if self.end.stop_notice.is_required() && self.cgroup.thaw().is_ok() {
+            self.end.stop_notice.give().await;
+        }
         self.terminate.cancel();
         self.end.record_loss("the instance was stopped");
         let removed = timeout(grace + REMOVE_TIMEOUT, self.removed.cancelled()).await;

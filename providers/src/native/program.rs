@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use container::{Limits, Program, Started, WritablePaths};
 use images::{Config, Image};
+use packages::Unpacked;
 use protocol::function::{ContainerProvider, Contract};
 use protocol::{Function, Phases};
 use tokio::time::Instant;
@@ -13,7 +14,7 @@ use super::networks::Network;
 use super::spares::{self, Spare};
 use super::{Native, start_error};
 use crate::callers::InstanceToken;
-use crate::containers::{SECRETS_DIR, environment, micros, provider, start_timeout_error};
+use crate::containers::{SECRETS_DIR, environment, micros, package, provider, start_timeout_error};
 use crate::contract::lambda::Server;
 use crate::{Error, LaunchSpec};
 
@@ -21,6 +22,7 @@ use crate::{Error, LaunchSpec};
 pub(super) struct StartedProgram {
     pub(super) started: Started,
     pub(super) image: Arc<Image>,
+    pub(super) package: Option<Unpacked>,
     pub(super) token: Option<InstanceToken>,
     /// Its Runtime API, if it has the `lambda` contract.
     pub(super) api: Option<Server>,
@@ -47,7 +49,9 @@ async fn create_and_start(
     phases.pull = pulled;
 
     let began = Instant::now();
-    let spare = spares::take(native, Network::of(function), &image).await?;
+    let (spec, package) = package::prepare(setup, spec).await?;
+    let spec = &*spec;
+    let spare = spares::take(native, Network::of(function), &image, package.clone()).await?;
     let token = issue_token(native, function, &spare);
     let api = (contract == Contract::Lambda)
         .then(|| listen(native, function, &spare))
@@ -69,7 +73,8 @@ async fn create_and_start(
         cpus: function.limits().cpus,
         pids_max: setup.settings.pids_max.unsigned_abs(),
     };
-    let program = program(spec, &image.config, env, limits)?;
+    let mut program = program(spec, &image.config, env, limits)?;
+    program.extensions_api = api.as_ref().map(Server::address);
     let tasks = setup.tasks.clone();
     let started = blocking(&setup.tasks, move || {
         let started = spare.sandbox.into_inner().start(program, limits);
@@ -80,6 +85,7 @@ async fn create_and_start(
     Ok(StartedProgram {
         started,
         image,
+        package,
         token,
         api,
     })
@@ -140,6 +146,7 @@ fn program(
             tmp_bytes: limits.memory_bytes / 2,
             volumes: image.volumes().clone().unwrap_or_default(),
         }),
+        extensions_api: None,
         secrets_dir: SECRETS_DIR.to_owned(),
         secret_files: files
             .map(|(name, value)| (name.clone(), value.expose().to_vec()))

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use container::{Bridge, Sandbox};
 use images::Image;
+use packages::Unpacked;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -14,6 +15,7 @@ use super::background::{DropInBackground, blocking};
 use super::networks::Network;
 use super::{Native, lock, start_error};
 use crate::Error;
+use crate::containers::package::mounts;
 
 #[derive(Debug, Default)]
 pub(super) struct Spares {
@@ -41,6 +43,8 @@ struct Kind {
     network: Network,
     /// The image that is mounted.
     image: Option<Arc<Image>>,
+    /// The zip package that is mounted over it.
+    package: Option<Unpacked>,
 }
 
 /// How long after a start another one of its image is expected.
@@ -74,15 +78,10 @@ impl State {
     /// Drops spares that are no longer wanted, and returns one that is missing.
     fn next_missing(&mut self, sandboxes: usize) -> Option<Kind> {
         self.started.retain(|(_, at)| at.elapsed() < IN_USE);
-        let plain = self.networks.iter().map(|&network| {
-            (
-                Kind {
-                    network,
-                    image: None,
-                },
-                sandboxes,
-            )
-        });
+        let plain = self
+            .networks
+            .iter()
+            .map(|&network| (Kind::plain(network), sandboxes));
         let mounted = self.started.iter().map(|(kind, _)| (kind.clone(), 1));
         let wanted: Vec<_> = plain.chain(mounted).collect();
         self.ready.retain(|spare| {
@@ -117,40 +116,61 @@ impl Spare {
             Ok(Self {
                 sandbox: DropInBackground::new(sandbox, &shared.setup.tasks),
                 bridge,
-                kind: Kind {
-                    network,
-                    image: None,
-                },
+                kind: Kind::plain(network),
             })
         });
         prepared.await
     }
 
-    async fn mount(mut self, native: &Native, image: Arc<Image>) -> Result<Self, Error> {
+    async fn mount(mut self, native: &Native, kind: Kind) -> Result<Self, Error> {
+        let Some(image) = kind.image.clone() else {
+            return Ok(self);
+        };
         let mounted = blocking(&native.0.setup.tasks, move || {
-            self.sandbox.mount(&image.layers).map_err(start_error)?;
-            self.kind.image = Some(image);
+            let directories = mounts(kind.package.as_ref());
+            self.sandbox
+                .mount(&image.layers, &directories)
+                .map_err(start_error)?;
+            self.kind = kind;
             Ok(self)
         });
         mounted.await
     }
 }
 
-impl PartialEq for Kind {
-    fn eq(&self, other: &Self) -> bool {
-        let [own, others] = [self, other].map(|kind| kind.image.as_ref().map(|image| &image.id));
-        self.network == other.network && own == others
+impl Kind {
+    fn plain(network: Network) -> Self {
+        Self {
+            network,
+            image: None,
+            package: None,
+        }
     }
 }
 
-/// Returns a sandbox with the image mounted, and does now what was not done ahead.
+impl PartialEq for Kind {
+    fn eq(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|kind| kind.image.as_ref().map(|image| &image.id));
+        self.network == other.network
+            && own == others
+            && mounts(self.package.as_ref()) == mounts(other.package.as_ref())
+    }
+}
+
+/// Returns a sandbox with the image and the package mounted, and does now what was not done ahead.
 pub(super) async fn take(
     native: &Native,
     network: Network,
     image: &Arc<Image>,
+    package: Option<Unpacked>,
 ) -> Result<Spare, Error> {
     let spares = &native.0.spares;
-    let [mounted, plain] = [Some(Arc::clone(image)), None].map(|image| Kind { network, image });
+    let mounted = Kind {
+        network,
+        image: Some(Arc::clone(image)),
+        package,
+    };
+    let plain = Kind::plain(network);
     let found = {
         let mut state = lock(&spares.state);
         state.record_start(
@@ -165,7 +185,7 @@ pub(super) async fn take(
         Some(spare) => spare,
         None => Spare::prepare(native, network).await?,
     };
-    spare.mount(native, Arc::clone(image)).await
+    spare.mount(native, mounted).await
 }
 
 /// Keeps the spares complete until the node stops, and removes them then.
@@ -194,10 +214,8 @@ async fn refill(native: &Native) -> Result<(), Error> {
     let state = &native.0.spares.state;
     let next_missing = || lock(state).next_missing(native.0.setup.containers.spare_sandboxes);
     while let Some(kind) = next_missing() {
-        let mut spare = Spare::prepare(native, kind.network).await?;
-        if let Some(image) = kind.image {
-            spare = spare.mount(native, image).await?;
-        }
+        let spare = Spare::prepare(native, kind.network).await?;
+        let spare = spare.mount(native, kind).await?;
         lock(state).ready.push(spare);
     }
     Ok(())

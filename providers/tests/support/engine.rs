@@ -159,6 +159,7 @@ pub(crate) fn setup(
         generation: Generation(generation),
         data_dir: sandbox.data_dir.path().to_owned(),
         outputs: sandbox.outputs.clone(),
+        packages: None,
         callers: sandbox.callers.clone(),
         secrets: SecretDirs::open(Path::new("/dev/shm"), node),
         lambda: Lambda::new(&LambdaSettings::default()),

@@ -1,0 +1,127 @@
+//! The zip archives that records use: each must be stored in the record's own space.
+
+use config::store::Precondition;
+use packages::{ArchiveRecord, Packages};
+use protocol::package::{Archive, Package};
+use protocol::{Function, Space};
+
+use crate::{Catalog, Change, Error};
+
+/// What download tokens are sealed for.
+const TOKEN_CONTEXT: &str = "archive download";
+
+impl Catalog {
+    /// Adds the store of zip archives.
+    #[must_use]
+    pub fn with_packages(self, packages: Option<Packages>) -> Self {
+        Self { packages, ..self }
+    }
+
+    /// The store of zip archives, unless the catalog was built without one.
+    pub fn packages(&self) -> Option<&Packages> {
+        self.packages.as_ref()
+    }
+
+    /// Makes a token that lets its holder read an archive on any node until a time, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// When the cluster's data key is not available.
+    pub async fn download_token(
+        &self,
+        space: &Space,
+        archive: Archive,
+        until_ms: u64,
+    ) -> Result<Vec<u8>, Error> {
+        let grant =
+            serde_json::to_vec(&(space, archive, until_ms)).expect("it has string keys only");
+        Ok(self.vault.key().await?.seal(TOKEN_CONTEXT, &grant))
+    }
+
+    /// The archive of a download token; `None` if the token is invalid or expired.
+    ///
+    /// # Errors
+    /// When the cluster's data key is not available.
+    pub async fn open_download_token(
+        &self,
+        token: &[u8],
+    ) -> Result<Option<(Space, Archive)>, Error> {
+        let grant = self.vault.key().await?.open(TOKEN_CONTEXT, token);
+        let grant: Option<(Space, Archive, u64)> =
+            grant.and_then(|grant| serde_json::from_slice(&grant).ok());
+        let valid = grant.filter(|(_, _, until_ms)| config::clock::now_ms() < *until_ms);
+        Ok(valid.map(|(space, archive, _)| (space, archive)))
+    }
+
+    /// Checks the size of a function's code and layers together.
+    ///
+    /// # Errors
+    /// When it is over `packages.unpacked_max`.
+    pub fn check_package_size(&self, function: &Function) -> Result<(), Error> {
+        let max = self.packages().map_or(u64::MAX, |packages| {
+            packages.settings().unpacked_max.as_u64()
+        });
+        match function.package() {
+            Some(package) if package.unpacked_size() > max => {
+                Err(packages::Error::TooLarge(max).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Requires the archives that a function did not have before.
+    pub(crate) async fn require_package(
+        &self,
+        function: &Function,
+        previous: Option<&Function>,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        let previous = previous.and_then(Function::package);
+        let Some(package) = function
+            .package()
+            .filter(|package| Some(*package) != previous)
+        else {
+            return Ok(());
+        };
+        self.check_package_size(function)?;
+        let mut known: Vec<_> = previous.into_iter().flat_map(Package::archives).collect();
+        let archives: Vec<_> = package.archives().collect();
+        for archive in archives {
+            if !known.contains(&archive) {
+                self.require_archive(&function.space, archive, change)
+                    .await?;
+                known.push(archive);
+            }
+        }
+        Ok(())
+    }
+
+    /// Requires an archive, and moves the revision of its record, so that a concurrent sweep does not remove it.
+    pub(crate) async fn require_archive(
+        &self,
+        space: &Space,
+        archive: &Archive,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        let key = ArchiveRecord::key_for(space, archive.sha256);
+        let entry = self.store.get(&key).await?;
+        let Some(entry) = entry.filter(|entry| ArchiveRecord::confirms(entry, archive)) else {
+            return Err(packages::Error::Invalid(missing(space, archive)).into());
+        };
+        // At any revision, or deployments that share a layer would conflict.
+        change.expect(key.clone(), Precondition::Present);
+        change.put(key, entry.value);
+        Ok(())
+    }
+}
+
+/// The message for an archive that a record names and its space lacks.
+pub(crate) fn missing(space: &Space, archive: &Archive) -> String {
+    let Archive {
+        sha256,
+        size,
+        unpacked_size,
+    } = archive;
+    format!(
+        "space {space} has no archive {sha256} of {size} bytes, {unpacked_size} unpacked: upload it first, with PUT /v1/spaces/{space}/archives/{sha256}"
+    )
+}

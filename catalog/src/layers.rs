@@ -1,0 +1,109 @@
+//! Versions of layers. A function has its own copy of what it needs of them, so they are in no registry.
+
+use protocol::Record;
+use protocol::package::LayerVersion;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::records::contended;
+use crate::versioned::{damaged, parse};
+use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned, pause};
+
+/// The prefix of the entries with the highest number that each layer ever had, so that no number is used twice.
+pub(crate) const NUMBERS_PREFIX: &str = "layernumbers/";
+
+#[derive(Deserialize)]
+struct Numbers {
+    last: u32,
+}
+
+impl Guarded for LayerVersion {}
+
+impl Catalog {
+    /// Stores a layer under its next number, which replaces `layer.version`.
+    ///
+    /// # Errors
+    /// [`Error`]; nothing is stored then.
+    pub async fn publish_layer(&self, mut layer: LayerVersion) -> Result<LayerVersion, Error> {
+        let numbers_key = format!("{NUMBERS_PREFIX}{}/{}", layer.space, layer.name);
+        for attempt in 0..ATTEMPTS_MAX {
+            let numbers = self.store.get(&numbers_key).await?;
+            layer.version = match &numbers {
+                None => 1,
+                Some(entry) => parse(entry)
+                    .and_then(|Numbers { last }| last.checked_add(1))
+                    .ok_or_else(|| damaged(entry))?,
+            };
+            let mut change = Change::default();
+            change.require_unchanged(numbers_key.clone(), numbers.as_ref());
+            change.put(
+                numbers_key.clone(),
+                json!({"last": layer.version}).to_string(),
+            );
+            change.put(layer.key(), json!(layer).to_string());
+            self.require_archive(&layer.space, &layer.content, &mut change)
+                .await?;
+            if let Some(packages) = self.packages() {
+                let limit = (
+                    packages.settings().layer_versions_max,
+                    "packages.layer_versions_max",
+                );
+                self.require_room::<LayerVersion>(&layer.space, limit, &mut change)
+                    .await?;
+            }
+            if self.commit(change).await?.is_some() {
+                return Ok(layer);
+            }
+            pause(attempt).await;
+        }
+        Err(contended::<LayerVersion>(&layer.name))
+    }
+
+    /// Reads a version of a layer.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn layer(
+        &self,
+        space: &str,
+        name: &str,
+        version: u32,
+    ) -> Result<Option<Versioned<LayerVersion>>, Error> {
+        let entry = self.store.get(&key(space, name, version)).await?;
+        Ok(entry.as_ref().map(Versioned::expect).transpose()?)
+    }
+
+    /// Reads the versions of all layers of a space; those of one layer follow each other, oldest first.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn layers(&self, space: &str) -> Result<Vec<Versioned<LayerVersion>>, Error> {
+        self.list_stored(space).await
+    }
+
+    /// Deletes a version of a layer, if it exists. Functions that have it keep it.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn delete_layer(&self, space: &str, name: &str, version: u32) -> Result<(), Error> {
+        self.store.delete(&key(space, name, version), None).await?;
+        Ok(())
+    }
+
+    /// Deletes all layers of a space, with their numbers.
+    ///
+    /// # Errors
+    /// When the store fails; some may be left then.
+    pub async fn delete_layers(&self, space: &str) -> Result<(), Error> {
+        for prefix in [LayerVersion::PREFIX, NUMBERS_PREFIX] {
+            for entry in self.store.list(&format!("{prefix}{space}/")).await?.entries {
+                self.store.delete(&entry.key, None).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn key(space: &str, name: &str, version: u32) -> String {
+    LayerVersion::key_of(space, &LayerVersion::id_of(name, version))
+}

@@ -1,0 +1,73 @@
+//! `[packages]`: functions and layers that are deployed as zip archives.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+
+use super::Error;
+use super::error::{above_zero, require};
+use super::field::{section, size};
+
+section! {
+    /// Functions and layers that are deployed as zip archives.
+    pub struct PackagesSettings {
+        /// Beginning of the names of base images. The runtime `python3.12` has the image `python:3.12` after it.
+        pub image_prefix: String = "public.ecr.aws/lambda/".to_owned(),
+        /// Base image of a runtime, such as `"python3.12" = "registry.internal/python:3.12"`. It replaces the default, or adds a runtime.
+        pub runtimes: BTreeMap<String, String> = BTreeMap::new(),
+        /// Maximum size of an archive that is sent as `ZipFile`. Larger ones must come from S3.
+        #[serde(with = "size")]
+        pub upload_max: ByteSize = ByteSize::mib(50),
+        /// Maximum size of the files of a function and its layers together, and of any archive.
+        #[serde(with = "size")]
+        pub unpacked_max: ByteSize = ByteSize::mib(250),
+        /// Maximum number of files and directories in an archive.
+        pub files_max: usize = 200_000,
+        /// Maximum size of all archives of a space.
+        #[serde(with = "size")]
+        pub space_max: ByteSize = ByteSize::gib(75),
+        /// Maximum number of layer versions in a space.
+        pub layer_versions_max: usize = 10_000,
+        /// Number of nodes that have an archive on disk before its deployment succeeds, or all live nodes if they are fewer. The others copy it afterwards.
+        pub copies_min: usize = 2,
+        /// S3 bucket that keeps large archives instead of the nodes, with the endpoint and credentials of `[aws]`. All nodes need the same.
+        pub bucket: Option<String> = None,
+        /// Size from which an archive is kept in `packages.bucket`.
+        #[serde(with = "size")]
+        pub bucket_size_min: ByteSize = ByteSize::mib(10),
+        /// Time limit for receiving an archive from a client, and for copying it from or to peers.
+        #[serde(with = "humantime_serde")]
+        pub transfer_timeout: Duration = Duration::from_secs(300),
+        /// Interval at which the node copies the archives that it lacks, and looks for unused ones.
+        #[serde(with = "humantime_serde")]
+        pub sweep_interval: Duration = Duration::from_secs(30),
+        /// Time after which an archive that no function, version or layer uses is removed. It must be longer than a deployment or an import takes.
+        #[serde(with = "humantime_serde")]
+        pub keep_unused: Duration = Duration::from_secs(3600),
+    }
+}
+
+impl PackagesSettings {
+    pub(super) fn check(&self) -> Result<(), Error> {
+        above_zero!("packages", self: upload_max, unpacked_max, files_max, space_max, layer_versions_max, copies_min);
+        above_zero!("packages", self: transfer_timeout, sweep_interval, keep_unused);
+        for (runtime, image) in &self.runtimes {
+            require(
+                !image.is_empty() && !image.contains(char::is_whitespace),
+                "packages.runtimes",
+                format!("{image:?} for {runtime}"),
+                "an image reference",
+            )?;
+        }
+        let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-.".contains(&b);
+        self.bucket.iter().try_for_each(|bucket| {
+            require(
+                (3..=63).contains(&bucket.len()) && bucket.bytes().all(is_plain),
+                "packages.bucket",
+                format!("{bucket:?}"),
+                "the name of a bucket: 3 to 63 lower-case letters, digits, '-' and '.'",
+            )
+        })
+    }
+}

@@ -1,0 +1,52 @@
+//! Directories of the machine that a container may read.
+
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+
+use rustix::fs::CWD;
+use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+
+use super::{mount, root};
+use crate::channel::Mount;
+use crate::error::Context;
+use crate::{Error, ReadOnlyDir};
+
+/// Enters the root with the directories mounted over it. Their sources are opened before, and their targets, which the image
+/// may have as symbolic links, are resolved afterwards.
+pub(super) fn enter_root(request: &Mount) -> Result<(), Error> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let open = |dir: &ReadOnlyDir| {
+        open_tree(CWD, &dir.source, flags).context(format_args!("opening {}", dir.source.display()))
+    };
+    let trees: Vec<_> = request
+        .directories
+        .iter()
+        .map(open)
+        .collect::<Result<_, _>>()?;
+    root::enter(&request.layers)?;
+    for (tree, dir) in trees.iter().zip(&request.directories) {
+        attach(tree, &dir.target).context(format_args!("mounting {}", dir.target))?;
+    }
+    Ok(())
+}
+
+fn attach(tree: &OwnedFd, target: &str) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    let target = fs::canonicalize(target)?;
+    // A mount on the root is not found by its path, so it would stay writable.
+    if target.parent().is_none() {
+        return Err(io::Error::other("the image has it as a link to /"));
+    }
+    move_mount(
+        tree,
+        "",
+        CWD,
+        &target,
+        MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
+    )?;
+    mount::set_flags(
+        target,
+        MountFlags::RDONLY | MountFlags::NODEV | MountFlags::NOSUID,
+    )
+}

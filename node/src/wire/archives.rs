@@ -1,0 +1,117 @@
+//! Connects the store of zip archives to the peers and to S3.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cluster::PeerClient;
+use cluster::membership::Members;
+use packages::{Error, ObjectStore, Packages, Peers};
+use protocol::{Deadline, NodeId, Space};
+use providers::aws::{RequestError, S3};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::Backends;
+use crate::node::StartError;
+
+impl Backends<'_> {
+    /// Opens the archives, and starts their maintenance.
+    pub(super) fn packages(
+        &self,
+        tracker: &TaskTracker,
+        stop: &CancellationToken,
+    ) -> Result<Packages, StartError> {
+        let data_dir = &self.settings.node.data_dir;
+        let dir = data_dir
+            .canonicalize()
+            .map_err(|error| StartError::DataDir {
+                path: data_dir.clone(),
+                why: error.to_string(),
+            })?;
+        let packages = Packages::new(packages::Args {
+            settings: self.settings.packages.clone(),
+            dir: dir.join("packages"),
+            cluster: self.settings.cluster.id.clone(),
+            store: Arc::clone(&self.store),
+            peers: Arc::new(ClusterPeers {
+                members: self.membership.members(),
+                client: Arc::clone(&self.client),
+            }),
+            objects: Arc::new(S3Objects(S3::new(self.aws.clone()))),
+            tasks: tracker.clone(),
+            stop: stop.clone(),
+        });
+        tracker.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(packages.clone().run_maintenance()),
+        );
+        Ok(packages)
+    }
+}
+
+#[derive(Debug)]
+struct ClusterPeers {
+    members: watch::Receiver<Arc<Members>>,
+    client: Arc<dyn PeerClient>,
+}
+
+#[async_trait]
+impl Peers for ClusterPeers {
+    fn live(&self) -> Vec<NodeId> {
+        let members = self.members.borrow();
+        members
+            .values()
+            .filter(|member| member.is_alive)
+            .map(|member| member.id.clone())
+            .collect()
+    }
+
+    async fn ask(&self, peer: &NodeId, query: Bytes, timeout: Duration) -> Result<Bytes, Error> {
+        let member = self.members.borrow().get(peer).cloned();
+        let member = member.ok_or_else(|| Error::Unavailable(format!("peer {peer} has left")))?;
+        let deadline = Deadline::at((Instant::now() + timeout).into_std());
+        let answer = self.client.query(&member.peer, query, deadline).await;
+        answer.map_err(|error| Error::Unavailable(error.to_string()))
+    }
+}
+
+#[derive(Debug)]
+struct S3Objects(S3);
+
+#[async_trait]
+impl ObjectStore for S3Objects {
+    async fn get(
+        &self,
+        named_by: Option<&Space>,
+        bucket: &str,
+        key: &str,
+        version: Option<&str>,
+        bytes_max: u64,
+    ) -> Result<Bytes, Error> {
+        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+        let object = self.0.get(named_by, bucket, key, version, bytes_max).await;
+        object.map_err(|error| {
+            let message = format!("Error occurred while GetObject of s3://{bucket}/{key}: {error}");
+            match error.is_transient() {
+                true => Error::Unavailable(message),
+                false => Error::Invalid(message),
+            }
+        })
+    }
+
+    async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Result<(), Error> {
+        self.0.put(bucket, key, body).await.map_err(write_failed)
+    }
+
+    async fn delete(&self, bucket: &str, key: &str) -> Result<(), Error> {
+        self.0.delete(bucket, key).await.map_err(write_failed)
+    }
+}
+
+fn write_failed(error: RequestError) -> Error {
+    Error::Unavailable(format!("writing to packages.bucket: {error}"))
+}

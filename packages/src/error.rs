@@ -1,0 +1,66 @@
+//! Why an archive was not stored or read.
+
+use std::io;
+
+use protocol::{Component, Effect, ErrorCode, Failure, Space};
+
+/// Why an archive was not stored or read. No function or layer has changed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The archive, or the place that it should come from, is refused.
+    #[error("{0}")]
+    Invalid(String),
+    /// The files are larger than the limit. The text is AWS's.
+    #[error("Unzipped size must be smaller than {0} bytes (packages.unpacked_max)")]
+    TooLarge(u64),
+    /// The space has no room for the archive.
+    #[error(
+        "the archives of space {space} would have {bytes} bytes, expected at most {max} (packages.space_max): delete old versions"
+    )]
+    SpaceFull {
+        /// The space.
+        space: Space,
+        /// The size of its archives with the new one.
+        bytes: u64,
+        /// The limit.
+        max: u64,
+    },
+    /// Peers or the bucket failed; a retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The node's disk failed.
+    #[error("using the packages in node.data_dir: {0}")]
+    Disk(#[from] io::Error),
+    /// The config store failed.
+    #[error(transparent)]
+    Store(#[from] config::store::Error),
+}
+
+impl Error {
+    /// The error's code.
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::Invalid(_) | Self::TooLarge(_) | Self::SpaceFull { .. } => {
+                ErrorCode::InvalidRequest
+            }
+            Self::Unavailable(_) | Self::Disk(_) => ErrorCode::StoreUnavailable,
+            Self::Store(error) => error.code(),
+        }
+    }
+
+    /// Always refused: an archive that was stored in part has no effect, and is removed.
+    pub fn effect(&self) -> Effect {
+        Effect::Refused
+    }
+}
+
+impl From<&Error> for Failure {
+    fn from(error: &Error) -> Self {
+        Self::new(
+            error.code(),
+            Component::Store,
+            error.effect(),
+            error.to_string(),
+        )
+    }
+}

@@ -1,0 +1,17 @@
+//! The zip archives of functions and layers: checked, stored by digest on the nodes or in a bucket, and unpacked for containers.
+
+mod archive;
+mod directory;
+mod error;
+mod record;
+mod remote;
+mod runtimes;
+mod store;
+mod unused;
+
+pub use archive::CheckedArchive;
+pub use error::Error;
+pub use record::{ArchiveRecord, archives_of};
+pub use remote::{ObjectStore, Peers};
+pub use runtimes::base_image;
+pub use store::{Args, Packages, Unpacked};

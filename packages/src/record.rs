@@ -1,0 +1,92 @@
+//! The record of an archive in the config store, and the records that use archives.
+
+use bytes::Bytes;
+use config::store::{Entry, Error as StoreError};
+use protocol::package::{Archive, Digest, LayerVersion, Package};
+use protocol::{Function, PublishedVersion, Record, Space};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Says that a space has an archive. Each new use writes it again, so a removal that names its revision removes nothing in use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ArchiveRecord {
+    /// The only space that may use it.
+    pub space: Space,
+    /// The archive.
+    pub archive: Archive,
+    /// Whether the bucket keeps it, rather than every node.
+    #[serde(default)]
+    pub in_bucket: bool,
+    /// Whether a node is removing it from the bucket. Such a record has a key of its own, so the usual key means that it is usable.
+    #[serde(default)]
+    pub deleting: bool,
+}
+
+impl ArchiveRecord {
+    /// The key of an archive's record.
+    pub fn key_for(space: &Space, digest: Digest) -> String {
+        Self::key_of(space.as_str(), &digest.to_string())
+    }
+
+    /// Whether an entry of the store says that this archive can be used.
+    pub fn confirms(entry: &Entry, archive: &Archive) -> bool {
+        decode::<Self>(entry).is_ok_and(|record| record.archive == *archive)
+    }
+
+    /// The record that replaces this one while the archive is removed from the bucket.
+    pub(crate) fn tombstone(&self) -> Self {
+        Self {
+            deleting: true,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        serde_json::to_vec(self)
+            .expect("a record has string keys only")
+            .into()
+    }
+}
+
+impl Record for ArchiveRecord {
+    const PREFIX: &'static str = "archives/";
+    const NOUN: &'static str = "Archive";
+    type Id = String;
+
+    fn space(&self) -> &Space {
+        &self.space
+    }
+
+    fn id(&self) -> String {
+        let suffix = if self.deleting { ".deleting" } else { "" };
+        format!("{}{suffix}", self.archive.sha256)
+    }
+}
+
+/// The space of a record of any kind and the archives that it uses; `None` if it uses none.
+pub fn archives_of(key: &str, value: &Value) -> Option<(Space, Vec<Archive>)> {
+    let function = if key.starts_with(Function::PREFIX) {
+        Function::deserialize(value).ok()?
+    } else if key.starts_with(PublishedVersion::PREFIX) {
+        PublishedVersion::deserialize(value).ok()?.function
+    } else if key.starts_with(LayerVersion::PREFIX) {
+        let layer = LayerVersion::deserialize(value).ok()?;
+        return Some((layer.space, vec![layer.content]));
+    } else {
+        return None;
+    };
+    let archives = function
+        .package()
+        .map(Package::archives)?
+        .copied()
+        .collect();
+    Some((function.space, archives))
+}
+
+pub(crate) fn decode<R: DeserializeOwned>(entry: &Entry) -> Result<R, StoreError> {
+    serde_json::from_slice(&entry.value).map_err(|_| StoreError::Damaged {
+        why: format!("record {}", entry.key),
+    })
+}

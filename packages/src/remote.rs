@@ -1,0 +1,52 @@
+//! The other places that have archives: peers, and S3.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use protocol::{NodeId, Space};
+
+use crate::Error;
+
+/// The other nodes of the cluster.
+#[async_trait]
+pub trait Peers: Debug + Send + Sync {
+    /// Those that are alive.
+    fn live(&self) -> Vec<NodeId>;
+
+    /// Sends a query to a peer's [`crate::Packages::answer`].
+    ///
+    /// # Errors
+    /// When it gives no answer in time.
+    async fn ask(&self, peer: &NodeId, query: Bytes, timeout: Duration) -> Result<Bytes, Error>;
+}
+
+/// An S3 service. Each call has a time limit.
+#[async_trait]
+pub trait ObjectStore: Debug + Send + Sync {
+    /// Reads an object. `named_by` is the space that asks for it, or `None` for the node itself.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] when it is missing, forbidden or too large.
+    async fn get(
+        &self,
+        named_by: Option<&Space>,
+        bucket: &str,
+        key: &str,
+        version: Option<&str>,
+        bytes_max: u64,
+    ) -> Result<Bytes, Error>;
+
+    /// Stores an object.
+    ///
+    /// # Errors
+    /// When it may not be stored.
+    async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Result<(), Error>;
+
+    /// Removes an object. Succeeds if there is none.
+    ///
+    /// # Errors
+    /// When it may still exist.
+    async fn delete(&self, bucket: &str, key: &str) -> Result<(), Error>;
+}

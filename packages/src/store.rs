@@ -1,0 +1,174 @@
+//! The archives of a cluster, as one node has them. See docs/adr/0049.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use config::Store;
+use config::settings::PackagesSettings;
+use protocol::package::{Archive, Digest};
+use protocol::{Record, Space};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::directory::{Directory, entry_name};
+use crate::record::decode;
+use crate::{ArchiveRecord, Error, ObjectStore, Peers};
+
+mod fetch;
+mod peers;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod trees;
+mod upload;
+
+pub use trees::Unpacked;
+
+/// How many archives a node receives at once from users, and how many from peers or the bucket. Each is in memory meanwhile.
+const TRANSFERS_MAX: usize = 4;
+
+/// Stores, finds and unpacks archives; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Packages(Arc<Shared>);
+
+/// What [`Packages`] needs.
+#[derive(Debug)]
+pub struct Args {
+    /// The settings of the section `packages`.
+    pub settings: PackagesSettings,
+    /// The absolute path of its directory.
+    pub dir: PathBuf,
+    /// The id of the cluster, with which its keys in the bucket begin.
+    pub cluster: String,
+    /// The config store.
+    pub store: Arc<dyn Store>,
+    /// The other nodes.
+    pub peers: Arc<dyn Peers>,
+    /// The S3 service.
+    pub objects: Arc<dyn ObjectStore>,
+    /// Runs its tasks.
+    pub tasks: TaskTracker,
+    /// Cancels its tasks.
+    pub stop: CancellationToken,
+}
+
+#[derive(Debug)]
+struct Shared {
+    args: Args,
+    archives: Directory,
+    trees: Directory,
+    /// Part of the names of trees. They are not flushed to disk, so they are only trusted until the machine restarts.
+    boot_id: String,
+    uploads: Arc<Semaphore>,
+    fetches: Semaphore,
+}
+
+impl Packages {
+    /// Opens the archives of a node. [`Packages::run_maintenance`] keeps them complete.
+    pub fn new(args: Args) -> Self {
+        Self(Arc::new(Shared {
+            archives: Directory::new(args.dir.join("archives")),
+            trees: Directory::new(args.dir.join("trees")),
+            boot_id: std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default(),
+            uploads: Arc::new(Semaphore::new(TRANSFERS_MAX)),
+            fetches: Semaphore::new(TRANSFERS_MAX),
+            args,
+        }))
+    }
+
+    /// Its settings.
+    pub fn settings(&self) -> &PackagesSettings {
+        &self.0.args.settings
+    }
+
+    /// Finds an archive of a space.
+    ///
+    /// # Errors
+    /// When the config store fails.
+    pub async fn find(&self, space: &Space, digest: Digest) -> Result<Option<Archive>, Error> {
+        let entry = self
+            .0
+            .args
+            .store
+            .get(&ArchiveRecord::key_for(space, digest))
+            .await?;
+        let record = entry.as_ref().map(decode::<ArchiveRecord>).transpose()?;
+        Ok(record.map(|record| record.archive))
+    }
+
+    /// The size of a space's archives, with the unused ones that are not removed yet.
+    ///
+    /// # Errors
+    /// When the config store fails.
+    pub async fn stored_bytes(&self, space: &Space) -> Result<u64, Error> {
+        let records = self.list::<ArchiveRecord>(space).await?;
+        Ok(records.iter().map(|record| record.archive.size).sum())
+    }
+
+    async fn list<R: Record>(&self, space: &Space) -> Result<Vec<R>, Error> {
+        let listing = self
+            .0
+            .args
+            .store
+            .list(&R::prefix_of(space.as_str()))
+            .await?;
+        Ok(listing
+            .entries
+            .iter()
+            .map(decode)
+            .collect::<Result<_, _>>()?)
+    }
+
+    /// The bucket and key that an archive has if it is kept in S3.
+    fn object(&self, space: &Space, archive: &Archive) -> Result<(&str, String), Error> {
+        let bucket = self.settings().bucket.as_deref();
+        let bucket =
+            bucket.ok_or_else(|| Error::Unavailable("packages.bucket is not set".to_owned()))?;
+        Ok((
+            bucket,
+            format!("{}/{space}/{}.zip", self.0.args.cluster, archive.sha256),
+        ))
+    }
+
+    fn belongs_in_bucket(&self, archive: &Archive) -> bool {
+        self.settings().bucket.is_some() && archive.size >= self.settings().bucket_size_min.as_u64()
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Shared) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let shared = Arc::clone(&self.0);
+        let task = self.0.args.tasks.spawn_blocking(move || work(&shared));
+        task.await.map_err(io::Error::other)?
+    }
+
+    /// Runs work that continues when its caller gives up, so that the next caller does not begin it again.
+    async fn detached<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        let Args { tasks, stop, .. } = &self.0.args;
+        let task = tasks.spawn(stop.clone().run_until_cancelled_owned(work));
+        let outcome = task.await.map_err(io::Error::other)?;
+        outcome.unwrap_or_else(|| Err(Error::Unavailable("the node is stopping".to_owned())))
+    }
+
+    async fn within_timeout<T>(
+        &self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let timeout = self.settings().transfer_timeout;
+        tokio::time::timeout(timeout, work).await.map_err(|_| {
+            Error::Unavailable(format!(
+                "the archive was not transferred within {timeout:?} (packages.transfer_timeout)"
+            ))
+        })?
+    }
+}
+
+fn file_name(space: &Space, archive: &Archive) -> String {
+    entry_name(space.as_str(), [archive.sha256])
+}

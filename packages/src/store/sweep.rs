@@ -1,0 +1,133 @@
+//! Copies the archives that this node lacks, and removes unused archives and trees. Every node sweeps by itself.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use config::Revision;
+use config::failure_log::{FailureLog, FailureSummary};
+use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use protocol::package::LayerVersion;
+use protocol::{Function, PublishedVersion, Record, Space};
+use tokio::time::Instant;
+
+use super::trees::trees_of;
+use super::{Packages, file_name};
+use crate::record::decode;
+use crate::unused::UnusedSince;
+use crate::{ArchiveRecord, Error};
+
+/// The names of the files and trees that records use.
+#[derive(Default)]
+struct InUse {
+    archives: HashSet<String>,
+    trees: HashSet<String>,
+}
+
+impl Packages {
+    /// Sweeps until it is dropped.
+    pub async fn run_maintenance(self) {
+        let (mut unused, mut failing) = (UnusedSince::default(), FailureLog::default());
+        loop {
+            tokio::time::sleep(self.settings().sweep_interval).await;
+            let Err(error) = self.sweep(&mut unused).await else {
+                failing.reset(Instant::now());
+                continue;
+            };
+            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
+                tracing::warn!(%error, times, seconds, "sweep of archives failed, retrying");
+            }
+        }
+    }
+
+    /// Removes nothing unless it has read all records. After that, one archive's failure does not hold up the others.
+    pub(super) async fn sweep(&self, unused_since: &mut UnusedSince) -> Result<(), Error> {
+        // Read before their uses, so a use that is not seen has moved the revision.
+        let mut records: Vec<(ArchiveRecord, Revision)> = Vec::new();
+        for entry in self.0.args.store.list(ArchiveRecord::PREFIX).await?.entries {
+            records.push((decode(&entry)?, entry.revision));
+        }
+        let spaces = records
+            .iter()
+            .map(|(record, _)| record.space.clone())
+            .collect();
+        let in_use = self.read_uses(spaces).await?;
+        let present = self.blocking(|shared| Ok(shared.archives.names()?)).await?;
+        let (mut kept, mut missing, mut unused) = (HashSet::new(), Vec::new(), HashMap::new());
+        for (record, revision) in records {
+            let name = file_name(&record.space, &record.archive);
+            if !record.in_bucket {
+                kept.insert(name.clone());
+            }
+            if !in_use.archives.contains(&name) {
+                unused.insert(format!("{name}@{}", revision.0), (record, revision));
+            } else if !record.in_bucket && !present.contains(&name) {
+                missing.push(record);
+            }
+        }
+        let keep = self.settings().keep_unused;
+        let removal = self.blocking(move |shared| {
+            let trees = shared.trees.remove_unused(&in_use.trees, keep);
+            Ok(trees.and(shared.archives.remove_unused(&kept, keep))?)
+        });
+        let mut outcome = removal.await;
+        let expired = unused_since.update(unused.keys().cloned(), keep);
+        for name in expired {
+            let (record, revision) = unused[&name].clone();
+            match self.remove(record, revision).await {
+                // It is in use again, or another node came first.
+                Err(Error::Store(StoreError::Precondition { .. })) => {}
+                removed => outcome = outcome.and(removed),
+            }
+        }
+        for record in missing {
+            outcome = outcome.and(self.open(&record.space, record.archive).await.map(drop));
+        }
+        outcome
+    }
+
+    async fn read_uses(&self, spaces: BTreeSet<Space>) -> Result<InUse, Error> {
+        let mut in_use = InUse::default();
+        for space in &spaces {
+            // Functions before versions: publishing passes archives that way without writing their records.
+            let mut functions = self.list::<Function>(space).await?;
+            let versions = self.list::<PublishedVersion>(space).await?;
+            functions.extend(versions.into_iter().map(|version| version.function));
+            for layer in self.list::<LayerVersion>(space).await? {
+                in_use.archives.insert(file_name(space, &layer.content));
+            }
+            for tree in functions
+                .iter()
+                .filter_map(Function::package)
+                .flat_map(trees_of)
+            {
+                in_use.trees.insert(self.tree_name(space, &tree));
+                in_use
+                    .archives
+                    .extend(tree.iter().map(|archive| file_name(space, archive)));
+            }
+        }
+        Ok(in_use)
+    }
+
+    async fn remove(&self, record: ArchiveRecord, mut revision: Revision) -> Result<(), Error> {
+        let (store, mut key) = (&self.0.args.store, record.key());
+        if record.in_bucket {
+            let (bucket, object) = self.object(&record.space, &record.archive)?;
+            // The tombstone holds off uploads of the same archive, whose object would be deleted too.
+            let tombstone = record.tombstone();
+            let mut writes = vec![Write::Put(tombstone.key(), tombstone.encode())];
+            writes.extend((!record.deleting).then(|| Write::Delete(key.clone())));
+            let preconditions = vec![(key, Precondition::At(revision))];
+            revision = store
+                .commit(Transaction {
+                    preconditions,
+                    writes,
+                })
+                .await?;
+            key = tombstone.key();
+            self.0.args.objects.delete(bucket, &object).await?;
+        }
+        store.delete(&key, Some(Precondition::At(revision))).await?;
+        tracing::info!(space = %record.space, sha256 = %record.archive.sha256, "unused archive removed");
+        Ok(())
+    }
+}

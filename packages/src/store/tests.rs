@@ -1,0 +1,277 @@
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use bytesize::ByteSize;
+use config::store::MemoryStore;
+use protocol::NodeId;
+use protocol::package::Package;
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::*;
+use crate::archive::tests::zip;
+use crate::unused::UnusedSince;
+
+/// What one node reaches. A peer that is `None` counts as alive, but does not answer.
+#[derive(Debug, Default)]
+struct Network {
+    peers: Mutex<BTreeMap<NodeId, Option<Packages>>>,
+    objects: Mutex<BTreeMap<String, Bytes>>,
+}
+
+#[async_trait]
+impl Peers for Network {
+    fn live(&self) -> Vec<NodeId> {
+        self.peers.lock().unwrap().keys().cloned().collect()
+    }
+
+    async fn ask(&self, peer: &NodeId, query: Bytes, _: Duration) -> Result<Bytes, Error> {
+        let peer = self.peers.lock().unwrap()[peer].clone();
+        let peer = peer.ok_or_else(|| Error::Unavailable("no answer".into()))?;
+        Ok(peer.answer(&query).await.unwrap())
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Network {
+    async fn get(
+        &self,
+        _: Option<&Space>,
+        _: &str,
+        key: &str,
+        _: Option<&str>,
+        _: u64,
+    ) -> Result<Bytes, Error> {
+        Ok(self.objects.lock().unwrap()[key].clone())
+    }
+
+    async fn put(&self, _: &str, key: &str, body: Bytes) -> Result<(), Error> {
+        self.objects.lock().unwrap().insert(key.into(), body);
+        Ok(())
+    }
+
+    async fn delete(&self, _: &str, key: &str) -> Result<(), Error> {
+        self.objects.lock().unwrap().remove(key);
+        Ok(())
+    }
+}
+
+struct Node {
+    packages: Packages,
+    store: Arc<dyn Store>,
+    network: Arc<Network>,
+    unused: UnusedSince,
+    _dir: TempDir,
+}
+
+const FUNCTION: &str = "functions/default/f";
+
+fn nodes<const N: usize>(settings: &PackagesSettings) -> [Node; N] {
+    let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+    std::array::from_fn(|_| {
+        let (dir, network) = (TempDir::new().unwrap(), Arc::<Network>::default());
+        let packages = Packages::new(Args {
+            settings: settings.clone(),
+            dir: dir.path().to_owned(),
+            cluster: "test".into(),
+            store: store.clone(),
+            peers: network.clone(),
+            objects: network.clone(),
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+        });
+        Node {
+            packages,
+            store: store.clone(),
+            network,
+            unused: UnusedSince::default(),
+            _dir: dir,
+        }
+    })
+}
+
+fn space() -> Space {
+    Space::default_space()
+}
+
+impl Node {
+    fn connect(&self, peer: Option<&Self>) {
+        let peer = peer.map(|peer| peer.packages.clone());
+        self.network
+            .peers
+            .lock()
+            .unwrap()
+            .insert(NodeId::random(), peer);
+    }
+
+    async fn upload(&self, content: &str) -> Result<Package, Error> {
+        let checked = self.packages.check(zip(&[("app", content)])).await?;
+        let code = checked.archive();
+        self.packages.put(&space(), checked).await?;
+        Ok(Package {
+            runtime: "python3.12".into(),
+            code,
+            layers: Vec::new(),
+        })
+    }
+
+    async fn deploy(&self, content: &str) -> Package {
+        let package = self.upload(content).await.unwrap();
+        let provider = json!({"image": "base", "package": package});
+        let record =
+            json!({"space": space(), "functionId": "f", "type": "container", "provider": provider});
+        self.store
+            .put(FUNCTION, record.to_string().into(), None)
+            .await
+            .unwrap();
+        package
+    }
+
+    async fn read(&self, package: &Package) -> String {
+        let unpacked = self.packages.unpack(&space(), package).await.unwrap();
+        fs::read_to_string(unpacked.code().join("app")).unwrap()
+    }
+
+    /// Sweeps, with more than `keep_unused` before each time.
+    async fn sweep(&mut self, times: usize) {
+        for _ in 0..times {
+            tokio::time::advance(self.packages.settings().keep_unused * 2).await;
+            self.packages.sweep(&mut self.unused).await.unwrap();
+        }
+    }
+
+    /// The numbers of archives and of trees on its disk.
+    fn counts(&self) -> [usize; 2] {
+        [&self.packages.0.archives, &self.packages.0.trees].map(|dir| dir.names().unwrap().len())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_needs_a_second_copy_and_new_nodes_catch_up() {
+    let [first, second, mut late] = nodes(&PackagesSettings::default());
+    first.connect(None);
+    let error = first.upload("1").await.unwrap_err().to_string();
+    assert!(error.contains("reached 1 of 2 nodes"), "{error}");
+    first.connect(Some(&second));
+    second.connect(Some(&first));
+    let package = first.deploy("1").await;
+    assert_eq!(second.counts(), [1, 0]);
+    late.connect(Some(&second));
+    late.sweep(1).await;
+    assert_eq!(late.counts(), [1, 0]);
+
+    let copy = first
+        .packages
+        .0
+        .archives
+        .path()
+        .join(file_name(&space(), &package.code));
+    fs::write(copy, "damaged").unwrap();
+    assert_eq!(first.read(&package).await, "1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn digest_gives_another_space_nothing() {
+    let [node] = nodes(&PackagesSettings::default());
+    let (package, other) = (node.deploy("1").await, "other".parse().unwrap());
+    assert_eq!(node.read(&package).await, "1");
+    assert_eq!(
+        node.packages
+            .find(&other, package.code.sha256)
+            .await
+            .unwrap(),
+        None
+    );
+    assert!(node.packages.unpack(&other, &package).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn sweep_keeps_only_what_records_or_instances_use() {
+    let [mut node] = nodes(&PackagesSettings::default());
+    let old = node.deploy("1").await;
+    let running = node.packages.unpack(&space(), &old).await.unwrap();
+    let new = node.deploy("2").await;
+    assert_eq!(node.read(&new).await, "2");
+    node.sweep(4).await;
+    assert_eq!(node.counts(), [1, 2]);
+    drop(running);
+    node.sweep(2).await;
+    assert_eq!(node.counts(), [1, 1]);
+    assert_eq!(node.read(&new).await, "2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_upload_postpones_removal() {
+    let [mut node] = nodes(&PackagesSettings::default());
+    for _ in 0..3 {
+        let code = node.upload("1").await.unwrap().code;
+        node.sweep(1).await;
+        assert_eq!(
+            node.packages.find(&space(), code.sha256).await.unwrap(),
+            Some(code)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bucket_keeps_large_archives_while_they_are_used() {
+    let [mut node] = nodes(&PackagesSettings {
+        bucket: Some("code".into()),
+        bucket_size_min: ByteSize::b(1),
+        ..PackagesSettings::default()
+    });
+    let package = node.deploy("1").await;
+    node.sweep(2).await;
+    assert_eq!(node.counts(), [0, 0]);
+    assert_eq!(node.read(&package).await, "1");
+    node.store.delete(FUNCTION, None).await.unwrap();
+    node.sweep(2).await;
+    assert_eq!(node.counts(), [0, 0]);
+    assert!(node.network.objects.lock().unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_removal_refuses_uploads_until_a_sweep_finishes_it() {
+    let [mut node] = nodes(&PackagesSettings {
+        bucket: Some("code".into()),
+        ..PackagesSettings::default()
+    });
+    let archive = node
+        .packages
+        .check(zip(&[("app", "1")]))
+        .await
+        .unwrap()
+        .archive();
+    let tombstone = ArchiveRecord {
+        space: space(),
+        archive,
+        in_bucket: true,
+        deleting: true,
+    };
+    node.store
+        .put(&tombstone.key(), tombstone.encode(), None)
+        .await
+        .unwrap();
+    assert!(matches!(node.upload("1").await, Err(Error::Unavailable(_))));
+    node.sweep(2).await;
+    node.upload("1").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_space_refuses_only_new_archives() {
+    let [node] = nodes(&PackagesSettings {
+        space_max: ByteSize::b(150),
+        ..PackagesSettings::default()
+    });
+    node.upload("1").await.unwrap();
+    assert!(matches!(
+        node.upload("2").await,
+        Err(Error::SpaceFull { .. })
+    ));
+    node.upload("1").await.unwrap();
+    assert_eq!(node.counts(), [1, 0]);
+}

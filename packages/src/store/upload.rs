@@ -1,0 +1,134 @@
+//! Checks new archives, and stores them so that the loss of a node loses none.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use protocol::package::Archive;
+use protocol::{Record, Space};
+
+use super::{Packages, file_name};
+use crate::record::decode;
+use crate::{ArchiveRecord, CheckedArchive, Error};
+
+impl Packages {
+    /// Checks an archive that a user sent.
+    ///
+    /// # Errors
+    /// When it is damaged or too large, or has a path or link that leaves it.
+    pub async fn check(&self, bytes: Bytes) -> Result<CheckedArchive, Error> {
+        self.receive(async { Ok(bytes) }).await
+    }
+
+    /// Reads and checks an archive that a user has in S3.
+    ///
+    /// # Errors
+    /// As [`Packages::check`], and when the object cannot be read for this space.
+    pub async fn check_object(
+        &self,
+        space: &Space,
+        bucket: &str,
+        key: &str,
+        version: Option<&str>,
+    ) -> Result<CheckedArchive, Error> {
+        let own = self.settings().bucket.as_ref();
+        if own.is_some_and(|own| own.eq_ignore_ascii_case(bucket)) {
+            return Err(Error::Invalid(format!(
+                "S3Bucket is {bucket:?}, expected another than packages.bucket, which has the code of all spaces"
+            )));
+        }
+        let bytes_max = self.settings().unpacked_max.as_u64();
+        self.receive(
+            self.0
+                .args
+                .objects
+                .get(Some(space), bucket, key, version, bytes_max),
+        )
+        .await
+    }
+
+    /// Stores an archive in the bucket, or on `packages.copies_min` nodes. It is removed unless a record uses it within
+    /// `packages.keep_unused`.
+    ///
+    /// # Errors
+    /// When the space is full, or the archive is not stored durably.
+    pub async fn put(&self, space: &Space, checked: CheckedArchive) -> Result<(), Error> {
+        let CheckedArchive {
+            archive,
+            bytes,
+            permit: _permit,
+        } = checked;
+        // The record comes first, since it leads to all that an interrupted upload leaves.
+        let record = self.put_record(space, archive).await?;
+        let lease = self.0.archives.lease(&file_name(space, &archive));
+        self.write_file(&lease, bytes.clone()).await?;
+        if !record.in_bucket {
+            return self.replicate(space, archive).await;
+        }
+        let (bucket, key) = self.object(space, &archive)?;
+        self.0.args.objects.put(bucket, &key, bytes).await
+    }
+
+    async fn receive(
+        &self,
+        bytes: impl Future<Output = Result<Bytes, Error>>,
+    ) -> Result<CheckedArchive, Error> {
+        self.within_timeout(async {
+            let permit = Arc::clone(&self.0.uploads).acquire_owned().await.ok();
+            let bytes = bytes.await?;
+            self.blocking(|shared| {
+                let checked = CheckedArchive::new(bytes, &shared.args.settings)?;
+                Ok(CheckedArchive { permit, ..checked })
+            })
+            .await
+        })
+        .await
+    }
+
+    /// Creates the record or moves its revision, unless a concurrent change does.
+    async fn put_record(&self, space: &Space, archive: Archive) -> Result<ArchiveRecord, Error> {
+        let (store, key) = (
+            &self.0.args.store,
+            ArchiveRecord::key_for(space, archive.sha256),
+        );
+        let (record, precondition) = match store.get(&key).await? {
+            Some(entry) => (decode(&entry)?, Precondition::Present),
+            None => (self.new_record(space, archive).await?, Precondition::Absent),
+        };
+        let being_removed = || {
+            Error::Unavailable(format!(
+                "an unused copy of archive {} is being removed: try again",
+                archive.sha256
+            ))
+        };
+        let transaction = Transaction {
+            preconditions: vec![
+                (key.clone(), precondition),
+                (record.tombstone().key(), Precondition::Absent),
+            ],
+            writes: vec![Write::Put(key.clone(), record.encode())],
+        };
+        match store.commit(transaction).await {
+            Ok(_) => Ok(record),
+            Err(StoreError::Precondition { .. }) => {
+                let entry = store.get(&key).await?;
+                Ok(decode(&entry.ok_or_else(being_removed)?)?)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn new_record(&self, space: &Space, archive: Archive) -> Result<ArchiveRecord, Error> {
+        let bytes = self.stored_bytes(space).await? + archive.size;
+        let (space, max) = (space.clone(), self.settings().space_max.as_u64());
+        if bytes > max {
+            return Err(Error::SpaceFull { space, bytes, max });
+        }
+        Ok(ArchiveRecord {
+            space,
+            archive,
+            in_bucket: self.belongs_in_bucket(&archive),
+            deleting: false,
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! Turns a function with a zip package into a plain container with two mounts, laid out as on AWS Lambda.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use container::ReadOnlyDir;
+use packages::Unpacked;
+use protocol::function::{ContainerProvider, Provider};
+use protocol::package::Package;
+
+use super::Setup;
+use crate::{Error, LaunchSpec};
+
+const CODE_DIR: &str = "/var/task";
+const LAYERS_DIR: &str = "/opt";
+
+/// The variables that AWS sets unless the function does. The runtime of the base image adds the search paths of its language.
+const DEFAULT_VARIABLES: [(&str, &str); 3] = [
+    ("LANG", "en_US.UTF-8"),
+    (
+        "PATH",
+        "/var/lang/bin:/usr/local/bin:/usr/bin/:/bin:/opt/bin",
+    ),
+    (
+        "LD_LIBRARY_PATH",
+        "/var/lang/lib:/lib64:/usr/lib64:/var/runtime:/var/runtime/lib:/var/task:/var/task/lib:/opt/lib",
+    ),
+];
+
+/// Unpacks the package of a function, if it has one, and completes its record. The instance must hold the directories.
+///
+/// # Errors
+/// When the package cannot be fetched or unpacked, or lacks the program of its custom runtime.
+pub(crate) async fn prepare<'a>(
+    setup: &Setup,
+    spec: &'a LaunchSpec,
+) -> Result<(Cow<'a, LaunchSpec>, Option<Unpacked>), Error> {
+    let Some(package) = spec.function.package() else {
+        return Ok((Cow::Borrowed(spec), None));
+    };
+    let failed = |why: String| Error::StartFailed { why };
+    let packages = setup.packages.as_ref();
+    let packages = packages.ok_or_else(|| failed("this node stores no zip archives".to_owned()))?;
+    let unpacked = Box::pin(packages.unpack(&spec.function.space, package)).await;
+    let unpacked = unpacked.map_err(|error| failed(format!("unpacking its code: {error}")))?;
+    let mut spec = spec.clone();
+    if let Provider::Container(container) = &mut Arc::make_mut(&mut spec.function).provider {
+        complete(container, package, &unpacked)?;
+    }
+    Ok((Cow::Owned(spec), Some(unpacked)))
+}
+
+/// The mounts of a package: its code, then its layers.
+pub(crate) fn mounts(unpacked: Option<&Unpacked>) -> Vec<ReadOnlyDir> {
+    let code = unpacked.map(|unpacked| (unpacked.code(), CODE_DIR));
+    let layers = unpacked
+        .and_then(Unpacked::layers)
+        .map(|path| (path, LAYERS_DIR));
+    let both = code.into_iter().chain(layers);
+    both.map(|(source, target)| ReadOnlyDir {
+        source: source.to_owned(),
+        target: target.to_owned(),
+    })
+    .collect()
+}
+
+fn complete(
+    container: &mut ContainerProvider,
+    package: &Package,
+    unpacked: &Unpacked,
+) -> Result<(), Error> {
+    container
+        .working_directory
+        .get_or_insert_with(|| CODE_DIR.to_owned());
+    let env = &mut container.env;
+    for (name, value) in DEFAULT_VARIABLES {
+        env.entry(name.to_owned())
+            .or_insert_with(|| value.to_owned());
+    }
+    if !package.has_custom_runtime() {
+        env.insert(
+            "AWS_EXECUTION_ENV".to_owned(),
+            format!("AWS_Lambda_{}", package.runtime),
+        );
+    } else if container.entrypoint.is_empty() {
+        container.entrypoint = vec![find_bootstrap(unpacked)?];
+        // A custom runtime gets no arguments.
+        if let Some(handler) = std::mem::take(&mut container.command).into_iter().next() {
+            env.entry("_HANDLER".to_owned()).or_insert(handler);
+        }
+    }
+    Ok(())
+}
+
+fn find_bootstrap(unpacked: &Unpacked) -> Result<String, Error> {
+    let mut dirs = mounts(Some(unpacked)).into_iter();
+    match dirs.find(|dir| dir.source.join("bootstrap").is_file()) {
+        Some(dir) => Ok(format!("{}/bootstrap", dir.target)),
+        // The text is AWS's.
+        None => Err(Error::StartFailed {
+            why: "Runtime.InvalidEntrypoint: Couldn't find valid bootstrap(s): [/var/task/bootstrap /opt/bootstrap]".to_owned(),
+        }),
+    }
+}

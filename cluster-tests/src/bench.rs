@@ -35,6 +35,7 @@ mod stream;
 mod tls;
 mod variants;
 mod warm;
+mod zip;
 
 pub use function::serve;
 pub use lambda::probe_runtime_api;
@@ -121,6 +122,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&native::NAMES, async |report| {
         native::measure(selection, report).await
+    })
+    .await?;
+    run.part(&zip::NAMES, async |report| {
+        zip::measure(selection, report).await
     })
     .await?;
     run.part(&frozen::NAMES, async |report| {

@@ -26,7 +26,7 @@ const RATE: &str = "native_starts_per_second";
 pub(super) const NAMES: [&str; 5] = [COLD, COLD_MS, NO_SPARES, IN_USE, RATE];
 
 /// All functions here have one image. Without this, each would find a container that was created for the one before.
-const NO_CONTAINERS: (&str, &str) = ("HEARTH_CONTAINERS__SPARE_CONTAINERS_MAX", "0");
+pub(super) const NO_CONTAINERS: (&str, &str) = ("HEARTH_CONTAINERS__SPARE_CONTAINERS_MAX", "0");
 const NO_SANDBOXES: (&str, &str) = ("HEARTH_CONTAINERS__SPARE_SANDBOXES", "0");
 
 /// The starts of one parallel run, far more than a node has spares, and the number of callers.

@@ -7,7 +7,7 @@ use anyhow::{bail, ensure};
 use super::cell::Comparison;
 use super::{
     alias, aws, checks, cold, costs, emit, footprint, frozen, lambda, loss, native, queues,
-    registry, scale, tls, variants,
+    registry, scale, tls, variants, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -98,6 +98,7 @@ pub fn names() -> Vec<String> {
         .chain(&alias::NAMES)
         .chain(&cold::NAMES)
         .chain(&native::NAMES)
+        .chain(&zip::NAMES)
         .chain(&frozen::NAMES)
         .chain(&loss::NAMES)
         .chain(&footprint::NAMES);

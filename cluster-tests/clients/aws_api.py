@@ -281,11 +281,11 @@ def errors():
         assert told["errorMessage"].startswith("Response payload size exceeded maximum allowed payload size ("), told
     refused("a name that is none", "ValidationException", 400, "functionName", "get_function", FunctionName="a:b:c")
     made = {"FunctionName": "made", "Role": "arn:aws:iam::123456789012:role/r"}
-    refused("code that is an archive", "InvalidParameterValueException", 400, "Code.ZipFile", "create_function", **made, Code={"ZipFile": b"x"}, Runtime="python3.12", Handler="a.b")
-    refused("what would be a lie", "InvalidParameterValueException", 400, "Layers", "update_function_configuration", **name, Layers=["arn:aws:lambda:eu-central-1:1:layer:x:1"])
+    refused("code that is no archive", "InvalidParameterValueException", 400, "Code.ZipFile", "create_function", **made, Code={"ZipFile": b"x"}, Runtime="python3.12", Handler="a.b")
+    refused("layers without a zip package", "InvalidParameterValueException", 400, "Layers", "update_function_configuration", **name, Layers=["arn:aws:lambda:eu-central-1:123456789012:layer:x:1"])
     refused("an image of a function that has none", "InvalidParameterValueException", 400, "ImageUri", "update_function_code", **name, ImageUri="x:1")
     refused("a memory that is too large", "ValidationException", 400, "memorySize", "update_function_configuration", **name, MemorySize=20000)
-    refused("an operation that is not here", "UnknownOperationException", 404, "no operation", "list_layers")
+    refused("an operation that is not here", "UnknownOperationException", 404, "no operation", "list_capacity_providers")
 
 
 def lists():

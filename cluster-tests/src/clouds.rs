@@ -39,6 +39,16 @@ impl Moto {
     /// # Panics
     /// When it does not start.
     pub async fn start(dir: &Path) -> (Self, Value) {
+        let moto = Self::start_empty(dir).await;
+        let resources = moto.step("make").await;
+        (moto, resources)
+    }
+
+    /// Starts a server without resources, which accepts any credentials.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub async fn start_empty(dir: &Path) -> Self {
         let ports = Ports::reserve();
         let port = ports.take();
         let mut command = Spawned::new(library("venv/bin/moto_server"));
@@ -54,8 +64,7 @@ impl Moto {
             reqwest::get(&ready).await.map(drop)
         })
         .await;
-        let resources = moto.step("make").await;
-        (moto, resources)
+        moto
     }
 
     /// Its URL, for all services.

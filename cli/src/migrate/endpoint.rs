@@ -182,7 +182,7 @@ async fn with_retries<'a>(
     for pause_ms in PAUSES_MS {
         match request().await {
             Err(error) if error.is_transient => {
-                tokio::time::sleep(Duration::from_millis(pause_ms)).await
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             }
             outcome => return outcome,
         }

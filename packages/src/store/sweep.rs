@@ -66,7 +66,8 @@ impl Packages {
         let keep = self.settings().keep_unused;
         let removal = self.blocking(move |shared| {
             let trees = shared.trees.remove_unused(&in_use.trees, keep);
-            Ok(trees.and(shared.archives.remove_unused(&kept, keep))?)
+            let archives = shared.archives.remove_unused(&kept, keep);
+            Ok(trees.and(archives)?)
         });
         let mut outcome = removal.await;
         let expired = unused_since.update(unused.keys().cloned(), keep);

@@ -49,7 +49,7 @@ impl Run {
             match stream {
                 Stream::Stdout => self.stdout(piece)?,
                 Stream::Stderr | Stream::Hearth | Stream::Platform | Stream::Extension => {
-                    self.stderr(piece)
+                    self.stderr(piece);
                 }
             }
             Ok(())

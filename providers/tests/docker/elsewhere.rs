@@ -48,6 +48,7 @@ fn node(engine: &MockEngine, settings: DockerSettings) -> Node {
             spare_sandboxes: 0,
             ..ContainersSettings::default()
         },
+        packages: None,
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits::new(&LimitsSettings::default()),
         cluster: "mock".into(),

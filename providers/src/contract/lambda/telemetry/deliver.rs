@@ -46,7 +46,7 @@ pub(in crate::contract::lambda) async fn deliver(shared: Arc<Shared>, subscriber
                     break;
                 }
                 Err(error) => {
-                    tracing::debug!(extension = subscriber.name, %error, "telemetry not delivered")
+                    tracing::debug!(extension = subscriber.name, %error, "telemetry not delivered");
                 }
             }
         }

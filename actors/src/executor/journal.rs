@@ -87,6 +87,8 @@ struct Calls {
     written: u32,
     covered_until: UnixTime,
     is_to_be_lowered: bool,
+    /// Whether a call began while the record waited to be lowered. It would only have to be raised again.
+    is_busy: bool,
     /// The time from then on pays for lowerings at once; each one spends [`LOWERING_INTERVAL`] of it.
     lowering_earned_since: UnixTime,
 }
@@ -212,6 +214,10 @@ impl Journal {
         let entries = std::mem::take(&mut *self.shared.to_lower());
         for entry in entries {
             let mut calls = entry.calls();
+            if std::mem::take(&mut calls.is_busy) {
+                entry.lower_later();
+                continue;
+            }
             calls.is_to_be_lowered = false;
             if calls.is_written_high() {
                 entry.write_count(&mut calls);
@@ -256,6 +262,7 @@ impl Entry {
         let now = now();
         let mut calls = self.calls();
         calls.in_flight += 1;
+        calls.is_busy = calls.is_to_be_lowered;
         if calls.count() <= calls.written && now <= calls.covered_until {
             return;
         }
@@ -271,15 +278,20 @@ impl Entry {
     pub(crate) fn end(&self) {
         let mut calls = self.calls();
         calls.in_flight = calls.in_flight.saturating_sub(1);
-        if !calls.is_written_high() {
+        if calls.is_to_be_lowered || !calls.is_written_high() {
             return;
         }
         if calls.may_lower(now()) {
             self.write_count(&mut calls);
-        } else if !std::mem::replace(&mut calls.is_to_be_lowered, true) {
-            self.shared.to_lower().push(self.clone());
-            self.shared.lower.notify_one();
+        } else {
+            calls.is_to_be_lowered = true;
+            self.lower_later();
         }
+    }
+
+    fn lower_later(&self) {
+        self.shared.to_lower().push(self.clone());
+        self.shared.lower.notify_one();
     }
 
     /// Notes that all calls of earlier incarnations have ended.
@@ -432,6 +444,9 @@ mod tests {
             assert!(busy(&Journal::open_file(&path).unwrap(), "quick") >= Some(1));
             entry.end();
         }
+        journal.lower();
+        let is_kept = busy(&Journal::open_file(&path).unwrap(), "quick") == Some(1);
+        assert_eq!(is_kept, entry.calls().is_to_be_lowered);
         journal.lower();
         assert_eq!(busy(&Journal::open_file(&path).unwrap(), "quick"), None);
     }

@@ -1,6 +1,6 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build demo test test-all bench chaos lint shellcheck examples images package
+.PHONY: help deps build pgo demo test test-all bench chaos lint shellcheck examples images package
 
 help: ## Lists these recipes
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -11,6 +11,9 @@ deps: ## Installs what build, demo, test and bench need, where it is missing
 build: ## Builds target/release/hearth
 	scripts/deps.sh build
 	cargo build --release --workspace --bin hearth
+
+pgo: ## Builds target/pgo/hearth: static, and optimised with a profile of the benchmark
+	scripts/pgo.sh
 
 demo: ## Shows three nodes that share their work, and one of them killed
 	scripts/demo.sh

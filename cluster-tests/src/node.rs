@@ -235,7 +235,7 @@ impl Node {
         log.lines().skip(skipped).collect::<Vec<_>>().join("\n")
     }
 
-    fn process(&self) -> Arc<Process> {
+    pub(crate) fn process(&self) -> Arc<Process> {
         self.0.process.lock().expect("no holder panics").clone()
     }
 

@@ -70,6 +70,15 @@ impl Process {
         let _ = child.wait();
     }
 
+    /// Sends SIGTERM, and blocks until it has ended or `bound` has passed.
+    pub fn terminate(&self, bound: Duration) {
+        self.signal(Signal::SIGTERM);
+        let until = tokio::time::Instant::now() + bound;
+        while self.status().is_none() && tokio::time::Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
     /// The exit status, if it has ended.
     pub fn status(&self) -> Option<ExitStatus> {
         self.child

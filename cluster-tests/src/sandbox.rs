@@ -571,6 +571,10 @@ impl Drop for Sandbox {
     fn drop(&mut self) {
         let nodes = self.nodes();
         for node in &nodes {
+            // A node that is trained for profile-guided optimisation writes its profile when it exits.
+            if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+                node.process().terminate(READY);
+            }
             node.kill9();
         }
         for node in &nodes {

@@ -86,12 +86,12 @@ const EVENTS: usize = 300;
 const STARTED_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    // On the disk of the build, since the directory for temporary files may be in memory.
-    let directory = tempfile::tempdir_in(programs()?)?;
     for program in ["enqueue", "enqueue_etcd", "enqueue_jetstream"] {
         let rows = ENQUEUES.iter().filter(|entry| entry.program == program);
         let rows: Vec<_> = rows.filter(|entry| selection.wants(entry.row)).collect();
         if !rows.is_empty() {
+            // On the disk of the build, since the directory for temporary files may be in memory.
+            let directory = tempfile::tempdir_in(programs()?)?;
             enqueue(program, &rows, &directory, report).await?;
         }
     }

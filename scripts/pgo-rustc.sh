@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Runs rustc for the instrumented build of scripts/pgo.sh, and leaves out work that changes no profile: link-time optimisation, and
+# any optimisation of large crates that calls do not run. Those get no profile, and are optimised as usual in the final build.
+#
+# usage: RUSTC_WRAPPER=scripts/pgo-rustc.sh cargo build --release
+set -euo pipefail
+
+# Build scripts and macros.
+[[ " $* " == *' opt-level=3 '* ]] || exec "$@"
+
+case ${CARGO_CRATE_NAME:-} in
+  cranelift* | wasm* | pulley* | regalloc2 | gimli | object | aws_* | bollard* | oci_* | async_nats | etcd_client | tonic* | h2 | \
+    redb | clap* | regex* | aho_corasick | toml* | figment | *saphyr* | jiff* | utoipa* | opentelemetry* | reqwest | x509_parser | \
+    zip | zlib_rs | tar | ignore | globset | tabled | cli | images | container | packages | queue | cluster_tests)
+    flags=(-C opt-level=0 -C debug-assertions=off)
+    ;;
+  *) flags=(-C profile-generate) ;;
+esac
+exec "$@" -C lto=off -C linker-plugin-lto=no -C embed-bitcode=no "${flags[@]}"

@@ -1,8 +1,9 @@
 //! Caches checked credentials by their hash, so that the next call with one costs only a lookup.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+
+use foldhash::HashMap;
 
 use crate::Caller;
 use crate::records::Millis;

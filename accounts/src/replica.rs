@@ -3,12 +3,13 @@
 //! It has no passwords and no hashes of refresh tokens. Each session and key has a flag that is cleared as soon as its record or
 //! user changes. The cache of checked credentials holds this flag, so it needs no other notification.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use config::store::{Change, Entry, Listing};
+use foldhash::HashMap;
 use protocol::{Space, UserLimits};
 use serde::{Deserialize, Serialize};
 

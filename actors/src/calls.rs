@@ -1,11 +1,12 @@
 //! Counts the calls of each function on the node where they enter the cluster, until a sampler takes the counts.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use catalog::{Reader, Registry};
 use config::clock::now_ms;
+use foldhash::HashMap;
 use protocol::invocation::StartKind;
 use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
 

@@ -4,7 +4,7 @@
 //! and stop instances and send their outcome back. What is kept of functions that are gone is deleted. Taking a slot never
 //! involves the executor.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -12,6 +12,7 @@ use catalog::registry::{Registered, Registry};
 use catalog::snapshot::{Publisher, Reader};
 use config::failure_log::{FailureLog, FailureSummary};
 use config::settings::ExecutorSettings;
+use foldhash::HashMap;
 use futures_util::future::BoxFuture;
 use protocol::{Deadline, Failure, Generation, InstanceId, InstanceKey, NodeId};
 use providers::{

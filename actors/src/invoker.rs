@@ -189,7 +189,7 @@ impl Invoker {
         let in_flight = self.parts.in_flight.track();
         let mut attempt = Attempt::new();
         // Calls of unknown functions count towards no limit.
-        let registered =
+        let mut registered =
             match self.registered(&request.space, &request.function_id, request.version) {
                 Ok(registered) => registered,
                 Err(failure) => return Err(self.failed(failure, attempt, None)),
@@ -202,7 +202,33 @@ impl Invoker {
             }
         };
         let rate_limit_status = admitted.rate_limit_status;
-        match self.attempts(&request, registered, &mut attempt).await {
+        let (version, begun) = (request.version, request.begun.unwrap_or(attempt.begun));
+        let mut invocation = request.into_invocation(begun);
+        let outcome = loop {
+            if let Err(failure) = self.apply_limits(&registered, &mut invocation, begun) {
+                break Err(failure);
+            }
+            let (invocation, attempt) = (&mut invocation, &mut attempt);
+            let outcome = if registered.function.contract().is_none() {
+                self.call_remote(&registered, invocation, attempt).await
+            } else if let Some(checkout) = self.free_slot(&registered) {
+                attempt.routed();
+                self.run(checkout, &registered, invocation, attempt).await
+            } else {
+                Box::pin(self.route(&registered, invocation, attempt)).await
+            };
+            match outcome {
+                AttemptOutcome::Done(completed) => break Ok(completed),
+                AttemptOutcome::Failed(failure) => break Err(failure),
+                AttemptOutcome::Retry(failure) => {
+                    match self.prepare_retry(failure, invocation, version, attempt) {
+                        Ok(newest) => registered = newest,
+                        Err(failure) => break Err(failure),
+                    }
+                }
+            }
+        };
+        match outcome {
             Ok(mut completed) => {
                 completed.rate_limit_status = rate_limit_status;
                 if let Body::Stream(stream) = completed.reply.body {
@@ -227,7 +253,9 @@ impl Invoker {
         rate_limit_status: Option<RateLimitStatus>,
     ) -> Box<Failed> {
         Box::new(Failed {
-            failure: failure.at_node(&self.parts.node_name),
+            failure: attempt
+                .combined_failure(failure)
+                .at_node(&self.parts.node_name),
             is_forwarded: attempt.is_forwarded,
             phases: attempt.phases,
             rate_limit_status,
@@ -255,51 +283,38 @@ impl Invoker {
         }
     }
 
-    async fn attempts(
+    /// Returns the record for the next attempt, or the failure if none is left.
+    fn prepare_retry(
         &self,
-        request: &Request,
-        mut registered: Arc<Registered>,
+        failure: Failure,
+        invocation: &Invocation,
+        version: Option<Version>,
         attempt: &mut Attempt,
-    ) -> Result<Completed, Failure> {
-        loop {
-            let begun = request.begun.unwrap_or(attempt.begun);
-            let deadline = self.check_size(&registered, request, begun);
-            let deadline = deadline.map_err(|failure| attempt.combined_failure(failure))?;
-            match self.attempt(request, &registered, deadline, attempt).await {
-                AttemptOutcome::Done(completed) => return Ok(completed),
-                AttemptOutcome::Failed(failure) => return Err(attempt.combined_failure(failure)),
-                AttemptOutcome::Retry(failure) => {
-                    attempt.may_have_run |= failure.effect != Effect::Refused;
-                    let is_late = deadline.remaining(Instant::now().into_std()).is_zero();
-                    if is_late || attempt.local_failures > self.parts.refusals_max {
-                        return Err(attempt.combined_failure(failure));
-                    }
-                    attempt.last_failure = Some(failure);
-                }
-            }
-            // The function may have been replaced in the meantime.
-            let newest = self.registered(&request.space, &request.function_id, request.version);
-            registered = newest.map_err(|failure| attempt.combined_failure(failure))?;
+    ) -> Result<Arc<Registered>, Failure> {
+        attempt.may_have_run |= failure.effect != Effect::Refused;
+        let is_late = invocation
+            .deadline
+            .remaining(Instant::now().into_std())
+            .is_zero();
+        if is_late || attempt.local_failures > self.parts.refusals_max {
+            return Err(failure);
         }
+        attempt.last_failure = Some(Box::new(failure));
+        // The function may have been replaced in the meantime.
+        self.registered(&invocation.space, &invocation.function_id, version)
     }
 
-    async fn attempt(
+    /// Makes one attempt for which this node had no free slot.
+    async fn route(
         &self,
-        request: &Request,
         registered: &Arc<Registered>,
-        deadline: Deadline,
+        invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
-        let invocation = || request.invocation(deadline, Hop::Direct);
-        if registered.function.contract().is_none() {
-            return self.call_remote(registered, invocation(), attempt).await;
-        }
-        if let Some(checkout) = self.free_slot(registered) {
-            attempt.routed();
-            let invocation = &mut invocation();
-            return self.run(checkout, registered, invocation, attempt).await;
-        }
-        let pool = match Box::pin(self.open_pool(registered, deadline, attempt)).await {
+        let pool = match self
+            .open_pool(registered, invocation.deadline, attempt)
+            .await
+        {
             Ok(pool) => pool,
             Err(step) => return step,
         };
@@ -310,7 +325,6 @@ impl Invoker {
             }
             if let Some(checkout) = self.free_slot(registered) {
                 attempt.routed();
-                let invocation = &mut invocation();
                 return self.run(checkout, registered, invocation, attempt).await;
             }
             // Another invocation took the slot first: choose again with fresh counts.
@@ -319,18 +333,20 @@ impl Invoker {
         attempt.routed();
         match choice {
             Choice::Local | Choice::Wait | Choice::Cold => {
-                Box::pin(self.wait_and_run(&pool, registered, &mut invocation(), attempt)).await
+                Box::pin(self.wait_and_run(&pool, registered, invocation, attempt)).await
             }
             Choice::Peer(id) => {
-                Box::pin(self.forward(&id, false, registered, invocation(), attempt)).await
+                self.forward(&id, false, registered, invocation, attempt)
+                    .await
             }
             Choice::ColdAt(id) => {
-                Box::pin(self.forward(&id, true, registered, invocation(), attempt)).await
+                self.forward(&id, true, registered, invocation, attempt)
+                    .await
             }
             // The failure of the last attempt says more than that no node is left.
             Choice::Shed(why) => {
                 attempt.phases.route = None;
-                let last = attempt.last_failure.take();
+                let last = attempt.last_failure.take().map(|failure| *failure);
                 AttemptOutcome::Failed(
                     last.unwrap_or_else(|| choose::shed_at(why, registered, &pool)),
                 )
@@ -367,15 +383,15 @@ impl Invoker {
         }
     }
 
-    /// Checks the payload's size and returns the invocation's deadline.
-    fn check_size(
+    /// Checks the payload's size and sets the invocation's deadline.
+    fn apply_limits(
         &self,
         registered: &Registered,
-        request: &Request,
+        invocation: &mut Invocation,
         begun: Instant,
-    ) -> Result<Deadline, Failure> {
+    ) -> Result<(), Failure> {
         let limits = registered.function.limits();
-        let (bytes, bytes_max) = (request.payload.len(), limits.body_bytes);
+        let (bytes, bytes_max) = (invocation.payload.len(), limits.body_bytes);
         if let Some(bytes_max) = bytes_max.filter(|bytes_max| bytes > *bytes_max as usize) {
             let message = format!(
                 "the payload has {bytes} bytes, limits.bodyBytes of the function is {bytes_max}"
@@ -386,9 +402,9 @@ impl Invoker {
                 message,
             ));
         }
-        Ok(Deadline::at(
-            (begun + limits.timeout + self.parts.start_timeout).into_std(),
-        ))
+        invocation.deadline =
+            Deadline::at((begun + (limits.timeout + self.parts.start_timeout)).into_std());
+        Ok(())
     }
 
     /// Takes a free slot on this node.
@@ -460,7 +476,7 @@ impl Invoker {
     async fn call_remote(
         &self,
         registered: &Registered,
-        mut invocation: Invocation,
+        invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
         let Some(remote) = self.parts.remotes.of(&registered.function.provider) else {
@@ -472,15 +488,15 @@ impl Invoker {
                 message,
             ));
         };
-        attempt.routed();
+        let begun = attempt.routed();
         let (span, trace) = self.span(
             || tracing::info_span!("call", otel.kind = "client"),
             &invocation.trace,
         );
-        invocation.trace = trace;
-        let begun = Instant::now();
-        let call = remote.invoke(&registered.function, &invocation);
+        let caller_trace = std::mem::replace(&mut invocation.trace, trace);
+        let call = remote.invoke(&registered.function, invocation);
         let result = tracing::Instrument::instrument(call, span).await;
+        invocation.trace = caller_trace;
         attempt.phases.run = Some(micros(begun.elapsed()));
         match result {
             Ok(reply) => AttemptOutcome::Done(self.completed(reply, StartKind::Warm, attempt)),
@@ -535,17 +551,18 @@ impl Invoker {
 }
 
 impl Request {
-    fn invocation(&self, deadline: Deadline, hop: Hop) -> Invocation {
+    /// Its deadline is still to be set.
+    fn into_invocation(self, begun: Instant) -> Invocation {
         Invocation {
-            id: self.id.clone(),
-            space: self.space.clone(),
-            function_id: self.function_id.clone(),
-            payload: self.payload.clone(),
-            content_type: self.content_type.clone(),
-            call: self.call.clone(),
-            deadline,
-            hop,
-            trace: self.trace.clone(),
+            id: self.id,
+            space: self.space,
+            function_id: self.function_id,
+            payload: self.payload,
+            content_type: self.content_type,
+            call: self.call,
+            deadline: Deadline::at(begun.into_std()),
+            hop: Hop::Direct,
+            trace: self.trace,
         }
     }
 }

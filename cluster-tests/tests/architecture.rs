@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 /// Our crates from left to right: each may depend on those in earlier groups, but not on those in its own.
 const GROUPS: [&[&str]; 10] = [
     &["protocol"],
-    &["config"],
+    &["config", "http1"],
     &["vault", "images", "packages", "container"],
     &[
         "cluster",
@@ -63,7 +63,14 @@ const OWNERS: [(&str, &[&str]); 15] = [
     ("axum", &["gateway"]),
     (
         "http",
-        &["cluster", "providers", "gateway", "hearth", "cluster-tests"],
+        &[
+            "http1",
+            "cluster",
+            "providers",
+            "gateway",
+            "hearth",
+            "cluster-tests",
+        ],
     ),
     ("wasmtime", &["plugins"]),
     ("croner", &["protocol"]),

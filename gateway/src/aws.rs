@@ -13,7 +13,7 @@ use catalog::quotas::Admitted;
 use config::settings::LambdaSettings;
 use http::request::Parts;
 use http::{HeaderName, Request, Response};
-use hyper::body::Incoming;
+use http1::server::Incoming;
 use protocol::{ErrorCode, FunctionId, InvocationId, Space};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;

@@ -10,6 +10,7 @@ use futures_util::StreamExt;
 use http::{HeaderMap, header};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
+use http1::server::Incoming;
 use protocol::invocation::{Body as ReplyBody, BodyStream};
 use tokio::time::{self, Instant};
 
@@ -69,7 +70,7 @@ impl Body for AnswerBody {
                 Poll::Ready(next.map(|piece| Ok(Frame::data(std::mem::take(piece)))))
             }
             Self::Stream(stream) => stream.poll_next_unpin(context).map(|item| {
-                // After an error, hyper closes the connection without completing the answer.
+                // After an error, the server closes the connection without completing the answer.
                 item.map(|piece| piece.map(Frame::data).map_err(axum::Error::new))
             }),
             Self::Routed(body) => Pin::new(body).poll_frame(context),
@@ -152,6 +153,18 @@ where
     }
 }
 
+/// Reads a body as [`read`] does. A small one that arrived with its head needs neither a timer nor a reservation.
+pub(crate) async fn read_incoming(
+    headers: &HeaderMap,
+    body: &mut Incoming,
+    limits: &EdgeLimits,
+) -> Result<Bytes, Error> {
+    match body.take_whole(limits.unreserved_bytes_max()) {
+        Some(whole) => Ok(whole),
+        None => Box::pin(read(headers, body, limits)).await,
+    }
+}
+
 /// Reserves memory for what has arrived, so that a client which announces much and sends little uses little.
 async fn collect<B>(body: &mut B, bytes_max: usize, mut room: Room) -> Result<Bytes, ReadError>
 where
@@ -207,5 +220,5 @@ where
         }
     };
     // The answer is sent next in any case.
-    let _ = time::timeout(DISCARD_TIMEOUT, reading).await;
+    let _ = Box::pin(time::timeout(DISCARD_TIMEOUT, reading)).await;
 }

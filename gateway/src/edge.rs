@@ -28,17 +28,12 @@ use crate::{admin, deletion, functions, headers};
 mod accept;
 mod client;
 mod connection;
-mod half_close;
-mod head_timer;
-mod http1;
 mod http2;
 mod limits;
 mod open_files;
 mod progress;
-mod repoll;
 mod tls;
 mod upgrade;
-mod when_woken;
 
 pub(crate) use client::{Client, Sender, names_client};
 pub(crate) use limits::{EdgeLimits, NoRoom, Room};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use config::clock::now_ms;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, header};
-use hyper::body::Incoming;
+use http1::server::Incoming;
 use protocol::InvocationId;
 use protocol::event::cloudevents::Mode;
 
@@ -89,7 +89,9 @@ pub(crate) async fn answer(
     };
     let mut response =
         answered.unwrap_or_else(|error| error.answer(Shape::EventGateway, id, shared.node.name()));
-    response.headers_mut().extend(fields);
+    if !fields.is_empty() {
+        response.headers_mut().extend(fields);
+    }
     response
 }
 
@@ -101,7 +103,7 @@ pub(crate) fn is_named(method: &Method, fields: &HeaderMap) -> bool {
 /// The path that finds the subscription of an `http` event, with the label of a hosted domain; `None` if it cannot be decoded.
 pub(crate) fn route_path<B>(request: &Request<B>) -> Option<String> {
     let target = Target::of(request.uri(), request.headers()).ok()?;
-    Some(target.route_path())
+    Some(target.route_path().into_owned())
 }
 
 async fn read_and_answer(
@@ -127,10 +129,10 @@ async fn read_and_answer(
             return Err(error);
         }
     };
-    let body = body::read(&parts.headers, &mut body, &shared.limits).await?;
+    let body = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
     let received_at_ms = now_ms();
     let compressed = Compressed::read(&kind, &parts.headers, &body, &shared.limits);
-    let arrival = Arrival {
+    let mut arrival = Arrival {
         parts,
         target,
         body,
@@ -144,16 +146,21 @@ async fn read_and_answer(
             Box::pin(custom::answer_cloud_events(shared, id, &arrival, mode)).await
         }
         Kind::HttpOrTyped(mode) => Box::pin(answer_typed(shared, id, arrival, mode)).await,
-        Kind::CustomPreflight | Kind::Http => http_event::answer(shared, id, arrival).await,
+        Kind::CustomPreflight | Kind::Http => http_event::answer(shared, id, &mut arrival).await,
     };
-    answered.map(|answer| answer.map(|body| streamed::hold(body, shared, permit)))
+    match answered {
+        Ok(answer) if matches!(answer.body(), AnswerBody::Stream(_)) => {
+            Ok(answer.map(|body| streamed::hold(body, shared, permit)))
+        }
+        answered => answered,
+    }
 }
 
 /// Answers a request with an event whose method only typed subscriptions accept. Without such a subscription it is a plain request.
 async fn answer_typed(
     shared: &Shared,
     id: &InvocationId,
-    arrival: Arrival,
+    mut arrival: Arrival,
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
     let space = http_event::named_space(&arrival.parts.headers)?;
@@ -169,7 +176,7 @@ async fn answer_typed(
             answer.headers_mut().extend(fields);
             Ok(answer)
         }
-        None => http_event::answer(shared, id, arrival).await,
+        None => http_event::answer(shared, id, &mut arrival).await,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Hearth's own headers, `server-timing` and those of rate limits.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use limits::RateLimitStatus;
@@ -56,7 +58,10 @@ pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json"
 
 /// The value of the route header.
 pub(crate) fn route(is_forwarded: bool) -> HeaderValue {
-    HeaderValue::from_static(if is_forwarded { "forwarded" } else { "local" })
+    match is_forwarded {
+        true => const { HeaderValue::from_static("forwarded") },
+        false => const { HeaderValue::from_static("local") },
+    }
 }
 
 /// The value of the start header.
@@ -73,6 +78,12 @@ pub(crate) fn text(value: &str) -> HeaderValue {
             .collect();
         HeaderValue::from_str(&plain).expect("visible ASCII and spaces are a valid header value")
     })
+}
+
+/// A header's value as text. Invalid UTF-8 is replaced.
+pub(crate) fn lossy(value: &HeaderValue) -> Cow<'_, str> {
+    std::str::from_utf8(value.as_bytes())
+        .map_or_else(|_| String::from_utf8_lossy(value.as_bytes()), Cow::Borrowed)
 }
 
 /// Adds the status of a rate limit, in the fields of draft-ietf-httpapi-ratelimit-headers-03. Of two limits, the stricter one is
@@ -113,17 +124,22 @@ fn push_number(text: &mut Vec<u8>, number: impl itoa::Integer) {
 
 /// The phases as `server-timing`, such as `queue;dur=0.012, run;dur=1.503`. `None` if there are none.
 pub(crate) fn server_timing(phases: &Phases) -> Option<HeaderValue> {
-    let mut value = Vec::with_capacity(96);
-    for (name, micros) in phases.named() {
-        if !value.is_empty() {
-            value.extend_from_slice(b", ");
-        }
-        value.extend_from_slice(name.as_bytes());
-        value.extend_from_slice(b";dur=");
-        push_millis(&mut value, micros);
-    }
+    let mut value = Vec::new();
+    write_phases(&mut value, phases);
     let value = (!value.is_empty()).then(|| HeaderValue::from_maybe_shared(Bytes::from(value)))?;
     Some(value.expect("names, digits and punctuation are a valid header value"))
+}
+
+/// Writes the value of `server-timing`.
+pub(crate) fn write_phases(text: &mut Vec<u8>, phases: &Phases) {
+    for (index, (name, micros)) in phases.named().enumerate() {
+        if index > 0 {
+            text.extend_from_slice(b", ");
+        }
+        text.extend_from_slice(name.as_bytes());
+        text.extend_from_slice(b";dur=");
+        push_millis(text, micros);
+    }
 }
 
 /// Writes microseconds as milliseconds with three decimals.

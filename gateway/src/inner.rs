@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
-use hyper::body::Incoming;
+use http1::server::Incoming;
 use protocol::{InvocationId, Space};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;

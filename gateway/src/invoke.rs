@@ -8,7 +8,7 @@ use actors::invoker::{self, Completed, Failed};
 use base64::Engine;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
-use hyper::body::Incoming;
+use http1::server::Incoming;
 use protocol::api::InvokeRequest;
 use protocol::event::is_json;
 use protocol::invocation::TraceContext;
@@ -17,7 +17,6 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::error::Category;
 use serde_json::value::RawValue;
-use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use crate::auth;
@@ -71,40 +70,55 @@ pub(crate) async fn answer(
         body::discard(&parts.headers, &mut body).await;
         return fail(&Error::in_flight(shared.limits.in_flight_max));
     };
-    let read = body::read(&parts.headers, &mut body, &shared.limits).await;
-    let read = read.and_then(|body| body::plain(&parts.headers, body, &shared.limits));
-    let request = match read {
-        Ok(body) => read_request(id, &body, caller.function_space()).and_then(|mut parsed| {
-            caller.check(shared, &parsed.request.space)?;
-            let wanted = Wanted::read(&parts.headers, &body, parsed.is_async)?;
-            if let Some(qualifier) = &parsed.qualifier {
-                let request = &mut parsed.request;
-                let (space, id) = (&request.space, &request.function_id);
-                let registry = shared.node.registry();
-                request.version =
-                    qualified::resolve(&registry, space, id, qualifier, &parts.headers)?;
-            }
-            Ok((parsed, wanted))
-        }),
-        Err(error) => Err(error),
-    };
-    match request {
-        Ok((parsed, None)) => {
-            let version = parsed.request.version;
-            let mut response = run(shared, parsed.request, &parts.headers).await;
-            if parsed.qualifier.is_some() {
-                qualified::set_version_header(response.headers_mut(), version);
-            }
-            response
-        }
+    let read = body::read_incoming(&parts.headers, &mut body, &shared.limits).await;
+    let fields = &parts.headers;
+    let mut parsed = match read.and_then(|body| prepare(shared, id, fields, body, &caller)) {
+        Ok((parsed, None)) => parsed,
         // Boxed, to keep the future of a synchronous call small.
         Ok((parsed, Some(wanted))) => {
-            let (request, qualifier) = (parsed.request, parsed.qualifier);
-            let answer = executions::answer(shared, (request, qualifier), &wanted, &parts.headers);
-            Box::pin(answer).await
+            let request = (parsed.request, parsed.qualifier);
+            return Box::pin(executions::answer(shared, request, &wanted, fields)).await;
         }
-        Err(error) => fail(&error),
+        Err(error) => return fail(&error),
+    };
+    let version = parsed.request.version;
+    let span = open_span(shared, &mut parsed.request, fields);
+    let outcome = match span.is_none() {
+        true => shared.node.invoke(parsed.request).await,
+        false => {
+            shared
+                .node
+                .invoke(parsed.request)
+                .instrument(span.clone())
+                .await
+        }
+    };
+    let mut response = respond(shared, id, &outcome, &span);
+    if parsed.qualifier.is_some() {
+        qualified::set_version_header(response.headers_mut(), version);
     }
+    response
+}
+
+/// Reads a request, checks its caller, and resolves its qualifier. Also returns the options of an asynchronous one.
+fn prepare(
+    shared: &Shared,
+    id: &InvocationId,
+    fields: &HeaderMap,
+    body: Bytes,
+    caller: &CallerIdentity,
+) -> Result<(ParsedInvokeRequest, Option<Box<Wanted>>), Error> {
+    let body = body::plain(fields, body, &shared.limits)?;
+    let mut parsed = read_request(id, &body, caller.function_space())?;
+    let request = &mut parsed.request;
+    caller.check(shared, &request.space)?;
+    let wanted = Wanted::read(fields, &body, parsed.is_async)?;
+    if let Some(qualifier) = &parsed.qualifier {
+        let (space, id) = (&request.space, &request.function_id);
+        request.version =
+            qualified::resolve(&shared.node.registry(), space, id, qualifier, fields)?;
+    }
+    Ok((parsed, wanted.map(Box::new)))
 }
 
 impl CallerIdentity {
@@ -130,43 +144,40 @@ impl CallerIdentity {
     }
 }
 
-async fn run(
+/// Counts an invocation, and makes its response.
+fn respond(
     shared: &Shared,
-    mut request: invoker::Request,
-    fields: &HeaderMap,
+    id: &InvocationId,
+    outcome: &Result<Completed, Box<Failed>>,
+    span: &Span,
 ) -> Response<AnswerBody> {
-    let begun = Instant::now();
-    let id = request.id.clone();
-    let span = open_span(shared, &mut request, fields);
-    let outcome = match span.is_none() {
-        true => shared.node.invoke(request).await,
-        false => shared.node.invoke(request).instrument(span.clone()).await,
+    shared.invocations.record(outcome);
+    let completed = match outcome {
+        Ok(completed) => completed,
+        Err(failed) => return fail(shared, id, failed, span),
     };
-    let (response, start, failed) = match outcome {
-        Ok(completed) => match succeed(shared, &completed) {
-            Ok(response) => (response, Some(completed.start), None),
-            Err(failure) => {
-                let phases = completed.phases;
-                let failed = Failed {
-                    failure,
-                    is_forwarded: completed.is_forwarded,
-                    phases,
-                    rate_limit_status: completed.rate_limit_status,
-                };
-                let mut response = fail(shared, &id, &failed);
-                response
-                    .headers_mut()
-                    .insert(headers::START, headers::start(completed.start));
-                (response, Some(completed.start), Some(failed.failure.code))
-            }
-        },
-        Err(failed) => (fail(shared, &id, &failed), None, Some(failed.failure.code)),
-    };
-    if let Some(code) = failed {
-        note_failure(&span, code);
+    match answer_body(completed) {
+        Ok(body) => {
+            let mut response = Response::new(body);
+            let mut lines = shared.description(response.headers_mut(), completed);
+            lines.push(&header::CONTENT_TYPE, &headers::JSON);
+            response.extensions_mut().insert(lines);
+            response
+        }
+        Err(failure) => {
+            let failed = Failed {
+                failure,
+                is_forwarded: completed.is_forwarded,
+                phases: completed.phases,
+                rate_limit_status: completed.rate_limit_status,
+            };
+            let mut response = fail(shared, id, &failed, span);
+            response
+                .headers_mut()
+                .insert(headers::START, headers::start(completed.start));
+            response
+        }
     }
-    shared.invocations.duration(start).record(begun.elapsed());
-    response
 }
 
 /// Opens the span of an invocation if traces are recorded, and sets the trace context that the request forwards.
@@ -209,7 +220,10 @@ fn read_request(
         .trim_ascii_start()
         .first()
         .is_none_or(|first| *first == b'{');
-    let request: InvokeRequest<'_> = match serde_json::from_slice(body) {
+    // Checking all of it as text at once costs less than checking each of its strings.
+    let parsed = std::str::from_utf8(body)
+        .map_or_else(|_| serde_json::from_slice(body), serde_json::from_str);
+    let request: InvokeRequest<'_> = match parsed {
         Ok(request) if is_object => request,
         _ => return Err(explain(body)),
     };
@@ -299,21 +313,14 @@ fn incoming_trace(fields: &HeaderMap) -> TraceContext {
     TraceContext { parent, state }
 }
 
-fn succeed(shared: &Shared, completed: &Completed) -> Result<Response<AnswerBody>, Failure> {
-    let mut response = Response::new(answer_body(completed)?);
-    let fields = response.headers_mut();
-    shared.describe(fields, completed);
-    fields.insert(header::CONTENT_TYPE, headers::JSON);
-    Ok(response)
-}
-
-fn fail(shared: &Shared, id: &InvocationId, failed: &Failed) -> Response<AnswerBody> {
+fn fail(shared: &Shared, id: &InvocationId, failed: &Failed, span: &Span) -> Response<AnswerBody> {
     let Failure {
         code,
         component,
         message,
         ..
     } = &failed.failure;
+    note_failure(span, *code);
     if *code == ErrorCode::Internal {
         tracing::error!(invocation = %id, %component, message, "invocation failed");
     } else {

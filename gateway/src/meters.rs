@@ -1,7 +1,13 @@
 //! The metrics of the edge. Handles that the warm path uses are looked up once.
 
+use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
+
+use actors::invoker::{Completed, Failed};
+use foldhash::HashMap;
 use http::StatusCode;
 use metrics::{Counter, Gauge, Histogram};
+use protocol::Space;
 use protocol::invocation::StartKind;
 
 /// The metrics of one listener.
@@ -50,12 +56,14 @@ impl ListenerMeters {
 pub(crate) struct EventMeters {
     /// `http` events, whatever their space turns out to be.
     pub(crate) received_http: Counter,
+    processed_http: RwLock<HashMap<Space, Counter>>,
 }
 
 impl EventMeters {
     /// Registers the meters; the recorder must be installed by then.
     pub(crate) fn new() -> Self {
         Self {
+            processed_http: RwLock::default(),
             received_http: metrics::counter!("gateway_events_received_total", "space" => "", "type" => "http"),
         }
     }
@@ -63,6 +71,22 @@ impl EventMeters {
     /// Counts a received event. `space` is one that exists, or empty.
     pub(crate) fn received(&self, space: &str, event_type: &'static str) {
         metrics::counter!("gateway_events_received_total", "space" => space.to_owned(), "type" => event_type).increment(1);
+    }
+
+    /// Counts an `http` event that a function of this space handled.
+    pub(crate) fn processed_http(&self, space: &Space) {
+        let counters = &self.processed_http;
+        if let Some(counter) = counters
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(space)
+        {
+            return counter.increment(1);
+        }
+        let counter = metrics::counter!("gateway_events_processed_total", "space" => space.to_string(), "type" => "http");
+        counter.increment(1);
+        let mut counters = counters.write().unwrap_or_else(PoisonError::into_inner);
+        counters.insert(space.clone(), counter);
     }
 
     /// Counts a handled event, whatever its outcome. `space` is one that exists, or empty.
@@ -88,6 +112,16 @@ impl InvocationMeters {
             cold: duration("cold"),
             failed: duration("none"),
         }
+    }
+
+    /// Records an invocation that has ended, with the time of its phases.
+    pub(crate) fn record(&self, outcome: &Result<Completed, Box<Failed>>) {
+        let (start, phases) = match outcome {
+            Ok(completed) => (Some(completed.start), &completed.phases),
+            Err(failed) => (None, &failed.phases),
+        };
+        self.duration(start)
+            .record(Duration::from_micros(phases.total()));
     }
 
     /// The histogram for a kind of start; `None` for invocations that the function did not answer.

@@ -13,7 +13,7 @@ use catalog::Catalog;
 use catalog::quotas::Admitted;
 use config::settings::{LambdaSettings, Network};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
-use hyper::body::Incoming;
+use http1::server::{FieldLines, Incoming};
 use monitor::Monitor;
 use protocol::{ErrorCode, InvocationId};
 use tokio::sync::Semaphore;
@@ -89,22 +89,28 @@ impl Shared {
 
     /// Adds the headers that say where and how an invocation ran.
     pub(crate) fn describe(&self, fields: &mut HeaderMap, completed: &Completed) {
-        fields.reserve(8);
-        let is_local = completed.node == *self.node.name();
-        let node = if is_local {
-            self.node_name.clone()
-        } else {
-            headers::text(&completed.node)
-        };
-        fields.insert(headers::NODE, node);
-        fields.insert(headers::START, headers::start(completed.start));
-        fields.insert(headers::ROUTE, headers::route(completed.is_forwarded));
-        if let Some(timing) = headers::server_timing(&completed.phases) {
-            fields.insert(headers::SERVER_TIMING, timing);
+        self.description(fields, completed).insert_into(fields);
+    }
+
+    /// Does the same for a response whose headers nothing reads any more: the returned lines go into its extensions.
+    pub(crate) fn description(&self, fields: &mut HeaderMap, completed: &Completed) -> FieldLines {
+        let mut lines = FieldLines::default();
+        match completed.node != *self.node.name() {
+            true => lines.push(&headers::NODE, &headers::text(&completed.node)),
+            false => lines.push(&headers::NODE, &self.node_name),
         }
+        lines.push(&headers::START, &headers::start(completed.start));
+        lines.push(&headers::ROUTE, &headers::route(completed.is_forwarded));
+        if completed.phases.named().next().is_some() {
+            lines.push_with(&headers::SERVER_TIMING, |value| {
+                headers::write_phases(value, &completed.phases);
+            });
+        }
+        // In the map, where the status of a stricter limit may replace it.
         if let Some(rate_limit_status) = &completed.rate_limit_status {
             headers::rate_limit(fields, rate_limit_status);
         }
+        lines
     }
 }
 
@@ -232,9 +238,9 @@ impl Surface {
         };
         let mut response = match checked {
             Err(error) => {
-                let (parts, mut body) = request.into_parts();
-                body::discard(&parts.headers, &mut body).await;
-                self.render(&error, &id, self.shape(parts.uri.path()))
+                let shape = self.shape(request.uri().path());
+                Box::pin(discard(request)).await;
+                self.render(&error, &id, shape)
             }
             Ok(_) if self.listener == Listener::Events => {
                 let is_trusted = !is_preflight || !shared.guard.requires_token();
@@ -257,10 +263,9 @@ impl Surface {
         if let Some(rate_limit_status) = &admitted.rate_limit_status {
             headers::rate_limit(response.headers_mut(), rate_limit_status);
         }
-        let response = match admitted.holds_permit() {
-            true => response.map(|body| AnswerBody::Counted(Box::new(body), admitted)),
-            false => response,
-        };
+        if admitted.holds_permit() {
+            response = response.map(|body| AnswerBody::Counted(Box::new(body), admitted));
+        }
         self.complete(response, &id, origin)
     }
 
@@ -332,17 +337,34 @@ impl Surface {
         origin: Option<HeaderValue>,
     ) -> Response<AnswerBody> {
         let shared = &*self.shared;
-        let fields = response.headers_mut();
-        fields
-            .entry(headers::INVOCATION)
-            .or_insert_with(|| headers::text(id.as_str()));
-        fields
-            .entry(headers::NODE)
-            .or_insert_with(|| shared.node_name.clone());
         // On the events API a function serves a site of its own, and chooses the headers itself.
-        if self.listener != Listener::Events {
-            fields.insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
+        let needs_nosniff = self.listener != Listener::Events;
+        if needs_nosniff && !response.headers().is_empty() {
+            response
+                .headers_mut()
+                .remove(header::X_CONTENT_TYPE_OPTIONS);
         }
+        // A response with lines is that of an invocation with this id, and they name its node.
+        if let Some(lines) = response.extensions_mut().get_mut::<FieldLines>() {
+            lines.push_with(&headers::INVOCATION, |value| {
+                value.extend_from_slice(id.as_str().as_bytes());
+            });
+            if needs_nosniff {
+                lines.push(&header::X_CONTENT_TYPE_OPTIONS, &NOSNIFF);
+            }
+        } else {
+            let fields = response.headers_mut();
+            fields
+                .entry(headers::INVOCATION)
+                .or_insert_with(|| headers::text(id.as_str()));
+            fields
+                .entry(headers::NODE)
+                .or_insert_with(|| shared.node_name.clone());
+            if needs_nosniff {
+                fields.insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
+            }
+        }
+        let fields = response.headers_mut();
         if let Some(hsts) = &self.hsts {
             fields.insert(header::STRICT_TRANSPORT_SECURITY, hsts.clone());
         }

@@ -68,6 +68,7 @@ pub struct InvokeError {
 #[derive(Debug, Deserialize, ToSchema)]
 pub struct InvokeRequest<'a> {
     /// The function's id, or `id:qualifier`: the number of a version, the name of an alias, or `$LATEST`.
+    #[serde(borrow)]
     pub function_name: std::borrow::Cow<'a, str>,
     /// The function's space; `default` when absent.
     #[serde(default)]

@@ -19,7 +19,7 @@ pub mod lambda_proxy;
 mod payload;
 mod time;
 
-pub use self::http::HttpData;
+pub use self::http::{HttpData, capitalize_header};
 pub use aws::AwsAccount;
 pub use compression::Compression;
 pub use content_coding::{ContentCoding, Undecodable};

@@ -123,7 +123,20 @@ impl Phases {
 
     /// The sum of all phases that happened, in microseconds.
     pub fn total(&self) -> u64 {
-        self.named().map(|(_, micros)| micros).sum()
+        let Self {
+            queue,
+            route,
+            forward,
+            pull,
+            create,
+            start,
+            ready,
+            run,
+        } = self;
+        [queue, route, forward, pull, create, start, ready, run]
+            .iter()
+            .map(|micros| micros.unwrap_or(0))
+            .sum()
     }
 
     /// Copies the phases of a start that this invocation waited for.

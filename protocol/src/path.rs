@@ -4,7 +4,7 @@
 //! begins with `:` is a parameter and takes exactly one segment, one that begins with `*` is a wildcard and takes the rest.
 //! At each level stand either static segments, or one parameter, or one wildcard.
 
-use std::collections::HashMap;
+use foldhash::HashMap;
 
 #[cfg(test)]
 mod tests;
@@ -55,7 +55,7 @@ impl Siblings {
         match self {
             Self::One(known, other) => {
                 let known = (std::mem::take(known), *other);
-                *self = Self::Many(HashMap::from([known, (segment.into(), child)]));
+                *self = Self::Many(HashMap::from_iter([known, (segment.into(), child)]));
             }
             Self::Many(children) => {
                 children.insert(segment.into(), child);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,9 @@ pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The most bytes a head may have: ids, numbers, and the headers of one request or answer, which have 64 KiB at most.
 pub const HEAD_BYTES_MAX: usize = 128 * 1024;
+
+/// Enough for a head without headers.
+const USUAL_HEAD_BYTES: usize = 384;
 
 /// The head of a forwarded invocation; the payload follows it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -127,13 +130,14 @@ pub enum FrameError {
 
 /// Encodes head and payload as one message.
 pub fn encode<T: Serialize>(head: &T, payload: &[u8]) -> Bytes {
-    let head =
-        rmp_serde::to_vec_named(head).expect("heads have string keys and no maps of other keys");
-    let mut message = BytesMut::with_capacity(4 + head.len() + payload.len());
-    message.put_u32(u32::try_from(head.len()).expect("a head has at most HEAD_BYTES_MAX bytes"));
-    message.put_slice(&head);
-    message.put_slice(payload);
-    message.freeze()
+    let mut message = Vec::with_capacity(USUAL_HEAD_BYTES + payload.len());
+    message.extend_from_slice(&[0; 4]);
+    rmp_serde::encode::write_named(&mut message, head)
+        .expect("heads have string keys and no maps of other keys");
+    let length = u32::try_from(message.len() - 4).expect("a head has at most HEAD_BYTES_MAX bytes");
+    message[..4].copy_from_slice(&length.to_be_bytes());
+    message.extend_from_slice(payload);
+    message.into()
 }
 
 /// Splits a message into head and payload; the payload shares the message's memory.

@@ -36,9 +36,6 @@ pub struct AnswerLimits {
     pub stream_idle_timeout: Duration,
 }
 
-/// Bodies of a known length up to this are buffered even if they may be streamed: they arrive soon, and buffering costs less.
-pub(crate) const BUFFERED_BYTES_MAX: usize = 64 * 1024;
-
 impl AnswerLimits {
     /// The limits in a node's settings.
     pub fn new(settings: &LimitsSettings) -> Self {

@@ -19,10 +19,11 @@ use bytes::Bytes;
 #[cfg(any(feature = "azure", feature = "gcloud"))]
 use config::settings::CloudSettings;
 use config::settings::HttpSettings;
+use futures_util::FutureExt;
+use http1::{AnswerOptions, Bounds, RetryHints};
 use protocol::function::Provider;
 use protocol::invocation::{AnswerRule, Body, Call, RedirectRule};
 use protocol::{Function, FunctionId, Invocation, Reply, Space};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use url::Url;
@@ -34,7 +35,6 @@ use self::stream::{Rest, Streaming};
 use self::target::Target;
 use crate::cloud::RetryPolicy;
 use crate::contract::headers::{EventHeaders, status_failure, timeout_error};
-use crate::http1::{AnswerOptions, RetryHints};
 use crate::{AnswerLimits, Error, Remote};
 
 pub use self::client::BuildError;
@@ -188,20 +188,18 @@ impl Webhook {
         })
     }
 
-    /// Calls the endpoint, and retries calls with authorization.
+    /// Calls an endpoint with authorization, and retries refused calls.
     async fn call_with_retries(
         &self,
         function: &Function,
         invocation: &Invocation,
-        (endpoint, until): (&Endpoint<WebhookRoute>, Instant),
+        (endpoint, bounds): (&Endpoint<WebhookRoute>, Bounds),
+        (authorize, retry_policy): &(Arc<dyn Authorize>, RetryPolicy),
     ) -> Result<(Reply, Option<Box<Rest>>), Error> {
-        let Some((authorize, retry_policy)) = &self.authorize else {
-            return self.call(function, invocation, endpoint).await;
-        };
         authorize.check(&invocation.payload)?;
-        let mut attempts = retry_policy.begin(function.type_name(), until);
+        let mut attempts = retry_policy.begin(function.type_name(), bounds.until);
         loop {
-            match self.call(function, invocation, endpoint).await {
+            match self.call(function, invocation, endpoint, bounds).await {
                 Err(error) => attempts.pause_before_retry(error).await?,
                 outcome => return outcome,
             }
@@ -214,6 +212,7 @@ impl Webhook {
         function: &Function,
         invocation: &Invocation,
         endpoint: &Endpoint<WebhookRoute>,
+        bounds: Bounds,
     ) -> Result<(Reply, Option<Box<Rest>>), Error> {
         let credential = match &self.authorize {
             Some((authorize, _)) => authorize.credential(function).await?,
@@ -231,18 +230,28 @@ impl Webhook {
             is_of_head: call.is_some_and(|call| call.method == "HEAD"),
         };
         let mut answer = match &endpoint.plain {
-            Some(plain) => plain.call(invocation, &endpoint.events, options).await?,
+            Some(plain) => {
+                plain
+                    .call(invocation, &endpoint.events, options, bounds)
+                    .await?
+            }
             None => {
                 let first = Target::initial(&endpoint.url, call);
                 let events = (&endpoint.events, credential.as_ref());
-                Box::pin(self.client.call(&first, invocation, events, options)).await?
+                within(
+                    bounds,
+                    self.client.call(&first, invocation, events, options),
+                )
+                .await?
             }
         };
         if answer.retry_hints.is_some() && redirects != RedirectRule::Return {
             let events = (&endpoint.events, credential.as_ref());
             let target = (Target::initial(&endpoint.url, call), redirects);
-            let followed =
-                Box::pin(self.follow_redirects(answer, invocation, (target, events), options));
+            let followed = within(
+                bounds,
+                self.follow_redirects(answer, invocation, (target, events), options),
+            );
             // The function has answered, so it is not called again if the target of the redirect is unreachable.
             answer = followed.await.map_err(|error| match error {
                 Error::Unreachable { why, .. } => Error::Failed {
@@ -314,12 +323,17 @@ impl Remote for Webhook {
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         let limits = function.limits();
         let mut attempt = Attempt::begin(self.endpoint(function)?, limits.concurrency)?;
-        let began = Instant::now();
-        let until = (began + limits.timeout).min(Instant::from_std(invocation.deadline.instant()));
-        let call = self.call_with_retries(function, invocation, (&attempt.endpoint, until));
-        let outcome = match tokio::time::timeout_at(until, call).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(timeout_error(until - began)),
+        let bounds = Bounds::new(limits.timeout, invocation.deadline);
+        let endpoint = &*attempt.endpoint;
+        let outcome = match &self.authorize {
+            None => self.call(function, invocation, endpoint, bounds).await,
+            Some(authorization) => {
+                within(
+                    bounds,
+                    self.call_with_retries(function, invocation, (endpoint, bounds), authorization),
+                )
+                .await
+            }
         };
         attempt.settle(outcome.as_ref().err());
         let (reply, rest) = outcome?;
@@ -330,8 +344,7 @@ impl Remote for Webhook {
             rest,
             _attempt: attempt,
             limits: self.limits,
-            began,
-            until,
+            bounds,
         };
         let body = Body::Stream(streaming.into_body());
         Ok(Reply { body, ..reply })
@@ -343,6 +356,17 @@ impl Remote for Webhook {
             authorize.forget(space, function_id);
         }
     }
+}
+
+/// Limits a step that no connection's timer covers. It is boxed, to keep the future of plain calls small.
+fn within<T>(
+    bounds: Bounds,
+    step: impl Future<Output = Result<T, Error>>,
+) -> impl Future<Output = Result<T, Error>> {
+    let step = tokio::time::timeout_at(bounds.until, step);
+    Box::pin(
+        step.map(move |outcome| outcome.unwrap_or_else(|_| Err(timeout_error(bounds.limit())))),
+    )
 }
 
 /// # Errors

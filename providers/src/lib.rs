@@ -20,7 +20,6 @@ pub mod fake;
 pub mod gcloud;
 #[cfg(feature = "http")]
 pub mod http;
-mod http1;
 mod launch;
 #[cfg(feature = "native")]
 pub mod native;

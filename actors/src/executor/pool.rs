@@ -432,7 +432,7 @@ impl Pool {
             let Some(waiter) = slots.waiters.pop_front() else {
                 return;
             };
-            checkout.start_phases = start_phases.copied();
+            checkout.start_phases = start_phases.copied().map(Box::new);
             if let Err(Grant::Slot(mut unwanted)) =
                 waiter.grant.send(Grant::Slot(Box::new(checkout)))
             {

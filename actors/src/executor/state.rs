@@ -152,7 +152,7 @@ impl State {
             .iter()
             .map(|(key, entry)| (*key, (entry.pool.clone(), Arc::clone(&entry.registered))));
         Pools {
-            pools: pools.collect::<HashMap<_, _>>(),
+            pools: pools.collect(),
         }
     }
 

@@ -22,7 +22,7 @@ pub(super) struct Attempt {
     pub(super) local_failures: u32,
     /// Whether an attempt may have run. If so, a later refusal is not reported as "nothing ran".
     pub(super) may_have_run: bool,
-    pub(super) last_failure: Option<Failure>,
+    pub(super) last_failure: Option<Box<Failure>>,
     pub(super) is_forwarded: bool,
 }
 
@@ -42,8 +42,11 @@ impl Attempt {
         }
     }
 
-    pub(super) fn routed(&mut self) {
-        self.phases.route = Some(micros(self.begun.elapsed()));
+    /// Notes that the place of the run is chosen, and returns the time.
+    pub(super) fn routed(&mut self) -> Instant {
+        let now = Instant::now();
+        self.phases.route = Some(micros(now - self.begun));
+        now
     }
 
     /// Decides what follows a failed call of a remote function. As everywhere, a call that may have run is retried only if the

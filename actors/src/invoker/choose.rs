@@ -19,8 +19,24 @@ impl Invoker {
         pool: &PoolKind,
         attempt: &Attempt,
     ) -> Choice {
-        let (local, peers, request) = self.view(registered, pool, attempt);
+        let (mut local, mut peers, request) = self.view(registered, pool, attempt);
+        // A rank costs a hash, and matters only where no slot is free.
+        if peers.iter().all(|peer| peer.free_slots == 0) {
+            self.add_ranks(registered, &mut local, &mut peers);
+        }
         pick(&local, &peers, &request)
+    }
+
+    pub(super) fn add_ranks(
+        &self,
+        registered: &Registered,
+        local: &mut Local,
+        peers: &mut [Remote],
+    ) {
+        local.start_capacity.rank = rank(registered.key, &self.parts.node_id);
+        for peer in peers {
+            peer.start_capacity.rank = rank(registered.key, &peer.id);
+        }
     }
 
     /// Chooses as [`Self::choose`] does. A node that has just started may not know its peers yet. If it cannot run the function
@@ -52,7 +68,7 @@ impl Invoker {
         }
     }
 
-    /// The inputs of `pick`: this node, the peers and the request.
+    /// The inputs of `pick`: this node, the peers and the request. [`Self::add_ranks`] completes them.
     pub(super) fn view(
         &self,
         registered: &Registered,
@@ -124,7 +140,7 @@ impl Invoker {
                 // Idle instances can be stopped to make room, so only the node's limits count here.
                 has_room: self.parts.budget.could_fit(function.limits().memory_mb),
                 load: ratio(used.memory_mb, self.parts.budget.memory_max_mb()),
-                rank: rank(registered.key, &self.parts.node_id),
+                rank: 0,
             },
         }
     }
@@ -133,11 +149,13 @@ impl Invoker {
 fn remote(registered: &Registered, route: &PeerRoute) -> Remote {
     let function: &Function = &registered.function;
     let load = &route.state.load;
-    let slots = route.slots(registered.key);
+    let (free_slots, instances) = route
+        .slots(registered.key)
+        .map_or((0, 0), |slots| slots.counts());
     Remote {
         id: route.peer.id.clone(),
-        free_slots: slots.as_ref().map_or(0, |slots| slots.free()),
-        instances: slots.as_ref().map_or(0, |slots| slots.instances()),
+        free_slots,
+        instances,
         is_frozen: route.is_frozen(registered.key),
         in_flight: route.health.in_flight(),
         start_capacity: StartCapacity {
@@ -147,7 +165,7 @@ fn remote(registered: &Registered, route: &PeerRoute) -> Remote {
                 <= load.memory_max_mb
                 && load.instances < load.instances_max,
             load: ratio(load.memory_used_mb, load.memory_max_mb),
-            rank: rank(registered.key, &route.peer.id),
+            rank: 0,
         },
     }
 }

@@ -21,7 +21,7 @@ impl Invoker {
         id: &NodeId,
         may_start: bool,
         registered: &Registered,
-        invocation: Invocation,
+        invocation: &Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
         let Some(route) = self.parts.routes.load().peers.get(id).cloned() else {
@@ -35,25 +35,27 @@ impl Invoker {
             || tracing::info_span!("forward", otel.kind = "client", peer = %route.peer.name),
             &invocation.trace,
         );
-        let remaining = invocation.deadline.remaining(Instant::now().into_std());
+        let begun = Instant::now();
+        let remaining = invocation.deadline.remaining(begun.into_std());
         let head = InvokeHead {
-            invocation: invocation.id,
-            space: invocation.space,
-            function_id: invocation.function_id,
+            invocation: invocation.id.clone(),
+            space: invocation.space.clone(),
+            function_id: invocation.function_id.clone(),
             version: registered.function.version,
             instance_key: registered.key,
             from: self.parts.node_id.clone(),
             remaining_ms: duration_ms(remaining),
-            content_type: invocation.content_type,
-            call: invocation.call,
+            content_type: invocation.content_type.clone(),
+            call: invocation.call.clone(),
             may_start,
             trace,
         };
-        let begun = Instant::now();
-        let call =
-            self.parts
-                .client
-                .invoke(&route.peer, head, invocation.payload, invocation.deadline);
+        let call = self.parts.client.invoke(
+            &route.peer,
+            head,
+            invocation.payload.clone(),
+            invocation.deadline,
+        );
         let result = call.instrument(span).await;
         let took_us = micros(begun.elapsed());
         match result {

@@ -33,7 +33,7 @@ impl Invoker {
             &head.trace,
         );
         let (version, key) = (head.version, head.instance_key);
-        let deadline = Instant::now() + Duration::from_millis(head.remaining_ms).min(REMAINING_MAX);
+        let deadline = attempt.begun + Duration::from_millis(head.remaining_ms).min(REMAINING_MAX);
         let invocation = Invocation {
             id: head.invocation,
             space: head.space,

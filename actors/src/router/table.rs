@@ -1,6 +1,6 @@
 //! [`RouteTable`]: what this node knows of its peers, for `pick`.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use catalog::registry::Registered;
 use cluster::membership::{LocalState, Member};
 use cluster::peer::Peer;
 use config::failure_log::{FailureLog, FailureSummary};
+use foldhash::{HashMap, HashSet};
 use protocol::time::duration_ms;
 use protocol::{Generation, InstanceKey, NodeId};
 use tokio::time::Instant;
@@ -339,30 +340,35 @@ impl Slots {
         }
     }
 
-    /// The estimated free slots: by recent calls and replies, else by gossip.
-    pub fn free(&self) -> u32 {
+    /// The estimated free slots and instances: by recent calls and replies, else by gossip.
+    pub fn counts(&self) -> (u32, u32) {
         match self.is_corrected_lately() {
-            true => self.free.load(Ordering::Acquire),
-            false => self.gossiped.0,
+            true => (
+                self.free.load(Ordering::Acquire),
+                self.instances.load(Ordering::Acquire),
+            ),
+            false => self.gossiped,
         }
+    }
+
+    /// The estimated free slots.
+    pub fn free(&self) -> u32 {
+        self.counts().0
     }
 
     /// The estimated number of instances.
     pub fn instances(&self) -> u32 {
-        match self.is_corrected_lately() {
-            true => self.instances.load(Ordering::Acquire),
-            false => self.gossiped.1,
-        }
+        self.counts().1
     }
 
     fn begin_correction(&self) {
-        if !self.is_corrected_lately() {
+        let now_ms = duration_ms(self.epoch.elapsed());
+        if !self.is_corrected_at(now_ms) {
             // The last correction has expired, so begin with what gossip says.
             self.free.store(self.gossiped.0, Ordering::Release);
             self.instances.store(self.gossiped.1, Ordering::Release);
         }
-        self.corrected_at_ms
-            .store(duration_ms(self.epoch.elapsed()).max(1), Ordering::Release);
+        self.corrected_at_ms.store(now_ms.max(1), Ordering::Release);
     }
 
     /// Notes that a call was sent to one of the slots.
@@ -383,8 +389,12 @@ impl Slots {
     }
 
     fn is_corrected_lately(&self) -> bool {
+        self.is_corrected_at(duration_ms(self.epoch.elapsed()))
+    }
+
+    fn is_corrected_at(&self, now_ms: u64) -> bool {
         let at = self.corrected_at_ms.load(Ordering::Acquire);
-        at > 0 && duration_ms(self.epoch.elapsed()) < at + duration_ms(REPLY_OVERRIDES_GOSSIP_FOR)
+        at > 0 && now_ms < at + duration_ms(REPLY_OVERRIDES_GOSSIP_FOR)
     }
 }
 

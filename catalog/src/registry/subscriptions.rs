@@ -5,12 +5,13 @@
 //! rebuilds its group; all other groups are shared with the previous index. Typed subscriptions are in the same groups: a sync
 //! one to `http.request` is in a group of `http`, and any other is in the group of its event.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use config::Revision;
 use config::store::Entry;
+use foldhash::HashMap;
 use protocol::path::Params;
 use protocol::subscription::{EventType, Method, Mode};
 use protocol::{FunctionId, PathTree, Space, Subscription, SubscriptionId};
@@ -395,8 +396,8 @@ impl Group {
 
 impl Routes {
     fn of_event(by_age: Vec<Arc<Subscribed>>) -> Self {
-        let mut paths: HashMap<Box<str>, Vec<_>> = HashMap::new();
-        let mut sync: HashMap<Method, Vec<_>> = HashMap::new();
+        let mut paths: HashMap<Box<str>, Vec<_>> = HashMap::default();
+        let mut sync: HashMap<Method, Vec<_>> = HashMap::default();
         for subscribed in by_age {
             let subscription = &subscribed.subscription;
             match (subscription.mode, subscription.method) {

@@ -1,11 +1,12 @@
 //! The records of one kind by space and id, for lookups without a lock.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use config::Revision;
 use config::store::Entry;
+use foldhash::HashMap;
 use protocol::{Record, Space};
 
 use super::records::Records;
@@ -47,8 +48,8 @@ impl<R: Indexed> Default for Table<R> {
     fn default() -> Self {
         Self {
             revision: Revision::default(),
-            spaces: HashMap::new(),
-            by_global_id: HashMap::new(),
+            spaces: HashMap::default(),
+            by_global_id: HashMap::default(),
         }
     }
 }

@@ -4,30 +4,28 @@
 //! *refused* only if nothing can have reached the peer's handler: before the first byte of the request is passed to a connection,
 //! or if the peer responds that it did not call its handler. Otherwise it is *interrupted*.
 
-use std::future::Future;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use config::settings::ClusterSettings;
-use futures_util::StreamExt;
+use futures_util::future::{Either, select};
 use futures_util::stream::BoxStream;
-use http::{Request, StatusCode};
-use http_body::Body as _;
-use hyper::body::Incoming;
+use http1::Timer;
 use protocol::api::NodeScaling;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::time::duration_ms;
 use protocol::{Deadline, FunctionId, Space};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::frame::{self, BodyError, FRAME_BYTES_MAX, Message, Operation, SMALL_BYTES_MAX};
+use super::frame::{self, FRAME_BYTES_MAX, Operation, PeerRequest, SMALL_BYTES_MAX};
 use super::{Error, Peer, PeerClient};
 use crate::identity::Identity;
 use crate::membership::Members;
@@ -36,7 +34,7 @@ mod connection;
 mod pool;
 mod stream;
 
-use connection::{Connection, SendError};
+use connection::{Connection, ExchangeError};
 use pool::{ConnectionPool, PeerConnections};
 use stream::Streaming;
 
@@ -99,7 +97,7 @@ impl HttpPeerClient {
         }
     }
 
-    /// Sends one request on a pooled connection and reads the whole response, or the start of a streamed one.
+    /// Sends one request on a pooled connection and reads the whole response, or the HTTP head of a streamed one.
     ///
     /// The peer may have closed a pooled connection. If that was before any byte of the request was written, the request is sent
     /// on the next connection, and finally on a new one.
@@ -108,32 +106,34 @@ impl HttpPeerClient {
         peer: &Peer,
         deadline: Instant,
         bytes_max: usize,
-        may_stream: bool,
-        mut request: impl FnMut() -> Request<Message>,
+        mut request: impl FnMut() -> PeerRequest,
     ) -> Result<(Bytes, Option<Streaming>), Error> {
         let connections = self.pool.connections_to(peer)?;
         loop {
-            let (mut connection, is_reused) = connection(&connections, deadline).await?;
-            let exchange = exchange(&mut connection, request(), bytes_max, may_stream);
-            match until_peer_gone(&connections, deadline, exchange).await? {
-                Ok(Answer {
-                    message,
-                    rest: Some(body),
-                    ..
-                }) => {
+            let (mut connection, is_reused) = match connections.take() {
+                Some(connection) => (connection, true),
+                None => (Box::pin(open(&connections, deadline)).await?, false),
+            };
+            let mut timer = std::mem::take(&mut connection.timer);
+            let exchanged = {
+                let exchange = pin!(connection.exchange(request(), bytes_max));
+                until_peer_gone(&connections, &mut timer, deadline, exchange).await?
+            };
+            connection.timer = timer;
+            match exchanged {
+                Ok(mut answer) => {
+                    let Some(body) = answer.rest.take() else {
+                        connections.put(connection);
+                        return Ok((answer.into_message(peer)?, None));
+                    };
                     let streaming = Streaming {
                         connections,
                         connection,
                         body,
                         deadline,
+                        timer: Timer::default(),
                     };
-                    return Ok((message, Some(streaming)));
-                }
-                Ok(answer) => {
-                    if answer.is_reusable {
-                        connections.put(connection);
-                    }
-                    return Ok((answer.into_message(peer)?, None));
+                    return Ok((answer.message, Some(streaming)));
                 }
                 Err(ExchangeError::Unsent) if is_reused => {}
                 Err(error) => return Err(error.into_error(peer)),
@@ -151,22 +151,19 @@ impl PeerClient for HttpPeerClient {
         payload: Bytes,
         deadline: Deadline,
     ) -> Result<(ReplyHead, Body), Error> {
-        let may_stream = frame::may_stream(&head);
         let bytes_max = self.body_bytes_max.saturating_add(FRAME_BYTES_MAX);
         let deadline = Instant::from_std(deadline.instant());
-        let request = move || {
+        let request = || {
             let remaining = deadline.saturating_duration_since(Instant::now());
             head.remaining_ms = duration_ms(remaining);
             frame::invoke_request(&head, payload.clone())
         };
-        let call = self.call(peer, deadline, bytes_max, may_stream, request);
-        let (message, streaming) = call.await?;
-        let (head, body) = frame::read_reply(peer, message)?;
-        let body = match streaming {
-            None => Body::Whole(body),
-            Some(streaming) => Body::Stream(streaming.into_body(&head, body)?),
-        };
-        Ok((head, body))
+        match self.call(peer, deadline, bytes_max, request).await? {
+            (message, None) => {
+                frame::read_reply(peer, message).map(|(head, body)| (head, Body::Whole(body)))
+            }
+            (_, Some(streaming)) => Box::pin(streaming.into_reply()).await,
+        }
     }
 
     async fn probe(&self, peer: &Peer, timeout: Duration) -> Result<(), Error> {
@@ -185,7 +182,7 @@ impl PeerClient for HttpPeerClient {
         };
         let request = || frame::small_request(Operation::ResolveImage, &body);
         let deadline = Instant::from_std(deadline.instant());
-        let call = self.call(peer, deadline, SMALL_BYTES_MAX, false, request);
+        let call = self.call(peer, deadline, SMALL_BYTES_MAX, request);
         let (message, _) = call.await?;
         frame::read_resolved_image(peer, &message)
     }
@@ -203,7 +200,7 @@ impl PeerClient for HttpPeerClient {
         };
         let request = || frame::small_request(Operation::Scaling, &body);
         let deadline = Instant::from_std(deadline.instant());
-        let call = self.call(peer, deadline, frame::SCALING_BYTES_MAX, false, request);
+        let call = self.call(peer, deadline, frame::SCALING_BYTES_MAX, request);
         let (message, _) = call.await?;
         frame::read_scaling(peer, &message)
     }
@@ -211,13 +208,7 @@ impl PeerClient for HttpPeerClient {
     async fn query(&self, peer: &Peer, query: Bytes, deadline: Deadline) -> Result<Bytes, Error> {
         let request = || frame::query_request(query.clone());
         let deadline = Instant::from_std(deadline.instant());
-        let call = self.call(
-            peer,
-            deadline,
-            frame::QUERY_ANSWER_BYTES_MAX,
-            false,
-            request,
-        );
+        let call = self.call(peer, deadline, frame::QUERY_ANSWER_BYTES_MAX, request);
         Ok(call.await?.0)
     }
 
@@ -228,144 +219,26 @@ impl PeerClient for HttpPeerClient {
         function_id: &FunctionId,
         follow: bool,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, Error> {
-        let connections = self.pool.connections_to(peer)?;
         let deadline = Instant::now() + LOGS_TIMEOUT;
         let body = frame::Logs {
             space: space.clone(),
             function_id: function_id.clone(),
             follow,
         };
-        loop {
-            let (mut connection, is_reused) = connection(&connections, deadline).await?;
-            let request = frame::small_request(Operation::Logs, &body);
-            match until_peer_gone(&connections, deadline, connection.send(request)).await? {
-                Ok(response) if response.status() == StatusCode::OK => {
-                    return Ok(connection
-                        .into_stream(response.into_body(), connections.gone.clone())
-                        .boxed());
-                }
-                Ok(response) => return Err(frame::refusal_error(peer, response.status(), b"")),
-                Err(SendError::Unsent) if is_reused => {}
-                Err(error) => return Err(ExchangeError::from(error).into_error(peer)),
-            }
-        }
-    }
-}
-
-/// A response: whole, or its start if it is streamed.
-struct Answer {
-    status: StatusCode,
-    message: Bytes,
-    /// The rest of a streamed body.
-    rest: Option<Incoming>,
-    is_reusable: bool,
-}
-
-impl Answer {
-    fn into_message(self, peer: &Peer) -> Result<Bytes, Error> {
-        match self.status {
-            StatusCode::OK => Ok(self.message),
-            status => Err(frame::refusal_error(peer, status, &self.message)),
-        }
-    }
-}
-
-/// Why there is no [`Answer`].
-#[derive(Debug)]
-enum ExchangeError {
-    Unsent,
-    Lost(hyper::Error),
-    TooLarge(usize),
-}
-
-impl From<SendError> for ExchangeError {
-    fn from(error: SendError) -> Self {
-        match error {
-            SendError::Unsent => Self::Unsent,
-            SendError::Lost(error) => Self::Lost(error),
-        }
-    }
-}
-
-impl ExchangeError {
-    fn of_body(error: BodyError<hyper::Error>, bytes_max: usize) -> Self {
-        match error {
-            BodyError::TooLarge => Self::TooLarge(bytes_max),
-            BodyError::Lost(error) => Self::Lost(error),
-        }
-    }
-
-    fn into_error(self, peer: &Peer) -> Error {
-        let peer = peer.name.clone();
-        match self {
-            Self::Unsent => Error::Refused {
-                peer,
-                why: "the connection ended before the request was written".into(),
-                is_answer: false,
+        let request = || frame::small_request(Operation::Logs, &body);
+        Ok(
+            match self.call(peer, deadline, SMALL_BYTES_MAX, request).await? {
+                (_, Some(streaming)) => streaming.into_pieces(),
+                (message, None) => Box::pin(futures_util::stream::iter([Ok(message)])),
             },
-            Self::Lost(error) => Error::Interrupted {
-                peer,
-                why: with_sources(&error),
-            },
-            Self::TooLarge(bytes_max) => Error::Protocol {
-                peer,
-                why: format!("more than {bytes_max} bytes"),
-            },
-        }
-    }
-}
-
-async fn exchange(
-    connection: &mut Connection,
-    request: Request<Message>,
-    bytes_max: usize,
-    may_stream: bool,
-) -> Result<Answer, ExchangeError> {
-    let response = connection.send(request).await?;
-    let status = response.status();
-    // Only a streamed response has no length.
-    if may_stream && status == StatusCode::OK && response.body().size_hint().exact().is_none() {
-        let mut body = response.into_body();
-        let message = connection.read_start(&mut body).await;
-        return Ok(Answer {
-            status,
-            message: message.map_err(|error| ExchangeError::of_body(error, FRAME_BYTES_MAX))?,
-            rest: Some(body),
-            is_reusable: false,
-        });
-    }
-    let bytes_max = if status == StatusCode::OK {
-        bytes_max
-    } else {
-        SMALL_BYTES_MAX
-    };
-    let mut body = response.into_body();
-    let message = connection
-        .read(&mut body, bytes_max)
-        .await
-        .map_err(|error| ExchangeError::of_body(error, bytes_max))?;
-    Ok(Answer {
-        status,
-        message,
-        rest: None,
-        is_reusable: connection.is_reusable().await,
-    })
-}
-
-/// Returns a pooled connection or a new one, and whether it was pooled.
-async fn connection(
-    connections: &PeerConnections,
-    deadline: Instant,
-) -> Result<(Connection, bool), Error> {
-    match connections.take() {
-        Some(connection) => Ok((connection, true)),
-        None => Ok((Box::pin(open(connections, deadline)).await?, false)),
+        )
     }
 }
 
 /// Opens a connection. No request was sent yet, so any failure here is a refusal.
-async fn open(connections: &PeerConnections, deadline: Instant) -> Result<Connection, Error> {
-    match until_peer_gone(connections, deadline, connections.open()).await {
+async fn open(connections: &PeerConnections, deadline: Instant) -> Result<Box<Connection>, Error> {
+    let opening = pin!(connections.open());
+    match until_peer_gone(connections, &mut Timer::default(), deadline, opening).await {
         Ok(opened) => opened,
         Err(error) => Err(Error::Refused {
             peer: connections.peer.name.clone(),
@@ -378,51 +251,43 @@ async fn open(connections: &PeerConnections, deadline: Instant) -> Result<Connec
 /// Waits for a peer's response until the deadline, or until the peer is lost.
 async fn until_peer_gone<T>(
     connections: &PeerConnections,
+    timer: &mut Timer,
     deadline: Instant,
-    answer: impl Future<Output = T>,
+    answer: impl Future<Output = T> + Unpin,
 ) -> Result<T, Error> {
-    tokio::select! {
-        biased;
-        answer = answer => Ok(answer),
-        () = connections.gone.cancelled() => {
-            Err(Error::Interrupted { peer: connections.peer.name.clone(), why: "it is dead or restarted".into() })
-        }
-        () = sleep_until(deadline) => Err(Error::Deadline { peer: connections.peer.name.clone() }),
+    let gone = pin!(connections.gone.cancelled());
+    let peer = || connections.peer.name.clone();
+    match timer.limit(deadline, pin!(select(answer, gone))).await {
+        Some(Either::Left((answer, _))) => Ok(answer),
+        Some(Either::Right(_)) => Err(Error::Interrupted {
+            peer: peer(),
+            why: "it is dead or restarted".into(),
+        }),
+        None => Err(Error::Deadline { peer: peer() }),
     }
 }
 
 /// Checks that the peer responds, on the connection kept for probes or on a new one.
 async fn probe(connections: &PeerConnections, timeout: Duration) -> Result<(), Error> {
-    let deadline = Instant::now() + timeout;
-    if let Some(mut idle) = connections.take_probe() {
-        let exchange = exchange(&mut idle, frame::probe_request(), SMALL_BYTES_MAX, false);
-        match until_peer_gone(connections, deadline, exchange).await? {
-            Ok(answer) => return finish_probe(connections, idle, answer),
+    let (peer, deadline) = (&connections.peer, Instant::now() + timeout);
+    loop {
+        let (mut connection, is_reused) = match connections.take_probe() {
+            Some(connection) => (connection, true),
+            None => (open(connections, deadline).await?, false),
+        };
+        let exchange = Box::pin(connection.exchange(frame::probe_request(), SMALL_BYTES_MAX));
+        match until_peer_gone(connections, &mut Timer::default(), deadline, exchange).await? {
+            Ok(answer) => {
+                connections.put_probe(connection);
+                return answer.into_message(peer).map(drop);
+            }
             // A probe runs nothing, so it can be repeated on a new connection however this one failed.
-            Err(error) => tracing::debug!(
-                peer = connections.peer.name,
-                ?error,
-                "probe connection closed"
-            ),
+            Err(error) if is_reused => {
+                tracing::debug!(peer = peer.name, ?error, "probe connection closed");
+            }
+            Err(error) => return Err(error.into_error(peer)),
         }
     }
-    let mut opened = open(connections, deadline).await?;
-    let exchange = exchange(&mut opened, frame::probe_request(), SMALL_BYTES_MAX, false);
-    match until_peer_gone(connections, deadline, exchange).await? {
-        Ok(answer) => finish_probe(connections, opened, answer),
-        Err(error) => Err(error.into_error(&connections.peer)),
-    }
-}
-
-fn finish_probe(
-    connections: &PeerConnections,
-    connection: Connection,
-    answer: Answer,
-) -> Result<(), Error> {
-    if answer.is_reusable {
-        connections.put_probe(connection);
-    }
-    answer.into_message(&connections.peer).map(drop)
 }
 
 /// Closes the connections to lost peers.
@@ -475,24 +340,6 @@ async fn probe_suspect(
         }
         sleep(interval).await;
     }
-}
-
-/// Joins an error's message with its sources, which hold the details of hyper's errors. Shortens rustls' long text about a TLS
-/// session that was not closed, which a killed process leaves.
-fn with_sources(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        let io = error.downcast_ref::<io::Error>();
-        if io.is_some_and(|error| error.kind() == io::ErrorKind::UnexpectedEof) {
-            text.push_str(": connection closed early");
-            return text;
-        }
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        source = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

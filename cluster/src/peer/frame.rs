@@ -12,10 +12,11 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use http::header::{CONNECTION, HOST, TE, TRAILER};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::header::{CONNECTION, TRAILER};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
+use http1::{Output, Rest, write_content_length, write_field};
 use protocol::api::NodeScaling;
 use protocol::peer::{HEAD_BYTES_MAX, InvokeHead, PROTOCOL_VERSION, ReplyHead};
 use protocol::{Failure, FunctionId, Space};
@@ -120,15 +121,13 @@ impl Operation {
         }
     }
 
-    fn uri(self) -> Uri {
-        static URIS: LazyLock<[Uri; 6]> = LazyLock::new(|| {
-            Operation::ALL.map(|operation| {
-                let path = format!("/peer/v{PROTOCOL_VERSION}/{}", operation.name());
-                path.parse()
-                    .expect("the path has only letters, digits, '-' and '/'")
-            })
+    /// The first line of its requests, without the version of HTTP.
+    fn line(self) -> &'static str {
+        static LINES: LazyLock<[String; Operation::ALL.len()]> = LazyLock::new(|| {
+            Operation::ALL
+                .map(|operation| format!("POST /peer/v{PROTOCOL_VERSION}/{}", operation.name()))
         });
-        URIS[self as usize].clone()
+        &LINES[self as usize]
     }
 
     /// Determines the operation of a request.
@@ -154,52 +153,69 @@ impl Operation {
 }
 
 /// Builds the request that forwards an invocation.
-pub(super) fn invoke_request(head: &InvokeHead, payload: Bytes) -> Request<Message> {
+pub(super) fn invoke_request(head: &InvokeHead, payload: Bytes) -> PeerRequest {
     let message = Message::new(protocol::peer::encode(head, &[]), payload);
-    let mut request = request(Operation::Invoke, message);
-    if may_stream(head) {
-        let trailers = HeaderValue::from_static("trailers");
-        request.headers_mut().insert(TE, trailers);
+    PeerRequest {
+        may_stream: head.call.as_ref().is_some_and(|call| call.may_stream),
+        ..request(Operation::Invoke, message)
     }
-    request
-}
-
-/// Whether the response to an invocation may be streamed.
-pub(super) fn may_stream(head: &InvokeHead) -> bool {
-    head.call.as_ref().is_some_and(|call| call.may_stream)
 }
 
 /// Builds a request without a payload.
-pub(super) fn small_request<T: Serialize>(operation: Operation, body: &T) -> Request<Message> {
+pub(super) fn small_request<T: Serialize>(operation: Operation, body: &T) -> PeerRequest {
     request(operation, Message::small(body))
 }
 
 /// Builds the request of a query.
-pub(super) fn query_request(query: Bytes) -> Request<Message> {
+pub(super) fn query_request(query: Bytes) -> PeerRequest {
     request(Operation::Query, Message::new(query, Bytes::new()))
 }
 
 /// Builds the request of a probe.
-pub(super) fn probe_request() -> Request<Message> {
+pub(super) fn probe_request() -> PeerRequest {
     request(Operation::Probe, Message::empty())
 }
 
 /// Builds a request that no peer of this version sends.
 #[cfg(test)]
-pub(super) fn raw_request(uri: &'static str, body: Bytes) -> Request<Message> {
-    let mut request = request(Operation::Invoke, Message::new(body, Bytes::new()));
-    *request.uri_mut() = Uri::from_static(uri);
-    request
+pub(super) fn raw_request(line: &'static str, body: Bytes) -> PeerRequest {
+    PeerRequest {
+        line,
+        ..query_request(body)
+    }
 }
 
-fn request(operation: Operation, message: Message) -> Request<Message> {
-    let mut request = Request::new(message);
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() = operation.uri();
-    request
-        .headers_mut()
-        .insert(HOST, HeaderValue::from_static(TLS_NAME));
-    request
+fn request(operation: Operation, message: Message) -> PeerRequest {
+    PeerRequest {
+        line: operation.line(),
+        may_stream: operation == Operation::Logs,
+        message,
+    }
+}
+
+/// A request to a peer.
+#[derive(Debug)]
+pub(super) struct PeerRequest {
+    line: &'static str,
+    /// Whether its response may be streamed.
+    pub(super) may_stream: bool,
+    message: Message,
+}
+
+impl PeerRequest {
+    pub(super) fn write(self, output: &mut Output) {
+        let head = output.buffer();
+        head.extend_from_slice(self.line.as_bytes());
+        head.extend_from_slice(b" HTTP/1.1\r\n");
+        write_field(head, "host", TLS_NAME.as_bytes());
+        if self.may_stream {
+            write_field(head, "te", b"trailers");
+        }
+        write_content_length(head, self.message.size_hint().lower());
+        head.extend_from_slice(b"\r\n");
+        output.push(self.message.head);
+        output.push(self.message.payload);
+    }
 }
 
 /// Builds the response to a forwarded invocation.
@@ -233,9 +249,9 @@ pub(super) fn end_trailer(ended: Result<(), Failure>) -> HeaderMap {
 }
 
 /// Reads how a run ended; `None` if the trailer is missing or invalid.
-pub(super) fn read_end(trailers: &HeaderMap) -> Option<Result<(), Failure>> {
-    let value = trailers.get(END)?.as_bytes();
-    if value == FINISHED.as_bytes() {
+pub(super) fn read_end(body: &Rest) -> Option<Result<(), Failure>> {
+    let value = body.trailer(END.as_str())?;
+    if value == FINISHED {
         return Some(Ok(()));
     }
     let failure = hex::decode(value).ok()?;
@@ -429,28 +445,6 @@ where
         whole.extend_from_slice(&piece);
     }
     Ok(whole.freeze())
-}
-
-/// Reads a body until the head of its message is complete; returns all bytes read.
-pub(super) async fn read_start<B>(body: &mut B) -> Result<Bytes, BodyError<B::Error>>
-where
-    B: Body<Data = Bytes> + Unpin,
-{
-    let mut start = BytesMut::new();
-    loop {
-        let announced = start.first_chunk::<4>();
-        let length = announced.map(|length| u32::from_be_bytes(*length) as usize);
-        match length {
-            Some(length) if length > HEAD_BYTES_MAX => return Err(BodyError::TooLarge),
-            Some(length) if start.len() >= 4 + length => return Ok(start.freeze()),
-            _ => {}
-        }
-        match next_piece(body).await? {
-            Some(piece) => start.extend_from_slice(&piece),
-            // The message is incomplete, which its decoder reports.
-            None => return Ok(start.freeze()),
-        }
-    }
 }
 
 /// Reads and drops up to `bytes_max` of a body, so that the caller receives the refusal: closing a connection with unread bytes

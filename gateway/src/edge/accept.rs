@@ -17,7 +17,6 @@ use super::client::Sender;
 use super::connection::{Connected, Permits, Welcome, serve_plain, serve_secure};
 use super::limits::Addresses;
 use super::open_files::Admission;
-use super::repoll::repolled;
 use crate::error::Error;
 use crate::surface::Surface;
 
@@ -161,7 +160,7 @@ impl Accepting {
         match surface.certificate.clone() {
             None => {
                 let serving = serve_plain(stream, client, surface, cut);
-                let serving = self.connections.track_future(repolled(Box::pin(serving)));
+                let serving = self.connections.track_future(Box::pin(serving));
                 self.tracker.spawn(serving);
             }
             Some(certificate) => {
@@ -173,7 +172,7 @@ impl Accepting {
                     cut,
                     self.connections.clone(),
                 );
-                let serving = self.connections.track_future(repolled(Box::pin(serving)));
+                let serving = self.connections.track_future(Box::pin(serving));
                 self.tracker.spawn(serving);
             }
         }

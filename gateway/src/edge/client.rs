@@ -4,7 +4,7 @@
 //! uses those of a proxy that `listen.trusted_proxies` lists.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::FromRequestParts;
 use config::settings::Network;
@@ -41,10 +41,20 @@ pub(crate) struct Client {
 #[derive(Debug, Clone)]
 pub(crate) struct Sender {
     address: IpAddr,
-    /// The address as a header's value, made once for all requests of the connection.
-    address_value: HeaderValue,
     is_https: bool,
     trust: Trust,
+    /// The route of its first forwarded request, and the headers of that. Most later ones have the same.
+    first: OnceLock<Box<(Route, RouteHeaders)>>,
+}
+
+/// The values of the headers that describe a route.
+#[derive(Debug, Clone)]
+struct RouteHeaders {
+    address: HeaderValue,
+    forwarded_for: HeaderValue,
+    scheme: HeaderValue,
+    host: Option<HeaderValue>,
+    forwarded: HeaderValue,
 }
 
 /// Which clients a sender may name.
@@ -59,6 +69,7 @@ enum Trust {
 }
 
 /// The client, and the proxies between it and this node, the nearest last.
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Route {
     client: Client,
     proxies: Vec<IpAddr>,
@@ -92,7 +103,7 @@ impl Sender {
     fn with_trust(address: IpAddr, trust: Trust) -> Self {
         Self {
             address,
-            address_value: headers::text(&address.to_string()),
+            first: OnceLock::new(),
             is_https: false,
             trust,
         }
@@ -167,7 +178,6 @@ impl Sender {
     }
 
     fn write_headers(&self, route: &Route, fields: &mut HeaderMap) {
-        let Route { client, proxies } = route;
         let is_proxy_header = |name: &&HeaderName| name.as_str().starts_with(FORWARDED_PREFIX);
         // Only a trusted proxy may set ports and prefixes.
         if matches!(self.trust, Trust::Nobody) {
@@ -176,30 +186,40 @@ impl Sender {
                 fields.remove(name);
             }
         }
-        let address = match client.address == self.address {
-            true => self.address_value.clone(),
-            false => headers::text(&client.address.to_string()),
+        let (first, values) = &**self
+            .first
+            .get_or_init(|| Box::new((route.clone(), route.headers())));
+        let values = if first == route {
+            values
+        } else {
+            &route.headers()
         };
-        let scheme = if client.is_https { "https" } else { "http" };
-        let forwarded = forwarded(route, address.to_str().unwrap_or_default(), scheme);
         if fields.contains_key(REAL_IP) {
-            fields.insert(REAL_IP, address.clone());
+            fields.insert(REAL_IP, values.address.clone());
         }
-        let forwarded_for = match proxies.is_empty() {
-            true => address,
-            false => {
-                let addresses = std::iter::once(&client.address).chain(proxies);
-                let addresses: Vec<_> = addresses.map(IpAddr::to_string).collect();
-                headers::text(&addresses.join(", "))
-            }
-        };
-        fields.insert(FOR, forwarded_for);
-        fields.insert(PROTO, HeaderValue::from_static(scheme));
-        match &client.host {
-            Some(host) => fields.insert(HOST, headers::text(host)),
+        fields.insert(FOR, values.forwarded_for.clone());
+        fields.insert(PROTO, values.scheme.clone());
+        match &values.host {
+            Some(host) => fields.insert(HOST, host.clone()),
             None => fields.remove(HOST),
         };
-        fields.insert(header::FORWARDED, headers::text(&forwarded));
+        fields.insert(header::FORWARDED, values.forwarded.clone());
+    }
+}
+
+impl Route {
+    fn headers(&self) -> RouteHeaders {
+        let Self { client, proxies } = self;
+        let addresses = std::iter::once(&client.address).chain(proxies);
+        let addresses: Vec<_> = addresses.map(IpAddr::to_string).collect();
+        let scheme = if client.is_https { "https" } else { "http" };
+        RouteHeaders {
+            address: headers::text(&addresses[0]),
+            forwarded_for: headers::text(&addresses.join(", ")),
+            scheme: HeaderValue::from_static(scheme),
+            host: client.host.as_deref().map(headers::text),
+            forwarded: headers::text(&forwarded(self, &addresses[0], scheme)),
+        }
     }
 }
 

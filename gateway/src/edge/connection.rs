@@ -1,28 +1,25 @@
 //! Serves one connection: the TLS handshake, then HTTP/1.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, Request, Version};
-use http_body::Body;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
+use futures_util::future::{Either, select};
+use http1::WhenWoken;
+use http1::server::{Activity, Options};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time;
+use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::client::Sender;
-use super::half_close::{Exchange, Framing, HalfClose};
-use super::head_timer::HeadTimer;
+use super::http2;
 use super::limits::AddressPermit;
+use super::open_files::Idle;
 use super::progress::{Progress, Streaming};
 use super::tls::{Certificate, HTTP_2, HandshakeOutcome};
-use super::{http1, http2};
 use crate::body::AnswerBody;
 use crate::error::Error;
 use crate::surface::Surface;
@@ -112,58 +109,56 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     cut: CancellationToken,
 ) {
     surface.meters.connections.increment(1.0);
-    let (sender, exchange) = (&client.sender, Exchange::default());
-    let service = service_fn(|request: Request<Incoming>| {
-        let (surface, streaming, exchange) = (&*surface, &streaming, &exchange);
-        let (version, is_head) = (request.version(), request.method() == Method::HEAD);
-        exchange.begin();
-        async move {
-            let response = match client.welcome {
-                Welcome::Served => surface.answer(request, sender).await,
-                Welcome::Refused(error) => Box::pin(surface.refuse(request, error())).await,
-            };
-            exchange.answer(match is_head {
-                true => Framing::Whole,
-                false => framing(response.body(), version),
-            });
-            Ok::<_, Infallible>(match response.body() {
-                AnswerBody::Stream(_) | AnswerBody::Counted(..) => {
-                    response.map(|body| streaming.watch(body, version))
-                }
-                _ => response,
-            })
-        }
-    });
     let limits = &surface.shared.limits;
-    let head_timer = HeadTimer::new(limits.head_timeout, limits.idle_timeout);
+    let activity = Arc::new(Activity::default());
     // Cancelled with the listener, or alone when the process runs short of files.
     let close = surface.closing.child_token();
     // Declared before the connection, so that it is dropped after it.
-    let _entry = (surface.shared.open_files).enter(Arc::new(head_timer.clone()), close.clone());
-    let mut connection = http1::Connection {
-        stream: HalfClose::new(stream, exchange.clone()),
-        service,
-        head_timer,
+    let _entry = (surface.shared.open_files).enter(activity.clone(), close.clone());
+    let options = Options {
         head_bytes_max: usize::try_from(limits.head_max.as_u64()).unwrap_or(usize::MAX),
-        cut: &cut,
+        allows_half_close: true,
+        sends_date: true,
     };
-    let closing = async {
+    let serving = pin!(http1::server::serve(
+        stream,
+        options,
+        &activity,
+        |request| {
+            let (surface, client, streaming) = (&*surface, &client, &streaming);
+            async move {
+                let version = request.version();
+                let mut response = match client.welcome {
+                    Welcome::Served => surface.answer(request, &client.sender).await,
+                    Welcome::Refused(error) => Box::pin(surface.refuse(request, error())).await,
+                };
+                if let AnswerBody::Stream(_) | AnswerBody::Counted(..) = response.body() {
+                    response = response.map(|body| streaming.watch(body, version));
+                }
+                response
+            }
+        }
+    ));
+    let closed = pin!(async {
         close.cancelled().await;
         if surface.closing.is_cancelled() {
             time::sleep(CLOSE_DELAY).await;
         }
-    };
-    if let Err(error) = connection.run(pin!(closing)).await {
+        if activity.close_after_request() {
+            cut.cancelled().await;
+        }
+    });
+    let late = pin!(activity.head_timeout(limits.head_timeout, limits.idle_timeout));
+    if let Either::Left((Err(error), _)) =
+        select(serving, WhenWoken::new(select(closed, late))).await
+    {
         tracing::debug!(listener = surface.listener.key(), %error, "client connection failed");
     }
     surface.meters.connections.decrement(1.0);
 }
 
-/// How an answer is sent: in chunks if its length is unknown.
-fn framing(body: &AnswerBody, version: Version) -> Framing {
-    match body.size_hint().exact() {
-        None if version == Version::HTTP_11 => Framing::Chunked,
-        _ if body.deadline().is_some() => Framing::Unchunked,
-        _ => Framing::Whole,
+impl Idle for Activity {
+    fn idle_since(&self) -> Option<(Instant, bool)> {
+        Self::idle_since(self)
     }
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body;
-use hyper::body::Incoming;
+use http_body_util::BodyExt;
+use http1::server::{FieldLines, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -54,7 +55,8 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let streams = Arc::new(Streams::new(limits.head_timeout, limits.idle_timeout));
     // Cancelled with the listener, or alone: when the process runs short of files, and when the node drains.
     let close = surface.closing.child_token();
-    let service = service_fn(|mut request: Request<Incoming>| {
+    let service = service_fn(|request: Request<hyper::body::Incoming>| {
+        let mut request = request.map(|body| Incoming::new(body.map_err(std::io::Error::other)));
         let (surface, sender, close) = (Arc::clone(&surface), Arc::clone(&sender), close.clone());
         async move {
             let is_head = request.method() == Method::HEAD;
@@ -66,6 +68,9 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
                 }
             };
             let mut response = Box::pin(answering).await;
+            if let Some(lines) = response.extensions_mut().remove::<FieldLines>() {
+                lines.insert_into(response.headers_mut());
+            }
             // HTTP/2 has no `connection: close`; instead, the connection itself is closed.
             if response.headers_mut().remove(header::CONNECTION).is_some() {
                 close.cancel();
@@ -146,7 +151,7 @@ fn join_cookies(fields: &mut HeaderMap) {
     }
 }
 
-/// Removes the body where HTTP allows none; for HTTP/1.1, hyper does this.
+/// Removes the body where HTTP allows none; for HTTP/1.1, the server does this.
 fn without_forbidden_body(
     mut response: Response<AnswerBody>,
     is_head: bool,

@@ -54,6 +54,11 @@ impl EdgeLimits {
         }
     }
 
+    /// The largest body that is allowed and needs no reservation.
+    pub(crate) fn unreserved_bytes_max(&self) -> u64 {
+        self.body_max.as_u64().min(SMALL_BYTES_MAX as u64)
+    }
+
     /// A reservation for a body that has no bytes yet.
     pub(crate) fn room(&self) -> Room {
         Room {

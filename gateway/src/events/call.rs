@@ -46,21 +46,16 @@ impl FunctionCall<'_> {
     /// # Errors
     /// The error for the client; the cause is in the log.
     pub(super) async fn run(&self, encoded: Encoded) -> Result<Completed, Error> {
-        let begun = Instant::now();
         let emitter = &self.shared.emitter;
         emitter.invoking(self.space, self.function_id, self.event);
-        let outcome = match self.invoke(encoded).await {
-            Ok(completed) if matches!(completed.reply.body, Body::Stream(_)) => {
-                return Ok(completed);
+        let outcome = self.invoke(encoded).await;
+        match outcome.as_ref().map(|completed| &completed.reply.body) {
+            Ok(Body::Stream(_)) => {}
+            Ok(Body::Whole(result)) => {
+                self.shared.invocations.record(&outcome);
+                emitter.invoked(self.space, self.function_id, self.event, result);
             }
-            outcome => outcome,
-        };
-        let start = outcome.as_ref().ok().map(|completed| completed.start);
-        let meters = &self.shared.invocations;
-        meters.duration(start).record(begun.elapsed());
-        if let Ok(completed) = &outcome {
-            let result = completed.reply.body.expect_whole();
-            emitter.invoked(self.space, self.function_id, self.event, result);
+            Err(_) => self.shared.invocations.record(&outcome),
         }
         outcome.map_err(|failed| self.failed(*failed))
     }

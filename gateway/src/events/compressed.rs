@@ -9,7 +9,7 @@ use protocol::{Event, Function};
 
 use super::Arrival;
 use super::dispatch::Kind;
-use super::request_headers::event_headers;
+use super::request_headers::{Joined, joined_headers, with_canonical_names};
 use crate::body;
 use crate::edge::EdgeLimits;
 use crate::error::Error;
@@ -93,21 +93,26 @@ impl Arrival {
     }
 
     /// The headers in the data of an event. If the body was decompressed, they have no coding, and the new length.
-    pub(super) fn event_headers(&self, shared: &Shared) -> Vec<(String, String)> {
-        let mut headers = event_headers(&self.parts.headers, shared);
+    pub(super) fn joined_headers(&self, shared: &Shared) -> Joined<'_> {
+        let mut headers = joined_headers(&self.parts.headers, shared);
         if let Some(Compressed {
             plain: Ok(plain), ..
         }) = &self.compressed
         {
-            headers.retain(|(name, _)| name != "Content-Encoding");
+            headers.retain(|(name, _)| *name != "content-encoding");
             let length = headers
                 .iter_mut()
-                .find(|(name, _)| name == "Content-Length");
+                .find(|(name, _)| *name == "content-length");
             if let Some((_, length)) = length {
-                *length = plain.len().to_string();
+                *length = plain.len().to_string().into();
             }
         }
         headers
+    }
+
+    /// The same by canonical name.
+    pub(super) fn event_headers(&self, shared: &Shared) -> Vec<(String, String)> {
+        with_canonical_names(self.joined_headers(shared))
     }
 
     /// The event with the body as it was sent, if that is compressed.

@@ -6,7 +6,7 @@ use catalog::quotas::Admitted;
 use config::clock::now_ms;
 use http::request::Parts;
 use http::{HeaderMap, Request, Response, header};
-use hyper::body::Incoming;
+use http1::server::Incoming;
 use protocol::function_url::{AuthType, URL_ID_LEN};
 use protocol::{FunctionUrl, InvocationId};
 use tokio::sync::SemaphorePermit;

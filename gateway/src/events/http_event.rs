@@ -1,5 +1,6 @@
 //! `http` events: a request is routed by method and path to one function, whose response the client gets.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use actors::invoker::Completed;
@@ -20,36 +21,38 @@ use super::typed::{Admitted, TypedRequest};
 use super::{Arrival, custom, dispatch, lambda_request, plugins, response};
 use crate::body::{self, AnswerBody};
 use crate::error::Error;
+use crate::headers;
 use crate::surface::Shared;
 
 /// Answers an `http` event.
 pub(super) async fn answer(
     shared: &Shared,
     id: &InvocationId,
-    mut arrival: Arrival,
+    arrival: &mut Arrival,
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
     let mut payload = arrival.payload()?;
     if arrival.is_trusted {
-        plugins::run_received_plugins(shared, id, &mut arrival, &mut payload).await?;
+        plugins::run_received_plugins(shared, id, arrival, &mut payload).await?;
         if shared.emitter.has_received_subscribers() {
             let event = arrival.http_event(shared, id, payload.clone(), None);
             arrival.notify_received(shared, &event);
         }
     }
-    let Arrival {
-        ref parts,
-        ref target,
-        ..
-    } = arrival;
+    let arrival = &*arrival;
+    let Arrival { parts, target, .. } = arrival;
     let registry = shared.node.registry();
     if !registry.is_loaded {
         return Err(Error::not_loaded());
     }
     let requested_method = cors::preflight_method(&parts.method, &parts.headers);
     let method = match requested_method {
-        Some(requested) => requested.to_str().unwrap_or_default().to_ascii_uppercase(),
-        None => parts.method.as_str().to_owned(),
+        Some(requested) => requested
+            .to_str()
+            .unwrap_or_default()
+            .to_ascii_uppercase()
+            .into(),
+        None => Cow::Borrowed(parts.method.as_str()),
     };
     let space = named_space(&parts.headers)?;
     let route_path = target.route_path();
@@ -67,7 +70,7 @@ pub(super) async fn answer(
         &paths,
     );
     let scope = space.as_ref().or(default_space.as_ref());
-    let mut typed_request = TypedRequest::new(shared, id, &arrival, &registry, scope);
+    let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, scope);
     let queued = match requested_method {
         None => typed_request.request_subscribers(),
         Some(_) => Vec::new(),
@@ -81,7 +84,7 @@ pub(super) async fn answer(
     }
     let rules = found_rules(&registry, matched.as_ref(), scope, &method, &route_path);
     if requested_method.is_some() {
-        let answered = answer_preflight(shared, &arrival, matched.as_ref(), rules.as_ref())?;
+        let answered = answer_preflight(shared, arrival, matched.as_ref(), rules.as_ref())?;
         if let Some(answer) = answered {
             return Ok(answer);
         }
@@ -90,7 +93,13 @@ pub(super) async fn answer(
         rules.actual(&parts.method, &parts.headers)
     });
     match matched {
-        Some(matched) => answer_found(typed_request, matched, payload, fields).await,
+        Some((subscription, params)) => {
+            let answered = typed_request
+                .answer_request(&subscription, params, payload, fields)
+                .await;
+            shared.events.processed_http(&subscription.space);
+            answered
+        }
         None if is_queued => {
             let mut response = custom::with_status(StatusCode::ACCEPTED);
             response.headers_mut().extend(fields);
@@ -123,20 +132,6 @@ fn answer_preflight(
         Some(_) if !arrival.is_trusted => Err(Error::unauthorized()),
         _ => Ok(None),
     }
-}
-
-/// Answers a request with the function of its subscription.
-async fn answer_found(
-    typed_request: TypedRequest<'_>,
-    (subscription, params): (Arc<Subscription>, Params),
-    payload: Payload,
-    fields: HeaderMap,
-) -> Result<Response<AnswerBody>, Error> {
-    let shared = typed_request.shared;
-    let answered = typed_request.answer_request(&subscription, params, payload, fields);
-    let answered = answered.await;
-    shared.events.processed(subscription.space.as_str(), "http");
-    answered
 }
 
 /// The rules for pages of other origins: those of the subscription, else those of the CORS configuration for the method and path.
@@ -311,7 +306,8 @@ pub(super) fn client_response(
     let mut response = outcome.map_err(|why| {
         format.failed(Error::malformed_answer(&why, &completed.node).with_fields(fields))
     })?;
-    shared.describe(response.headers_mut(), &completed);
+    let lines = shared.description(response.headers_mut(), &completed);
+    response.extensions_mut().insert(lines);
     Ok(response)
 }
 
@@ -325,12 +321,12 @@ impl Arrival {
         params: Params,
     ) -> Event {
         let data = HttpData {
-            headers: self.event_headers(shared),
+            headers: self.joined_headers(shared),
             query: target::query(&self.parts.uri),
             body,
-            host: self.target.host.clone(),
-            path: self.target.path.clone(),
-            method: self.parts.method.as_str().to_owned(),
+            host: &self.target.host,
+            path: &self.target.path,
+            method: self.parts.method.as_str(),
             params,
         };
         Event {
@@ -382,7 +378,7 @@ impl Arrival {
     pub(super) fn data_type(&self) -> String {
         let content_type = self.parts.headers.get(header::CONTENT_TYPE);
         match content_type.filter(|value| !value.is_empty()) {
-            Some(value) => String::from_utf8_lossy(value.as_bytes()).into_owned(),
+            Some(value) => headers::lossy(value).into_owned(),
             None => DEFAULT_DATA_TYPE.to_owned(),
         }
     }

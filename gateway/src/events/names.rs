@@ -3,15 +3,9 @@
 use http::{HeaderName, HeaderValue};
 
 /// The canonical form of a header's name: a capital at the start and after each `-`, such as `X-Request-Id`.
-pub(super) fn canonical(name: &HeaderName) -> String {
-    let mut letters = name.as_str().as_bytes().to_vec();
-    let mut is_start = true;
-    for letter in &mut letters {
-        if is_start {
-            letter.make_ascii_uppercase();
-        }
-        is_start = *letter == b'-';
-    }
+pub(super) fn canonical(name: &(impl AsRef<str> + ?Sized)) -> String {
+    let mut letters = name.as_ref().as_bytes().to_vec();
+    protocol::event::capitalize_header(&mut letters);
     String::from_utf8(letters).expect("a header's name is ASCII")
 }
 

@@ -1,5 +1,7 @@
 //! Selects the headers of a client's request that a function gets.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{self, HeaderName};
@@ -9,22 +11,35 @@ use super::names;
 use crate::edge::names_client;
 use crate::surface::Shared;
 
-/// The headers in the data of an event: all except `host` and those of the connection, with repeated ones joined.
+/// Headers by name in lower case.
+pub(super) type Joined<'a> = Vec<(&'a str, Cow<'a, str>)>;
+
+/// The headers of [`joined_headers`], by canonical name.
 pub(super) fn event_headers(fields: &HeaderMap, shared: &Shared) -> Vec<(String, String)> {
+    with_canonical_names(joined_headers(fields, shared))
+}
+
+pub(super) fn with_canonical_names(headers: Joined<'_>) -> Vec<(String, String)> {
+    let headers = headers.into_iter();
+    headers
+        .map(|(name, text)| (names::canonical(name), text.into_owned()))
+        .collect()
+}
+
+/// The headers in the data of an event: all except `host` and those of the connection, with repeated ones joined.
+pub(super) fn joined_headers<'a>(fields: &'a HeaderMap, shared: &Shared) -> Joined<'a> {
     let dropped = connection_options(fields);
-    let mut headers: Vec<(String, String)> = Vec::with_capacity(fields.keys_len());
+    let mut headers = Joined::with_capacity(fields.keys_len());
     let mut previous = None;
     // The map yields the values of one name in a row.
     for (name, value) in fields
         .iter()
         .filter(|(name, _)| is_event_header(name, &dropped, shared))
     {
-        let text = value
-            .to_str()
-            .map_or_else(|_| String::from_utf8_lossy(value.as_bytes()), Into::into);
+        let text = crate::headers::lossy(value);
         match headers.last_mut().filter(|_| previous == Some(name)) {
-            Some((_, joined)) => joined.extend([", ", &*text]),
-            None => headers.push((names::canonical(name), text.into_owned())),
+            Some((_, joined)) => joined.to_mut().extend([", ", &*text]),
+            None => headers.push((name.as_str(), text)),
         }
         previous = Some(name);
     }

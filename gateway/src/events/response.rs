@@ -275,8 +275,8 @@ impl<'de> Visitor<'de> for Members {
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Object<'de>, A::Error> {
         let mut object = Object::default();
-        while let Some(name) = members.next_key::<Cow<'de, str>>()? {
-            match name.to_ascii_lowercase().as_str() {
+        while let Some(name) = members.next_key::<Text<'de>>()? {
+            match name.0.to_ascii_lowercase().as_str() {
                 "statuscode" => {
                     if let Some(status) = members.next_value::<Option<i64>>()? {
                         // An impossible status is refused when the response is made.

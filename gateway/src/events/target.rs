@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use http::{HeaderMap, Uri, header};
 
 use super::hosted;
+use crate::headers;
 
 /// The target of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,9 +30,9 @@ impl Target {
     pub(super) fn of(uri: &Uri, fields: &HeaderMap) -> Result<Self, BadEscape> {
         let host = match uri.authority() {
             Some(authority) => authority.as_str().to_owned(),
-            None => fields.get(header::HOST).map_or_else(String::new, |value| {
-                String::from_utf8_lossy(value.as_bytes()).into_owned()
-            }),
+            None => fields
+                .get(header::HOST)
+                .map_or_else(String::new, |value| headers::lossy(value).into_owned()),
         };
         let sent_path = path_of(uri);
         Ok(Self {
@@ -44,18 +45,18 @@ impl Target {
 
     /// The path that custom and `invoke` events are looked up by.
     pub(super) fn event_path(&self) -> String {
-        self.prefixed(&self.path)
+        self.prefixed(&self.path).into_owned()
     }
 
     /// The path that `http` subscriptions are looked up by.
-    pub(super) fn route_path(&self) -> String {
+    pub(super) fn route_path(&self) -> Cow<'_, str> {
         self.prefixed(&self.escaped_path)
     }
 
-    fn prefixed(&self, path: &str) -> String {
+    fn prefixed<'a>(&self, path: &'a str) -> Cow<'a, str> {
         match &self.label {
-            Some(label) => format!("/{label}{path}"),
-            None => path.to_owned(),
+            Some(label) => format!("/{label}{path}").into(),
+            None => path.into(),
         }
     }
 }
@@ -70,9 +71,12 @@ fn path_of(uri: &Uri) -> &str {
 
 /// The parameters of a query, in the order in which their names first occur. A pair that cannot be decoded is left out.
 pub(super) fn query(uri: &Uri) -> Vec<(String, Vec<String>)> {
+    let Some(query) = uri.query() else {
+        return Vec::new();
+    };
     let mut parameters: Vec<(String, Vec<String>)> = Vec::new();
     let mut positions: HashMap<String, usize> = HashMap::new();
-    let pairs = uri.query().unwrap_or_default().split('&');
+    let pairs = query.split('&');
     for pair in pairs.filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let (Some(name), Some(value)) = (decode(name, true), decode(value, true)) else {
@@ -118,8 +122,13 @@ pub(super) fn decode(text: &str, is_query: bool) -> Option<Cow<'_, str>> {
 
 /// Escapes characters that a path cannot contain. Existing escapes stay as they are.
 fn escape(path: &str) -> String {
-    let is_allowed =
-        |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~!$&'()*+,;=:@/[]%".contains(&byte);
+    let is_allowed = |byte: u8| {
+        byte.is_ascii_alphanumeric()
+            || matches!(
+                byte,
+                b'!' | b'$'..=b'/' | b':' | b';' | b'=' | b'@' | b'[' | b']' | b'_' | b'~'
+            )
+    };
     if path.bytes().all(is_allowed) {
         return path.to_owned();
     }

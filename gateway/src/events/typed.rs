@@ -64,8 +64,8 @@ impl<'a> TypedRequest<'a> {
     /// Limits the authorizers to the deadline of the request, which is that of the function that answers it.
     pub(super) fn limit(&mut self, subscription: &Subscription) {
         let (space, function_id) = (&subscription.space, &subscription.function_id);
-        if let Some(registered) = self.registry.function(space, function_id)
-            && self.has_authorizer(subscription)
+        if self.has_authorizer(subscription)
+            && let Some(registered) = self.registry.function(space, function_id)
         {
             let timeout = registered.function.limits().timeout;
             self.until = Some(self.begun + timeout + self.shared.start_timeout);
@@ -140,7 +140,7 @@ impl<'a> TypedRequest<'a> {
 
     /// Answers a plain request with the function of its subscription, of either dialect.
     pub(super) async fn answer_request(
-        mut self,
+        &mut self,
         subscription: &Subscription,
         params: Params,
         body: Payload,

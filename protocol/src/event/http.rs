@@ -1,5 +1,7 @@
 //! The data of events that are HTTP requests.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 use super::Payload;
@@ -7,33 +9,43 @@ use super::payload::write_text;
 
 /// The request in an event named `http`. Each list has a name only once.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpData {
-    /// Headers by canonical name, such as `X-Request-Id`; repeated ones joined by `, `. Without `Host`.
-    pub headers: Vec<(String, String)>,
+pub struct HttpData<'a> {
+    /// Headers by name in lower case; repeated ones joined by `, `. Without `Host`.
+    pub headers: Vec<(&'a str, Cow<'a, str>)>,
     /// Parameters of the query in the order they first came, each with its values in order.
     pub query: Vec<(String, Vec<String>)>,
     /// The body.
     pub body: Payload,
     /// The `Host` header.
-    pub host: String,
+    pub host: &'a str,
     /// The path, decoded.
-    pub path: String,
+    pub path: &'a str,
     /// The method.
-    pub method: String,
+    pub method: &'a str,
     /// The parameters of the route, with their values as the path has them; `None` for the route `/`.
     pub params: Option<Vec<(String, String)>>,
 }
 
-impl HttpData {
+impl HttpData<'_> {
     /// Writes it as one JSON object with exactly these members.
     pub fn to_payload(&self) -> Payload {
-        let texts = |pairs: &[(String, String)]| {
-            let lengths = pairs.iter().map(|(name, text)| name.len() + text.len() + 8);
-            lengths.sum::<usize>()
-        };
-        let mut json = Vec::with_capacity(self.body.json_len() + texts(&self.headers) + 256);
-        json.extend_from_slice(br#"{"headers":"#);
-        write_texts(&self.headers, &mut json);
+        let lengths = self
+            .headers
+            .iter()
+            .map(|(name, text)| name.len() + text.len() + 8);
+        let mut json = Vec::with_capacity(self.body.json_len() + lengths.sum::<usize>() + 256);
+        json.extend_from_slice(br#"{"headers":{"#);
+        for (index, (name, text)) in self.headers.iter().enumerate() {
+            if index > 0 {
+                json.push(b',');
+            }
+            let start = json.len() + 1;
+            write_text(name, &mut json);
+            capitalize_header(&mut json[start..]);
+            json.push(b':');
+            write_text(text, &mut json);
+        }
+        json.push(b'}');
         json.extend_from_slice(br#","query":"#);
         write_object(&self.query, &mut json, |values, json| {
             json.push(b'[');
@@ -57,7 +69,7 @@ impl HttpData {
         }
         json.extend_from_slice(br#","params":"#);
         match &self.params {
-            Some(params) => write_texts(params, &mut json),
+            Some(params) => write_object(params, &mut json, |text, json| write_text(text, json)),
             None => json.extend_from_slice(b"null"),
         }
         json.push(b'}');
@@ -65,8 +77,13 @@ impl HttpData {
     }
 }
 
-fn write_texts(pairs: &[(String, String)], json: &mut Vec<u8>) {
-    write_object(pairs, json, |text, json| write_text(text, json));
+/// Gives a header's name the canonical form of Go: a capital at the start and after each `-`, such as `X-Request-Id`.
+pub fn capitalize_header(name: &mut [u8]) {
+    for word in name.split_mut(|letter| *letter == b'-') {
+        if let Some(first) = word.first_mut() {
+            first.make_ascii_uppercase();
+        }
+    }
 }
 
 fn write_object<T>(
@@ -101,12 +118,12 @@ mod tests {
     #[test]
     fn data_of_http_events_has_exactly_seven_members() {
         let data = HttpData {
-            headers: pairs(&[("Accept", "a, b"), ("X-\"Q\"", "é")]),
+            headers: vec![("accept", "a, b".into()), ("x-\"Q\"", "é".into())],
             query: vec![("q".into(), vec!["1".into(), String::new()])],
             body: Payload::Json(Bytes::from_static(b"[1.0]")),
-            host: "example.com:4000".into(),
-            path: "/a b".into(),
-            method: "POST".into(),
+            host: "example.com:4000",
+            path: "/a b",
+            method: "POST",
             params: Some(pairs(&[("id", "a%2Fb"), ("b", "")])),
         };
         let expected = r#"{"headers":{"Accept":"a, b","X-\"Q\"":"é"},"query":{"q":["1",""]},"body":[1.0],"host":"example.com:4000","path":"/a b","method":"POST","params":{"id":"a%2Fb","b":""}}"#;

@@ -101,14 +101,22 @@ pub(super) fn write_base64(bytes: &[u8], json: &mut Vec<u8>) {
 
 /// Writes a JSON string.
 pub(super) fn write_text(text: &str, json: &mut Vec<u8>) {
-    // Without an early exit, the check compiles to vector instructions.
-    let needs_escape = |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\');
-    if text.bytes().fold(false, needs_escape) {
+    if needs_escape(text.as_bytes()) {
         return serde_json::to_writer(json, text).expect("a text can be written as JSON");
     }
     json.push(b'"');
     json.extend_from_slice(text.as_bytes());
     json.push(b'"');
+}
+
+fn needs_escape(text: &[u8]) -> bool {
+    // Without an early exit and with a known length, the check compiles to vector instructions.
+    let check = |found, byte: &u8| found | (*byte < b' ') | (*byte == b'"') | (*byte == b'\\');
+    let in_word = |word: &[u8; 8]| word.iter().fold(false, check);
+    match text.last_chunk() {
+        Some(last) => in_word(last) || text.as_chunks().0.iter().any(in_word),
+        None => text.iter().fold(false, check),
+    }
 }
 
 /// Whether a media type is `application/json` or ends in `+json`, parameters aside.
@@ -169,5 +177,21 @@ mod tests {
             b"a=1",
             Ok("\"YT0x\""),
         );
+    }
+
+    #[test]
+    fn text_is_escaped_at_every_position() {
+        for special in ["\"", "\\", "\n", "é"] {
+            for (before, after) in
+                (0..20).flat_map(|before| (0..20).map(move |after| (before, after)))
+            {
+                let (text, mut json) = (
+                    "a".repeat(before) + special + &"a".repeat(after),
+                    Vec::new(),
+                );
+                write_text(&text, &mut json);
+                assert_eq!(json, serde_json::to_vec(&text).unwrap());
+            }
+        }
     }
 }

@@ -3,15 +3,14 @@
 
 use std::time::{Duration, SystemTime};
 
-#[cfg(feature = "http")]
 use ::http::header::{CONNECTION, CONTENT_LENGTH};
 use ::http::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
+#[cfg(feature = "http")]
+use http1::{RetryHints, write_field};
 #[cfg(feature = "http")]
 use protocol::invocation::is_hop_by_hop;
 use protocol::time::duration_ms;
 use protocol::{Answered, Function, Invocation};
-
-use crate::http1::RetryHints;
 
 const CE_ID: HeaderName = HeaderName::from_static("ce-id");
 const CE_SOURCE: HeaderName = HeaderName::from_static("ce-source");
@@ -82,42 +81,31 @@ impl EventHeaders {
     /// Writes the same headers as lines of a request's head, except for the `host` of a client's call.
     pub(crate) fn write(&self, invocation: &Invocation, head: &mut Vec<u8>) {
         let id = invocation.id.as_str().as_bytes();
-        let mut write = |name: &str, value: &[u8]| {
-            for piece in [name.as_bytes(), b": ", value, b"\r\n"] {
-                head.extend_from_slice(piece);
-            }
-        };
         match invocation.call.as_deref() {
             None => {
-                let lines: [(&str, &[u8]); 4] = [
-                    ("ce-id", id),
-                    ("ce-source", self.source.as_bytes()),
-                    ("ce-specversion", b"1.0"),
-                    ("ce-type", b"hearth.invocation"),
-                ];
-                for (name, value) in lines {
-                    write(name, value);
-                }
+                write_field(head, "ce-id", id);
+                write_field(head, "ce-source", self.source.as_bytes());
+                head.extend_from_slice(b"ce-specversion: 1.0\r\nce-type: hearth.invocation\r\n");
             }
             Some(call) => {
                 let headers = call.headers.iter().filter(|(name, _)| name != "host");
                 for (name, value) in headers {
-                    write(name, value);
+                    write_field(head, name, value);
                 }
             }
         }
         if has_content_type(invocation) {
             let content_type = content_type(&invocation.content_type);
-            write("content-type", content_type.as_bytes());
+            write_field(head, "content-type", content_type.as_bytes());
         }
-        write("x-hearth-invocation", id);
+        write_field(head, "x-hearth-invocation", id);
         let trace = &invocation.trace;
         for (name, value) in [("traceparent", &trace.parent), ("tracestate", &trace.state)] {
             if let Some(value) = value
                 .as_deref()
                 .and_then(|value| HeaderValue::from_str(value).ok())
             {
-                write(name, value.as_bytes());
+                write_field(head, name, value.as_bytes());
             }
         }
     }
@@ -130,7 +118,7 @@ fn has_content_type(invocation: &Invocation) -> bool {
 
 fn content_type(value: &str) -> HeaderValue {
     match value {
-        "application/json" => HeaderValue::from_static("application/json"),
+        "application/json" => const { HeaderValue::from_static("application/json") },
         _ => HeaderValue::from_str(value)
             .unwrap_or(HeaderValue::from_static("application/octet-stream")),
     }

@@ -2,21 +2,20 @@
 
 mod stream;
 
-use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use http1::{AnswerOptions, Bounds, Exchanged, Pool, write_content_length};
 use protocol::invocation::{AnswerRule, Body};
 use protocol::{Function, Invocation, Reply};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::timeout_at;
 
 use self::stream::Streaming;
 use super::InstanceExit;
 use super::headers::{EventHeaders, status_failure, timeout_error};
-use crate::http1::{self, AnswerOptions, Exchanged, Pool};
 use crate::output::RunningInvocations;
 use crate::{AnswerLimits, Error, Invoke};
 
@@ -30,6 +29,8 @@ pub(crate) struct HttpInstance {
 #[derive(Debug)]
 struct Shared {
     address: SocketAddr,
+    /// The address as text.
+    host: String,
     /// The first lines of each request that does not forward a client's call.
     request_start: String,
     events: EventHeaders,
@@ -39,14 +40,6 @@ struct Shared {
     limits: AnswerLimits,
     running: Arc<RunningInvocations>,
     end: Arc<InstanceExit>,
-}
-
-/// How long a run may take.
-#[derive(Debug, Clone, Copy)]
-struct Bounds {
-    until: Instant,
-    /// The same limit, as a duration from the beginning.
-    limit: Duration,
 }
 
 /// How long connecting may take. The path is local, so a longer silence means that nothing listens.
@@ -71,6 +64,7 @@ impl HttpInstance {
         let connections_max = usize::try_from(concurrency).unwrap_or(usize::MAX);
         let shared = Shared {
             address,
+            host: address.to_string(),
             request_start: format!("POST / HTTP/1.1\r\nhost: {address}\r\n"),
             events: EventHeaders::new(function),
             pool: Pool::new(connections_max, None, first),
@@ -86,95 +80,22 @@ impl HttpInstance {
 }
 
 impl Shared {
-    async fn exchange(
-        self: &Arc<Self>,
-        invocation: &Invocation,
-        bounds: Bounds,
-    ) -> Result<Reply, Error> {
-        let run = self.running.enter(&invocation.id);
-        let call = invocation.call.as_deref();
-        let rule = call.map_or(AnswerRule::Success, |call| call.answer);
-        let is_whole = rule == AnswerRule::Whole;
-        let may_stream = is_whole && call.is_some_and(|call| call.may_stream);
-        let options = AnswerOptions {
-            body_bytes_max: self.limits.whole,
-            stream_bytes_max: may_stream.then_some(self.limits.stream),
-            has_headers: is_whole,
-            is_of_head: call.is_some_and(|call| call.method == "HEAD"),
-        };
-        let head = |request: &mut Vec<u8>| self.write_head(request, invocation);
-        let connect = || self.connect();
-        let exchange = self
-            .pool
-            .request(connect, head, &invocation.payload, options);
-        let Exchanged {
-            answer,
-            connection,
-            is_reusable,
-        } = match exchange.await {
-            Ok(exchanged) => exchanged,
-            Err(http1::Error::TooLarge) => return Err(too_large(options.bytes_max())),
-            Err(error) => return Err(Box::pin(self.failure(error)).await),
-        };
-        if !rule.accepts(answer.status) {
-            if is_reusable {
-                self.pool.put(connection);
-            }
-            let retry_hints = answer.retry_hints.as_deref();
-            return Err(status_failure(answer.status, retry_hints, &answer.body));
-        }
-        let body = match answer.rest {
-            None => {
-                if is_reusable {
-                    self.pool.put(connection);
-                }
-                Body::Whole(answer.body)
-            }
-            Some(rest) => {
-                let streaming = Streaming {
-                    shared: Arc::clone(self),
-                    connection,
-                    rest,
-                    is_reusable,
-                    kept_for: answer.kept_for,
-                    bounds,
-                    run: run.into_owned(&self.running),
-                };
-                Body::Stream(streaming.into_body())
-            }
-        };
-        Ok(Reply {
-            status: answer.status,
-            content_type: answer.content_type,
-            headers: answer.headers,
-            body,
-            ended: None,
-        })
-    }
-
     fn write_head(&self, request: &mut Vec<u8>, invocation: &Invocation) {
         match invocation.call.as_deref() {
             None => request.extend_from_slice(self.request_start.as_bytes()),
             Some(call) => {
                 let host = call.headers.iter().find(|(name, _)| name == "host");
-                write!(
-                    request,
-                    "{} {} HTTP/1.1\r\nhost: ",
-                    call.method, call.target
-                )
-                .and_then(|()| match host {
-                    Some((_, host)) => request.write_all(host),
-                    None => write!(request, "{}", self.address),
-                })
-                .expect("writing to a `Vec` cannot fail");
+                for piece in [&call.method, " ", &call.target, " HTTP/1.1\r\nhost: "] {
+                    request.extend_from_slice(piece.as_bytes());
+                }
+                request.extend_from_slice(host.map_or(self.host.as_bytes(), |(_, host)| host));
                 request.extend_from_slice(b"\r\n");
             }
         }
         self.events.write(invocation, request);
-        let length = invocation.payload.len();
         // Sent for an empty payload too, since some servers would wait for one otherwise.
-        write!(request, "content-length: {length}\r\n\r\n")
-            .expect("writing to a `Vec` cannot fail");
+        write_content_length(request, invocation.payload.len() as u64);
+        request.extend_from_slice(b"\r\n");
     }
 
     async fn connect(&self) -> std::io::Result<TcpStream> {
@@ -195,8 +116,9 @@ impl Shared {
     }
 
     /// Classifies a request that got no answer.
-    async fn failure(&self, error: http1::Error) -> Error {
+    async fn failure(&self, error: http1::Error, bounds: Bounds) -> Error {
         match error {
+            http1::Error::TimedOut => timeout_error(bounds.limit()),
             http1::Error::NotSent(error) => self.unreachable(&error),
             http1::Error::TooLarge => too_large(self.limits.stream),
             http1::Error::Malformed(why) => Error::Malformed {
@@ -226,18 +148,71 @@ impl Invoke for HttpInstance {
     }
 
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        let began = Instant::now();
-        let limit = began + function.limits().timeout;
-        let until = limit.min(Instant::from_std(invocation.deadline.instant()));
-        let bounds = Bounds {
-            until,
-            limit: until - began,
+        let shared = &self.shared;
+        let bounds = Bounds::new(function.limits().timeout, invocation.deadline);
+        let run = shared.running.enter(&invocation.id);
+        let call = invocation.call.as_deref();
+        let rule = call.map_or(AnswerRule::Success, |call| call.answer);
+        let is_whole = rule == AnswerRule::Whole;
+        let may_stream = is_whole && call.is_some_and(|call| call.may_stream);
+        let options = AnswerOptions {
+            body_bytes_max: shared.limits.whole,
+            stream_bytes_max: may_stream.then_some(shared.limits.stream),
+            has_headers: is_whole,
+            is_of_head: call.is_some_and(|call| call.method == "HEAD"),
         };
-        let exchange = self.shared.exchange(invocation, bounds);
-        match tokio::time::timeout_at(until, exchange).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(timeout_error(bounds.limit)),
+        let head = |request: &mut Vec<u8>| shared.write_head(request, invocation);
+        let connect = || shared.connect();
+        let exchange = shared
+            .pool
+            .request(connect, head, &invocation.payload, options, bounds);
+        let Exchanged {
+            answer,
+            connection,
+            is_reusable,
+        } = match exchange.await {
+            Ok(exchanged) => exchanged,
+            Err(http1::Error::TooLarge) => return Err(too_large(options.bytes_max())),
+            Err(error) => {
+                let failure =
+                    Box::pin(timeout_at(bounds.until, shared.failure(error, bounds))).await;
+                return Err(failure.unwrap_or_else(|_| timeout_error(bounds.limit())));
+            }
+        };
+        if !rule.accepts(answer.status) {
+            if is_reusable {
+                shared.pool.put(connection);
+            }
+            let retry_hints = answer.retry_hints.as_deref();
+            return Err(status_failure(answer.status, retry_hints, &answer.body));
         }
+        let body = match answer.rest {
+            None => {
+                if is_reusable {
+                    shared.pool.put(connection);
+                }
+                Body::Whole(answer.body)
+            }
+            Some(rest) => {
+                let streaming = Streaming {
+                    shared: Arc::clone(shared),
+                    connection,
+                    rest,
+                    is_reusable,
+                    kept_for: answer.kept_for,
+                    bounds,
+                    run: run.into_owned(&shared.running),
+                };
+                Body::Stream(streaming.into_body())
+            }
+        };
+        Ok(Reply {
+            status: answer.status,
+            content_type: answer.content_type,
+            headers: answer.headers,
+            body,
+            ended: None,
+        })
     }
 }
 

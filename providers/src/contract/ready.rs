@@ -5,11 +5,10 @@ use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
+use http1::peek;
 use nix::errno::Errno;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
-
-use crate::http1::peek;
 
 mod accepted;
 

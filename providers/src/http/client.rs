@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use config::settings::HttpSettings;
+use http1::answer::BUFFERED_BYTES_MAX;
+use http1::{AnswerOptions, RetryHints};
 use protocol::Invocation;
 use reqwest::Response;
 use reqwest::header::{
@@ -17,9 +19,7 @@ use super::resetting_client::ResettingClient;
 use super::target::Target;
 use super::{Answer, Content, Rest, describe};
 use crate::Error;
-use crate::contract::BUFFERED_BYTES_MAX;
 use crate::contract::headers::{EventHeaders, answer_content_type, answer_headers};
-use crate::http1::{AnswerOptions, RetryHints};
 
 /// Calls any URL that the guard allows.
 #[derive(Debug)]

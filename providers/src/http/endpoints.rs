@@ -1,12 +1,12 @@
 //! The state of functions' endpoints: their calls in flight, and whether they are ejected.
 
-use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use config::settings::HttpSettings;
+use foldhash::HashMap;
 use protocol::time::duration_ms;
 use protocol::{Function, FunctionId, Space, Version};
 use tokio::time::Instant;

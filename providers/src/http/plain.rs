@@ -1,7 +1,7 @@
 //! Calls webhooks without TLS, over a pool of connections per host; the call that uses a connection also drives it.
 
 use std::collections::HashMap;
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use config::settings::HttpSettings;
 use http::Uri;
+use http1::{AnswerOptions, Bounds, Connection, Exchanged, Pool, write_content_length};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
@@ -21,8 +22,7 @@ use url::{Position, Url};
 use super::outbound::{OutboundPolicy, find_forbidden};
 use super::{Answer, Content, Rest, describe};
 use crate::Error;
-use crate::contract::headers::EventHeaders;
-use crate::http1::{self, AnswerOptions, Connection, Exchanged, Pool};
+use crate::contract::headers::{EventHeaders, timeout_error};
 
 /// The hosts that endpoints are on, with the connections to each.
 #[derive(Debug)]
@@ -111,7 +111,7 @@ impl Hosts {
 
 impl Host {
     /// Returns a connection to the pool, after its answer was read to the end.
-    pub(super) fn put(&self, connection: Connection) {
+    pub(super) fn put(&self, connection: Box<Connection>) {
         self.pool.put(connection);
     }
 
@@ -128,8 +128,9 @@ impl Host {
     }
 
     /// Makes the error of a request without an answer.
-    pub(super) fn failure(&self, error: http1::Error, bytes_max: usize) -> Error {
+    pub(super) fn failure(&self, error: http1::Error, bytes_max: usize, bounds: Bounds) -> Error {
         match error {
+            http1::Error::TimedOut => timeout_error(bounds.limit()),
             http1::Error::NotSent(error) => match find_forbidden(&error) {
                 Some(forbidden) => forbidden.clone().into(),
                 None => super::unreachable(format!(
@@ -193,19 +194,20 @@ impl PlainRoute {
         invocation: &Invocation,
         events: &EventHeaders,
         options: AnswerOptions,
+        bounds: Bounds,
     ) -> Result<Answer, Error> {
         let host = &self.host;
         let head = |request: &mut Vec<u8>| self.write_head(request, invocation, events);
         let connect = || host.connect();
         let exchange = host
             .pool
-            .request(connect, head, &invocation.payload, options)
+            .request(connect, head, &invocation.payload, options, bounds)
             .await;
         let Exchanged {
             answer,
             connection,
             is_reusable,
-        } = exchange.map_err(|error| host.failure(error, options.bytes_max()))?;
+        } = exchange.map_err(|error| host.failure(error, options.bytes_max(), bounds))?;
         let body = match answer.rest {
             None => {
                 if is_reusable {
@@ -257,8 +259,7 @@ impl PlainRoute {
             request.extend_from_slice(piece.as_bytes());
         }
         events.write(invocation, request);
-        let length = invocation.payload.len();
-        write!(request, "content-length: {length}\r\n\r\n")
-            .expect("a Vec takes all that is written");
+        write_content_length(request, invocation.payload.len() as u64);
+        request.extend_from_slice(b"\r\n");
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::HttpSettings;
+use http1::RetryHints;
 use protocol::{Answered, Component, Effect, ErrorCode, Failure};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use url::Url;
@@ -14,7 +15,6 @@ use super::describe;
 use super::outbound::{Forbidden, OutboundPolicy, find_forbidden};
 use super::resetting_client::ResettingClient;
 use crate::contract::headers::status_failure;
-use crate::http1::RetryHints;
 
 /// Bytes of an answer that are read, to reuse its connection and to quote it in a failure.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;

@@ -5,13 +5,13 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use config::settings::HttpSettings;
+use http1::answer::has_no_body;
 use reqwest::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING};
 use reqwest::{Client, Response};
 use url::{Origin, Url};
 
 use super::client::{BuildError, build};
 use super::outbound::OutboundPolicy;
-use crate::http1::answer::has_no_body;
 
 /// A client that drops all its connections when it cannot trust one, as the library cannot close a single one.
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
+use http1::Bounds;
 use protocol::invocation::BodyStream;
 use protocol::{Deadline, Failure};
 use tokio::time::Instant;
@@ -13,7 +14,7 @@ use super::endpoints::Attempt;
 use super::plain::Host;
 use super::{WebhookRoute, client};
 use crate::contract::headers::timeout_error;
-use crate::{AnswerLimits, Error, http1};
+use crate::{AnswerLimits, Error};
 
 /// An answer whose body is streamed; its call is in flight until the end.
 pub(super) struct Streaming {
@@ -21,8 +22,7 @@ pub(super) struct Streaming {
     /// Held, so that the call counts as in flight.
     pub(super) _attempt: Attempt<WebhookRoute>,
     pub(super) limits: AnswerLimits,
-    pub(super) began: Instant,
-    pub(super) until: Instant,
+    pub(super) bounds: Bounds,
 }
 
 /// The unread rest of a body, and its connection.
@@ -30,8 +30,8 @@ pub(super) struct Streaming {
 pub(super) enum Rest {
     Plain {
         host: Arc<Host>,
-        connection: http1::Connection,
-        rest: http1::Rest,
+        connection: Box<http1::Connection>,
+        rest: Box<http1::Rest>,
         /// Whether the connection takes another request after the end, and for how long.
         is_reusable: bool,
         kept_for: Option<Duration>,
@@ -47,7 +47,10 @@ pub(super) enum Rest {
 
 impl Streaming {
     pub(super) fn into_body(self) -> BodyStream {
-        let (length, deadline) = (self.rest.length(), Deadline::at(self.until.into_std()));
+        let (length, deadline) = (
+            self.rest.length(),
+            Deadline::at(self.bounds.until.into_std()),
+        );
         let pieces = stream::try_unfold(self, |mut streaming| async move {
             match streaming.next().await {
                 Ok(Some(piece)) => Ok(Some((piece, streaming))),
@@ -64,10 +67,15 @@ impl Streaming {
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let idle_timeout = self.limits.stream_idle_timeout;
         let silent_at = Instant::now() + idle_timeout;
-        match tokio::time::timeout_at(self.until.min(silent_at), self.rest.next()).await {
+        match tokio::time::timeout_at(
+            self.bounds.until.min(silent_at),
+            self.rest.next(self.bounds),
+        )
+        .await
+        {
             Ok(outcome) => outcome,
-            Err(_) if silent_at < self.until => Err(Error::Silent { idle_timeout }),
-            Err(_) => Err(timeout_error(self.until - self.began)),
+            Err(_) if silent_at < self.bounds.until => Err(Error::Silent { idle_timeout }),
+            Err(_) => Err(timeout_error(self.bounds.limit())),
         }
     }
 }
@@ -81,7 +89,7 @@ impl Rest {
         }
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+    async fn next(&mut self, bounds: Bounds) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Plain {
                 host,
@@ -91,7 +99,7 @@ impl Rest {
                 ..
             } => {
                 let piece = connection.next(rest).await;
-                piece.map_err(|error| host.failure(error, *bytes_max))
+                piece.map_err(|error| host.failure(error, *bytes_max, bounds))
             }
             Self::Client {
                 response,

@@ -1,5 +1,6 @@
 //! The requests of one webhook call: the first one, and those that follow redirects.
 
+use http1::RetryHints;
 use protocol::Answered;
 use protocol::invocation::{Call, RedirectRule};
 use reqwest::Method;
@@ -10,7 +11,6 @@ use reqwest::header::{
 use url::Url;
 
 use crate::Error;
-use crate::http1::RetryHints;
 
 /// One request of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use protocol::invocation::{Call as HttpCall, TraceContext};
 use protocol::{Deadline, Effect, ErrorCode, Hop, InvocationId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::*;

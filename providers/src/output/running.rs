@@ -14,7 +14,8 @@ pub(crate) struct RunningInvocations {
 
 #[derive(Debug, Default)]
 struct Runs {
-    current: Vec<(InvocationId, u64)>,
+    /// Oldest first, which is mostly the order in which they end.
+    current: VecDeque<(InvocationId, u64)>,
     ended: VecDeque<Ended>,
 }
 
@@ -33,7 +34,7 @@ const LATE_US_MAX: u64 = 1_000_000;
 impl RunningInvocations {
     /// Records that an invocation begins; it ends when the guard is dropped.
     pub(crate) fn enter<'a>(&'a self, id: &'a InvocationId) -> Run<'a> {
-        self.lock().current.push((id.clone(), now_us()));
+        self.lock().current.push_back((id.clone(), now_us()));
         Run { running: self, id }
     }
 
@@ -69,10 +70,10 @@ impl RunningInvocations {
 
     fn leave(&self, id: &InvocationId) {
         let mut runs = self.lock();
-        let Some(index) = runs.current.iter().position(|(current, _)| current == id) else {
+        let index = runs.current.iter().position(|(current, _)| current == id);
+        let Some((id, began_us)) = index.and_then(|index| runs.current.remove(index)) else {
             return;
         };
-        let (id, began_us) = runs.current.swap_remove(index);
         if runs.ended.len() == ENDED_MAX {
             runs.ended.pop_front();
         }

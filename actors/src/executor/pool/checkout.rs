@@ -20,7 +20,7 @@ pub struct Checkout {
     /// Set while the instance has to be thawed before it gets the payload.
     pub(super) thaw: Option<Arc<Thaw>>,
     /// How long the start took, when the caller waited for it.
-    pub(super) start_phases: Option<Phases>,
+    pub(super) start_phases: Option<Box<Phases>>,
     pub(super) has_payload: bool,
     pub(super) is_returned: bool,
 }
@@ -46,7 +46,7 @@ impl Checkout {
 
     /// How long the start took, when the caller waited for it.
     pub fn start_phases(&self) -> Option<&Phases> {
-        self.start_phases.as_ref()
+        self.start_phases.as_deref()
     }
 
     /// Notes that the payload is about to be handed over, for this process and for the node's next incarnation.

@@ -3,195 +3,216 @@
 //! A connection has no task of its own: the future of a call polls it. That saves two task switches per call, and dropping the
 //! future closes the connection, which tells the peer that the call is cancelled.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::Poll;
 
-use bytes::Bytes;
-use futures_util::Stream;
-use http::{Request, Response};
-use http_body::{Body, Frame};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use bytes::{Bytes, BytesMut};
+use http::StatusCode;
+use http1::answer::{self, Framing, take_head};
+use http1::{AnswerOptions, Output, Rest, Timer};
+use protocol::peer::HEAD_BYTES_MAX;
 use rustls::ClientConfig;
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::peer::frame::{BodyError, Message, read_body, read_start};
-use crate::peer::tls;
+use crate::peer::frame::{self, PeerRequest, SMALL_BYTES_MAX};
+use crate::peer::{Error, Peer, tls};
 
-type Driver = Box<http1::Connection<TokioIo<TlsStream<TcpStream>>, Message>>;
+/// Room for one read: of a head, and of a streamed body, which is that of a TLS record.
+const READ_BYTES: usize = 2 * 1024;
+const STREAM_READ_BYTES: usize = 16 * 1024;
 
 /// One connection; it carries at most one request at a time.
 #[derive(Debug)]
 pub(super) struct Connection {
-    sender: SendRequest<Message>,
-    /// `None` once the connection has ended.
-    driver: Option<Driver>,
+    stream: TlsStream<TcpStream>,
+    input: BytesMut,
+    output: Output,
+    is_kept: bool,
+    pub(super) timer: Timer,
     /// When it was last returned to the pool.
     pub(super) idle_since: Instant,
 }
 
-/// Why there is no response.
+/// A response.
+pub(super) struct Answer {
+    pub(super) status: StatusCode,
+    /// The body, unless it is streamed.
+    pub(super) message: Bytes,
+    pub(super) rest: Option<Box<Rest>>,
+}
+
+/// Why there is no [`Answer`].
 #[derive(Debug)]
-pub(super) enum SendError {
+pub(super) enum ExchangeError {
     /// The connection had ended before a byte of the request was written.
     Unsent,
     /// It ended afterwards.
-    Lost(hyper::Error),
+    Lost(String),
+    TooLarge(usize),
 }
 
 impl Connection {
-    /// Connects, with the TLS and HTTP handshakes.
-    pub(super) async fn open(address: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<Self> {
+    /// Connects, with the TLS handshake.
+    pub(super) async fn open(address: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<Box<Self>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = TlsConnector::from(tls)
             .connect(tls::server_name(), stream)
             .await?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(io::Error::other)?;
-        Ok(Self {
-            sender,
-            driver: Some(Box::new(driver)),
+        Ok(Box::new(Self {
+            stream,
+            input: BytesMut::new(),
+            output: Output::default(),
+            is_kept: true,
+            timer: Timer::default(),
             idle_since: Instant::now(),
-        })
+        }))
     }
 
-    /// Sends a request and waits for the head of its response.
-    pub(super) async fn send(
-        &mut self,
-        request: Request<Message>,
-    ) -> Result<Response<Incoming>, SendError> {
-        let response = self.sender.try_send_request(request);
-        let response = drive(&mut self.driver, pin!(response)).await;
-        response.map_err(|mut error| match error.take_message() {
-            Some(_) => SendError::Unsent,
-            None => SendError::Lost(error.into_error()),
-        })
+    /// Whether an idle connection is still open. It has nothing to read but its end.
+    pub(super) async fn is_open(&mut self) -> bool {
+        poll_fn(|context| Poll::Ready(pin!(self.read(READ_BYTES)).poll(context).is_pending())).await
     }
 
-    /// Reads the body of a response from this connection.
-    pub(super) async fn read(
+    /// Sends a request, and reads the whole response or the HTTP head of a streamed one.
+    pub(super) async fn exchange(
         &mut self,
-        body: &mut Incoming,
+        request: PeerRequest,
         bytes_max: usize,
-    ) -> Result<Bytes, BodyError<hyper::Error>> {
-        drive(&mut self.driver, pin!(read_body(body, bytes_max))).await
+    ) -> Result<Answer, ExchangeError> {
+        if !self.is_open().await {
+            return Err(ExchangeError::Unsent);
+        }
+        let may_stream = request.may_stream;
+        request.write(&mut self.output);
+        // A peer that stops reading may have sent its refusal before.
+        let sent = poll_fn(|context| self.output.poll_send(&mut self.stream, context)).await;
+        self.is_kept = sent.is_ok();
+        let mut seen = 0;
+        let (status, mut framing) = loop {
+            self.read(READ_BYTES).await?;
+            let head = take_head(&mut self.input, &mut seen, AnswerOptions::default());
+            if let Some((head, framing)) = head.map_err(lost)? {
+                self.is_kept &= head.is_kept;
+                break (StatusCode::from_u16(head.status).map_err(lost)?, framing);
+            }
+        };
+        let is_ok = status == StatusCode::OK;
+        // Only a streamed response has no length. The peer limits its size.
+        if may_stream && is_ok && !matches!(framing, Framing::Length(_)) {
+            let rest = Some(Box::new(Rest::new(framing, usize::MAX)));
+            return Ok(Answer {
+                status,
+                message: Bytes::new(),
+                rest,
+            });
+        }
+        let bytes_max = if is_ok { bytes_max } else { SMALL_BYTES_MAX };
+        loop {
+            match framing.take_complete_body(&mut self.input, bytes_max) {
+                Ok(Some(message)) => {
+                    if message.len() > STREAM_READ_BYTES {
+                        // An idle connection must not keep the memory of a large message.
+                        self.input = BytesMut::from(&self.input[..]);
+                    }
+                    return Ok(Answer {
+                        status,
+                        message,
+                        rest: None,
+                    });
+                }
+                Ok(None) => framing.reserve(&mut self.input),
+                Err(answer::Error::TooLarge) => return Err(ExchangeError::TooLarge(bytes_max)),
+                Err(error) => return Err(lost(error)),
+            }
+            self.read(1).await?;
+        }
     }
 
-    /// Reads the head of a message whose body is streamed.
-    pub(super) async fn read_start(
-        &mut self,
-        body: &mut Incoming,
-    ) -> Result<Bytes, BodyError<hyper::Error>> {
-        drive(&mut self.driver, pin!(read_start(body))).await
+    /// Reads a streamed body until the head of its message is complete; returns all bytes read.
+    pub(super) async fn read_start(&mut self, rest: &mut Rest) -> Result<Bytes, ExchangeError> {
+        let mut start = BytesMut::new();
+        // The decoder reports a message that is incomplete, or whose head is too long.
+        while let Some(piece) = self.next(rest).await? {
+            start.extend_from_slice(&piece);
+            let length = start
+                .first_chunk()
+                .map(|length| u32::from_be_bytes(*length) as usize);
+            if length.is_some_and(|length| length > HEAD_BYTES_MAX || start.len() >= 4 + length) {
+                break;
+            }
+        }
+        Ok(start.freeze())
     }
 
-    /// Reads the next frame of a body; `None` at its end.
+    /// Reads the next piece of a streamed body; `None` at its end.
     ///
     /// # Cancel safety
     /// Dropping the future loses no data.
-    pub(super) async fn next(
-        &mut self,
-        body: &mut Incoming,
-    ) -> Option<hyper::Result<Frame<Bytes>>> {
-        drive(&mut self.driver, pin!(body.frame())).await
-    }
-
-    /// Whether the connection can take another request.
-    pub(super) async fn is_reusable(&mut self) -> bool {
-        poll_fn(|cx| {
-            poll_driver(&mut self.driver, cx);
-            Poll::Ready(
-                self.driver.is_some() && matches!(self.sender.poll_ready(cx), Poll::Ready(Ok(()))),
-            )
-        })
-        .await
-    }
-
-    /// Streams a body as it arrives. The connection closes with the stream, and the stream ends with an error when the peer is
-    /// lost.
-    pub(super) fn into_stream(self, body: Incoming, gone: CancellationToken) -> Pieces {
-        Pieces {
-            driver: self.driver,
-            body: Some(body),
-            gone: Box::pin(gone.cancelled_owned()),
-        }
-    }
-}
-
-/// Polls the connection together with a future that waits for it, until the future is done.
-async fn drive<F: Future>(driver: &mut Option<Driver>, mut future: Pin<&mut F>) -> F::Output {
-    poll_fn(|cx| {
-        poll_driver(driver, cx);
-        future.as_mut().poll(cx)
-    })
-    .await
-}
-
-/// Polls the connection, and drops it if it has ended. The drop wakes all futures that wait for it, also of a request not yet
-/// written.
-fn poll_driver(driver: &mut Option<Driver>, cx: &mut Context<'_>) {
-    if let Some(connection) = driver
-        && Pin::new(connection).poll(cx).is_ready()
-    {
-        *driver = None;
-    }
-}
-
-/// The streamed body of a response.
-#[derive(Debug)]
-pub(super) struct Pieces {
-    driver: Option<Driver>,
-    body: Option<Incoming>,
-    gone: Pin<Box<WaitForCancellationFutureOwned>>,
-}
-
-impl Stream for Pieces {
-    type Item = io::Result<Bytes>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let pieces = &mut *self;
-        poll_driver(&mut pieces.driver, cx);
-        let outcome = match &mut pieces.body {
-            None => return Poll::Ready(None),
-            Some(body) => poll_piece(body, cx),
-        };
-        let item = match outcome {
-            Poll::Ready(item) => item,
-            Poll::Pending if pieces.gone.as_mut().poll(cx).is_ready() => Some(Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "the peer is dead or restarted",
-            ))),
-            Poll::Pending => return Poll::Pending,
-        };
-        if !matches!(item, Some(Ok(_))) {
-            (pieces.body, pieces.driver) = (None, None);
-        }
-        Poll::Ready(item)
-    }
-}
-
-fn poll_piece(body: &mut Incoming, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
-    loop {
-        match ready!(Pin::new(&mut *body).poll_frame(cx)) {
-            None => return Poll::Ready(None),
-            Some(Err(error)) => return Poll::Ready(Some(Err(io::Error::other(error)))),
-            Some(Ok(frame)) => {
-                if let Ok(piece) = frame.into_data() {
-                    return Poll::Ready(Some(Ok(piece)));
-                }
+    pub(super) async fn next(&mut self, rest: &mut Rest) -> Result<Option<Bytes>, ExchangeError> {
+        while !rest.is_ended() {
+            let piece = rest.take(&mut self.input).map_err(lost)?;
+            if !piece.is_empty() {
+                return Ok(Some(piece));
+            }
+            if !rest.is_ended() {
+                self.read(STREAM_READ_BYTES).await?;
             }
         }
+        Ok(None)
     }
+
+    /// Whether the connection can take another request, after a response was read to its end.
+    pub(super) fn is_reusable(&self) -> bool {
+        self.is_kept && self.input.is_empty()
+    }
+
+    async fn read(&mut self, room: usize) -> Result<(), ExchangeError> {
+        self.input.reserve(room);
+        match self.stream.read_buf(&mut self.input).await {
+            Ok(1..) => Ok(()),
+            // rustls has a long text for a TLS session that was not closed, which a killed process leaves.
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(lost(error)),
+            Ok(0) | Err(_) => Err(lost(answer::Error::Cut)),
+        }
+    }
+}
+
+impl Answer {
+    pub(super) fn into_message(self, peer: &Peer) -> Result<Bytes, Error> {
+        match self.status {
+            StatusCode::OK => Ok(self.message),
+            status => Err(frame::refusal_error(peer, status, &self.message)),
+        }
+    }
+}
+
+impl ExchangeError {
+    pub(super) fn into_error(self, peer: &Peer) -> Error {
+        let peer = peer.name.clone();
+        match self {
+            Self::Unsent => Error::Refused {
+                peer,
+                why: "the connection ended before the request was written".into(),
+                is_answer: false,
+            },
+            Self::Lost(why) => Error::Interrupted { peer, why },
+            Self::TooLarge(bytes_max) => Error::Protocol {
+                peer,
+                why: format!("more than {bytes_max} bytes"),
+            },
+        }
+    }
+}
+
+fn lost(error: impl std::error::Error) -> ExchangeError {
+    ExchangeError::Lost(error.to_string())
 }

@@ -1,11 +1,11 @@
 //! The pool of idle connections per peer, and which peers are lost.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use rustls::ClientConfig;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,9 @@ use crate::peer::{Error, Fingerprint, Peer, tls};
 /// How long a connection may be idle: shorter than the idle timeout of common firewalls.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Boxed, since a connection is large and is moved several times for each call.
+type Connections = Vec<Box<Connection>>;
+
 /// The connections to one incarnation of a peer.
 #[derive(Debug)]
 pub(super) struct PeerConnections {
@@ -26,9 +29,9 @@ pub(super) struct PeerConnections {
     tls: Arc<ClientConfig>,
     idle_max: usize,
     connect_timeout: Duration,
-    idle: Mutex<Vec<Connection>>,
+    idle: Mutex<Connections>,
     /// The idle connection for probes.
-    probe: Mutex<Option<Connection>>,
+    probe: Mutex<Option<Box<Connection>>>,
     /// Cancelled when this incarnation of the peer is dead, removed or replaced.
     pub(super) gone: CancellationToken,
     /// The peer's heartbeats are missing, so it is being probed.
@@ -52,23 +55,23 @@ impl PeerConnections {
     }
 
     /// Takes the most recently used idle connection: it is the most likely to be open, and the others can expire.
-    pub(super) fn take(&self) -> Option<Connection> {
+    pub(super) fn take(&self) -> Option<Box<Connection>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.pop()
             .filter(|connection| connection.idle_since.elapsed() < IDLE_TIMEOUT)
     }
 
-    /// Returns a connection to the pool.
-    pub(super) fn put(&self, mut connection: Connection) {
+    /// Returns a connection to the pool, if it takes another request.
+    pub(super) fn put(&self, mut connection: Box<Connection>) {
         connection.idle_since = Instant::now();
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle.len() < self.idle_max && !self.gone.is_cancelled() {
+        if connection.is_reusable() && idle.len() < self.idle_max && !self.gone.is_cancelled() {
             idle.push(connection);
         }
     }
 
     /// Opens another connection.
-    pub(super) async fn open(&self) -> Result<Connection, Error> {
+    pub(super) async fn open(&self) -> Result<Box<Connection>, Error> {
         let address = self.peer.address;
         let refused = |why: String| Error::Refused {
             peer: self.peer.name.clone(),
@@ -91,7 +94,7 @@ impl PeerConnections {
     }
 
     /// Takes the idle connection for probes.
-    pub(super) fn take_probe(&self) -> Option<Connection> {
+    pub(super) fn take_probe(&self) -> Option<Box<Connection>> {
         self.probe
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -99,8 +102,8 @@ impl PeerConnections {
     }
 
     /// Keeps a connection for probes.
-    pub(super) fn put_probe(&self, connection: Connection) {
-        if !self.gone.is_cancelled() {
+    pub(super) fn put_probe(&self, connection: Box<Connection>) {
+        if connection.is_reusable() && !self.gone.is_cancelled() {
             *self.probe.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection);
         }
     }

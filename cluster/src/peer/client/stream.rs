@@ -1,36 +1,62 @@
 //! The body of a streamed response.
 
+use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream;
-use hyper::body::Incoming;
-use protocol::invocation::BodyStream;
+use futures_util::stream::{self, BoxStream};
+use http1::{Rest, Timer};
+use protocol::invocation::{Body, BodyStream};
 use protocol::peer::ReplyHead;
 use protocol::{Deadline, Failure};
 use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::pool::PeerConnections;
-use super::{Error, until_peer_gone, with_sources};
+use super::{Error, until_peer_gone};
 use crate::peer::frame;
 
 /// A response whose head was read. Dropping it before its end closes the connection, which cancels the run at the peer.
 pub(super) struct Streaming {
     pub(super) connections: Arc<PeerConnections>,
-    pub(super) connection: Connection,
-    pub(super) body: Incoming,
+    pub(super) connection: Box<Connection>,
+    pub(super) body: Box<Rest>,
     /// When the caller stops waiting.
     pub(super) deadline: Instant,
+    pub(super) timer: Timer,
 }
 
 impl Streaming {
-    /// Returns the body; `first` is the part that arrived with the head.
+    /// Streams the body without a deadline. The stream ends with an error when the peer is lost.
+    pub(super) fn into_pieces(self) -> BoxStream<'static, io::Result<Bytes>> {
+        Box::pin(stream::try_unfold(self, |mut streaming| async move {
+            let next = streaming.connection.next(&mut streaming.body);
+            match streaming.connections.gone.run_until_cancelled(next).await {
+                Some(Ok(piece)) => Ok(piece.map(|piece| (piece, streaming))),
+                Some(Err(error)) => Err(io::Error::other(
+                    error.into_error(&streaming.connections.peer),
+                )),
+                None => Err(io::Error::new(
+                    io::ErrorKind::ConnectionAborted,
+                    "the peer is dead or restarted",
+                )),
+            }
+        }))
+    }
+
+    /// Reads the head of the reply to an invocation, and returns it with its body.
     ///
     /// # Errors
-    /// When the head does not announce a streamed body.
-    pub(super) fn into_body(self, head: &ReplyHead, first: Bytes) -> Result<BodyStream, Error> {
+    /// When the head does not arrive, or does not announce a streamed body.
+    pub(super) async fn into_reply(mut self) -> Result<(ReplyHead, Body), Error> {
+        let peer = &self.connections.peer;
+        let start = Box::pin(self.connection.read_start(&mut self.body));
+        let start =
+            until_peer_gone(&self.connections, &mut self.timer, self.deadline, start).await?;
+        let (head, first) =
+            frame::read_reply(peer, start.map_err(|error| error.into_error(peer))?)?;
         let Some(stream) = head.stream else {
             return Err(self.protocol("the response has neither a length nor a stream head"));
         };
@@ -45,43 +71,29 @@ impl Streaming {
             match streaming.next().await? {
                 Some(piece) => Ok(Some((piece, (streaming, Bytes::new())))),
                 None => {
-                    streaming.finish().await;
+                    streaming.connections.put(streaming.connection);
                     Ok(None)
                 }
             }
         });
-        Ok(BodyStream::new(stream.length, deadline, pieces))
+        let body = BodyStream::new(stream.length, deadline, pieces);
+        Ok((head, Body::Stream(body)))
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
-        loop {
-            let next = self.connection.next(&mut self.body);
-            let frame = match until_peer_gone(&self.connections, self.deadline, next).await {
-                Ok(Some(Ok(frame))) => frame,
-                Ok(Some(Err(error))) => return Err(self.lost(with_sources(&error))),
-                Ok(None) => return Err(self.lost("the response ended without its trailer")),
-                Err(error) => return Err(self.failure(&error)),
-            };
-            match frame.into_data() {
-                Ok(piece) if piece.is_empty() => {}
-                Ok(piece) => return Ok(Some(piece)),
-                Err(frame) => {
-                    let trailers = frame.into_trailers().unwrap_or_default();
-                    return match frame::read_end(&trailers) {
-                        Some(Ok(())) => Ok(None),
-                        Some(Err(failure)) => Err(failure.at_node(&self.connections.peer.name)),
-                        None => Err(self.failure(&self.protocol("the trailer is invalid"))),
-                    };
-                }
-            }
-        }
-    }
-
-    /// Returns the connection to the pool after the end of the response.
-    async fn finish(mut self) {
-        drop(self.body);
-        if self.connection.is_reusable().await {
-            self.connections.put(self.connection);
+        let peer = &self.connections.peer;
+        let next = {
+            let next = pin!(self.connection.next(&mut self.body));
+            until_peer_gone(&self.connections, &mut self.timer, self.deadline, next).await
+        };
+        match next.and_then(|next| next.map_err(|error| error.into_error(peer))) {
+            Ok(Some(piece)) => Ok(Some(piece)),
+            Ok(None) => match frame::read_end(&self.body) {
+                Some(Ok(())) => Ok(None),
+                Some(Err(failure)) => Err(failure.at_node(&peer.name)),
+                None => Err(self.lost("the response ended without a valid trailer")),
+            },
+            Err(error) => Err(self.failure(&error)),
         }
     }
 

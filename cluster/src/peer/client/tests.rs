@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::stream as streams;
 use protocol::invocation::{BodyStream, Call, StartKind};
 use protocol::peer::{ReplyOutcome, StreamHead};

@@ -29,10 +29,8 @@ fn paths_name_version_and_operation() {
 #[test]
 fn our_requests_are_read_by_our_server() {
     for operation in Operation::ALL {
-        assert_eq!(
-            Operation::of(&request(operation, Message::empty())),
-            Ok(operation)
-        );
+        let (method, uri) = operation.line().split_once(' ').unwrap();
+        check_operation(method, uri, Ok(operation));
     }
 }
 

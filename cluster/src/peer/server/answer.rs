@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use http::{Request, Response};
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
+use http1::server::Incoming;
 use protocol::invocation::{Body as ReplyBody, BodyStream};
 use protocol::peer::InvokeHead;
 

@@ -1,14 +1,12 @@
 //! One connection of a peer.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use futures_util::future::{Either, select};
+use http1::WhenWoken;
+use http1::server::{Activity, Options};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
@@ -23,6 +21,13 @@ use crate::peer::frame::Refusal;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the refusal of a non-member may take.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A caller cancels its call by closing the connection.
+const OPTIONS: Options = Options {
+    head_bytes_max: 64 * 1024,
+    allows_half_close: false,
+    sends_date: false,
+};
 
 pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     let admitted = tokio::select! {
@@ -63,40 +68,27 @@ async fn admit(
 }
 
 async fn serve_member(stream: TlsStream<TcpStream>, shared: Arc<Shared>, gone: CancellationToken) {
-    let finishing = shared.finishing.clone();
-    let service = service_fn(move |request| {
-        let shared = Arc::clone(&shared);
-        async move { Ok::<_, Infallible>(answer(&shared, request).await) }
-    });
-    let mut builder = http1::Builder::new();
-    builder.auto_date_header(false);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    tokio::select! {
-        biased;
-        ended = connection.as_mut() => return log_end(ended),
-        () = gone.cancelled() => return,
-        () = finishing.cancelled() => connection.as_mut().graceful_shutdown(),
-    }
-    tokio::select! {
-        biased;
-        ended = connection => log_end(ended),
-        () = gone.cancelled() => {}
+    let activity = Activity::default();
+    let handler = |request| answer(&shared, request);
+    let serving = pin!(http1::server::serve(stream, OPTIONS, &activity, handler));
+    let closed = pin!(gone.run_until_cancelled(async {
+        shared.finishing.cancelled().await;
+        if activity.close_after_request() {
+            std::future::pending::<()>().await;
+        }
+    }));
+    if let Either::Left((ended, _)) = select(serving, WhenWoken::new(closed)).await {
+        log_end(ended);
     }
 }
 
 /// Tells the caller that it is no member. Gossip may not have reported it yet, so it must learn that nothing ran.
 async fn refuse_non_member(stream: TlsStream<TcpStream>) {
-    let service = service_fn(|_: http::Request<Incoming>| async {
-        Ok::<_, Infallible>(Refusal::NotMember.response())
-    });
-    log_end(
-        http1::Builder::new()
-            .serve_connection(TokioIo::new(stream), service)
-            .await,
-    );
+    let handler = |_| async { Refusal::NotMember.response() };
+    log_end(http1::server::serve(stream, OPTIONS, &Activity::default(), handler).await);
 }
 
-fn log_end(ended: hyper::Result<()>) {
+fn log_end(ended: std::io::Result<()>) {
     if let Err(error) = ended {
         tracing::debug!(%error, "peer connection failed");
     }

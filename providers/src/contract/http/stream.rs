@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
+use http1::{Bounds, Connection, Rest};
 use protocol::invocation::BodyStream;
 use protocol::{Deadline, Failure};
 use tokio::time::Instant;
 
-use super::{Bounds, Shared};
+use super::Shared;
 use crate::Error;
 use crate::contract::headers::timeout_error;
-use crate::http1::{Connection, Rest};
 use crate::output::OwnedRun;
 
 /// A streamed answer. Dropping it before its end closes its connection.
 pub(super) struct Streaming {
     pub(super) shared: Arc<Shared>,
-    pub(super) connection: Connection,
-    pub(super) rest: Rest,
+    pub(super) connection: Box<Connection>,
+    pub(super) rest: Box<Rest>,
     /// Whether the connection takes another request after the end, and for how long.
     pub(super) is_reusable: bool,
     pub(super) kept_for: Option<Duration>,
@@ -44,15 +44,15 @@ impl Streaming {
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let Bounds { until, limit } = self.bounds;
+        let until = self.bounds.until;
         let idle_timeout = self.shared.limits.stream_idle_timeout;
         let idle_until = Instant::now() + idle_timeout;
         let piece = self.connection.next(&mut self.rest);
         match tokio::time::timeout_at(until.min(idle_until), piece).await {
             Ok(Ok(piece)) => Ok(piece),
-            Ok(Err(error)) => Err(self.shared.failure(error).await),
+            Ok(Err(error)) => Err(self.shared.failure(error, self.bounds).await),
             Err(_) if idle_until < until => Err(Error::Silent { idle_timeout }),
-            Err(_) => Err(timeout_error(limit)),
+            Err(_) => Err(timeout_error(self.bounds.limit())),
         }
     }
 

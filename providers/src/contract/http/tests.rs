@@ -12,6 +12,7 @@ use protocol::invocation::TraceContext;
 use protocol::{Deadline, Effect, Hop, InvocationId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::*;
@@ -176,7 +177,7 @@ async fn no_more_connections_are_kept_than_slots() {
         (0..8).map(|_| async { instance.invoke(&function, &invocation("x")).await.unwrap() });
     futures_util::future::join_all(calls).await;
     assert_eq!(connections.load(Ordering::Relaxed), 8);
-    assert_eq!(instance.shared.pool.len(), 2);
+    assert_eq!(instance.shared.pool.idle_count(), 2);
 }
 
 #[tokio::test]
@@ -301,7 +302,7 @@ async fn a_dropped_call_closes_its_connection() {
             .is_err()
     );
     wait_until_closed(&closed).await;
-    assert_eq!(instance.shared.pool.len(), 0);
+    assert_eq!(instance.shared.pool.idle_count(), 0);
 }
 
 #[tokio::test]
@@ -397,7 +398,7 @@ async fn answer_before_the_end_of_the_payload_is_returned_and_closes_the_connect
     let instance = instance(address);
     let reply = instance.invoke(&function(5_000), &large()).await.unwrap();
     assert_eq!(reply.body.expect_whole(), "0002000");
-    assert_eq!(instance.shared.pool.len(), 0);
+    assert_eq!(instance.shared.pool.idle_count(), 0);
 }
 
 async fn wait_until_closed(count: &AtomicUsize) {

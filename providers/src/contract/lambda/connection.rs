@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use http1::answer::{self, Framing};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
@@ -14,7 +15,6 @@ use tokio_util::task::TaskTracker;
 
 use super::request::{HeadReader, Path, Request};
 use super::shared::{Link, NextRejected, Shared};
-use crate::http1::answer::{self, Framing};
 
 mod answers;
 mod extensions;

@@ -5,10 +5,7 @@
 use std::mem::MaybeUninit;
 
 use bytes::{Buf, BytesMut};
-
-use crate::http1::answer::{
-    self, Framing, HEADERS_MAX, check_head_size, content_length, ends_head,
-};
+use http1::answer::{self, Framing, HEADERS_MAX, check_head_size, content_length, ends_head};
 
 /// The head of a runtime's request.
 #[derive(Debug, PartialEq, Eq)]

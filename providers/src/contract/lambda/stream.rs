@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream;
+use http1::{Rest, answer};
 use protocol::Failure;
 use protocol::invocation::{BodyStream, Deadline};
 use tokio::sync::oneshot;
@@ -15,7 +16,6 @@ use super::report::{Report, Status};
 use super::{Bounds, Instance};
 use crate::Error;
 use crate::contract::headers::timeout_error;
-use crate::http1::{Rest, answer};
 use crate::output::OwnedRun;
 
 /// A streamed body and its connection.

@@ -99,7 +99,7 @@ async fn a_connection_that_died_while_idle_costs_no_call() {
         .expect("the connection of the call is kept");
     pair.server_sees.send(Arc::default()).unwrap(); // closes it
     let from = Instant::now();
-    while idle.is_reusable().await {
+    while idle.is_open().await {
         assert!(
             from.elapsed() < BOUND,
             "the peer did not close the idle connection"
@@ -264,43 +264,26 @@ async fn an_answer_over_the_limit_is_no_answer() {
 #[tokio::test]
 async fn other_versions_paths_and_heads_are_refused() {
     let pair = Pair::new();
-    let check =
-        async |uri: &'static str, method: http::Method, body: &'static [u8], status: u16| {
-            let connections = pair.client.pool.connections_to(&pair.peer).unwrap();
-            let mut connection = open(&connections, Instant::now() + BOUND).await.unwrap();
-            let mut request = frame::raw_request(uri, Bytes::from_static(body));
-            *request.method_mut() = method;
-            let answer = exchange(&mut connection, request, SMALL_BYTES_MAX, false)
-                .await
-                .unwrap();
-            assert_eq!(answer.status.as_u16(), status, "{uri}");
-            assert!(
-                matches!(answer.into_message(&pair.peer), Err(Error::Refused { .. })),
-                "{uri}"
-            );
-        };
-    let post = http::Method::POST;
-    check("/peer/v2/invoke", post.clone(), b"", 426).await;
-    check("/peer/v1/sing", post.clone(), b"", 404).await;
-    check("/peer/v1/invoke", http::Method::GET, b"", 404).await;
-    check("/elsewhere", post.clone(), b"", 404).await;
-    check("/peer/v1/invoke", post.clone(), b"", 400).await;
-    check(
-        "/peer/v1/invoke",
-        post.clone(),
-        b"\x00\x00\x00\x04abcd",
-        400,
-    )
-    .await;
-    check(
-        "/peer/v1/invoke",
-        post.clone(),
-        b"\xff\xff\xff\xffabcd",
-        400,
-    )
-    .await;
-    check("/peer/v1/logs", post.clone(), b"\xc1", 400).await;
-    check("/peer/v1/resolve-image", post, b"", 400).await;
+    let check = async |line: &'static str, body: &'static [u8], status: u16| {
+        let connections = pair.client.pool.connections_to(&pair.peer).unwrap();
+        let mut connection = open(&connections, Instant::now() + BOUND).await.unwrap();
+        let request = frame::raw_request(line, Bytes::from_static(body));
+        let answer = connection.exchange(request, SMALL_BYTES_MAX).await.unwrap();
+        assert_eq!(answer.status.as_u16(), status, "{line}");
+        assert!(
+            matches!(answer.into_message(&pair.peer), Err(Error::Refused { .. })),
+            "{line}"
+        );
+    };
+    check("POST /peer/v2/invoke", b"", 426).await;
+    check("POST /peer/v1/sing", b"", 404).await;
+    check("GET /peer/v1/invoke", b"", 404).await;
+    check("POST /elsewhere", b"", 404).await;
+    check("POST /peer/v1/invoke", b"", 400).await;
+    check("POST /peer/v1/invoke", b"\x00\x00\x00\x04abcd", 400).await;
+    check("POST /peer/v1/invoke", b"\xff\xff\xff\xffabcd", 400).await;
+    check("POST /peer/v1/logs", b"\xc1", 400).await;
+    check("POST /peer/v1/resolve-image", b"", 400).await;
     assert_eq!(pair.scenario.started.load(Ordering::SeqCst), 0);
 }
 

@@ -56,7 +56,7 @@ impl Server {
     }
 
     fn idle(&self) -> usize {
-        self.instance.shared.pool.len()
+        self.instance.shared.pool.idle_count()
     }
 }
 

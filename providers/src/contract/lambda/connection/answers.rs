@@ -1,5 +1,6 @@
 //! Handles what a runtime posts: the answer to an invocation, its error, or a failed initialisation.
 
+use http1::{Rest, answer::Framing};
 use protocol::InvocationId;
 use tokio::sync::oneshot;
 
@@ -9,7 +10,6 @@ use crate::contract::lambda::request::Request;
 use crate::contract::lambda::shared::Answer;
 use crate::contract::lambda::state::Refused;
 use crate::contract::lambda::stream::Streaming;
-use crate::http1::{Rest, answer::Framing};
 
 /// The mode of streamed answers.
 const STREAMING: &str = "streaming";

@@ -4,11 +4,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderName, HeaderValue};
 
 use super::{Error, HEAD_BYTES_MAX};
-use crate::contract::BUFFERED_BYTES_MAX;
+
+/// Bodies of a known length up to this are buffered even if they may be streamed: they arrive soon, and buffering costs less.
+pub const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
 /// Where a body ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Framing {
+pub enum Framing {
     Length(usize),
     Chunked {
         part: Part,
@@ -21,7 +23,7 @@ pub(crate) enum Framing {
 
 /// The next part of a chunked body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub enum Part {
     Size,
     Data(usize),
     DataEnd,
@@ -31,7 +33,7 @@ pub(crate) enum Part {
 
 /// A streamed body, or what is left of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Rest {
+pub struct Rest {
     /// A length counts the bytes that are left.
     framing: Framing,
     /// The most bytes that may follow.
@@ -46,7 +48,7 @@ const COPY_BYTES_MAX: usize = 16 * 1024;
 
 impl Framing {
     /// A chunked body from its beginning.
-    pub(crate) fn chunked() -> Self {
+    pub fn chunked() -> Self {
         Self::Chunked {
             part: Part::Size,
             body: BytesMut::new(),
@@ -55,7 +57,7 @@ impl Framing {
     }
 
     /// The value of a trailer, once the body has ended; the case of the name does not matter.
-    pub(crate) fn trailer(&self, name: &str) -> Option<&str> {
+    pub fn trailer(&self, name: &str) -> Option<&str> {
         let Self::Chunked { trailers, .. } = self else {
             return None;
         };
@@ -66,7 +68,7 @@ impl Framing {
     }
 
     /// Takes the body once all of it is there.
-    pub(crate) fn take_complete_body(
+    pub fn take_complete_body(
         &mut self,
         buffer: &mut BytesMut,
         bytes_max: usize,
@@ -94,7 +96,7 @@ impl Framing {
     }
 
     /// Makes room for a body whose length is known.
-    pub(crate) fn reserve(&self, buffer: &mut BytesMut) {
+    pub fn reserve(&self, buffer: &mut BytesMut) {
         if let Self::Length(length) = self {
             buffer.reserve(length.saturating_sub(buffer.len()));
         }
@@ -102,7 +104,7 @@ impl Framing {
 }
 
 impl Rest {
-    pub(crate) fn new(framing: Framing, bytes_max: usize) -> Self {
+    pub fn new(framing: Framing, bytes_max: usize) -> Self {
         Self {
             framing,
             bytes_max,
@@ -111,7 +113,7 @@ impl Rest {
     }
 
     /// How many bytes follow, if the function announced the length.
-    pub(crate) fn length(&self) -> Option<u64> {
+    pub fn length(&self) -> Option<u64> {
         match self.framing {
             Framing::Length(left) => Some(left as u64),
             Framing::Chunked { .. } | Framing::UntilClose => None,
@@ -119,17 +121,17 @@ impl Rest {
     }
 
     /// The value of a trailer, once the body has ended.
-    pub(crate) fn trailer(&self, name: &str) -> Option<&str> {
+    pub fn trailer(&self, name: &str) -> Option<&str> {
         self.framing.trailer(name)
     }
 
     /// Whether all of it was taken.
-    pub(crate) fn is_ended(&self) -> bool {
+    pub fn is_ended(&self) -> bool {
         self.is_ended
     }
 
     /// Takes the bytes of the body that are in the buffer, which may be none.
-    pub(crate) fn take(&mut self, buffer: &mut BytesMut) -> Result<Bytes, Error> {
+    pub fn take(&mut self, buffer: &mut BytesMut) -> Result<Bytes, Error> {
         let piece = match &mut self.framing {
             Framing::Length(left) => {
                 let piece = take_body(buffer, (*left).min(buffer.len()));
@@ -153,7 +155,7 @@ impl Rest {
     }
 
     /// Ends the body when the connection is closed; an error if it is incomplete.
-    pub(in crate::http1) fn end(&mut self) -> Result<(), Error> {
+    pub fn end(&mut self) -> Result<(), Error> {
         self.is_ended |= self.framing == Framing::UntilClose;
         match self.is_ended {
             true => Ok(()),
@@ -281,7 +283,7 @@ fn chunk_size(line: &[u8]) -> Result<usize, Error> {
 fn is_field(line: &[u8]) -> bool {
     let mut parts = line.splitn(2, |byte| *byte == b':');
     let name = parts.next().unwrap_or_default();
-    let value = parts.next().map(<[u8]>::trim_ascii);
+    let value = parts.next();
     HeaderName::from_bytes(name).is_ok()
         && value.is_some_and(|value| HeaderValue::from_bytes(value).is_ok())
 }

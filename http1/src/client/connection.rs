@@ -10,11 +10,12 @@ use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::TcpStream;
 use tokio::time::{Duration, Instant};
 
-use super::answer::{self, Answer, AnswerOptions, Parser, Rest};
+use crate::Timer;
+use crate::answer::{self, Answer, AnswerOptions, Parser, Rest};
 
 /// A connection. No task watches it while it is idle; [`Connection::is_open`] checks whether the other side has closed it.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     stream: TcpStream,
     /// Bytes that were read and not parsed yet.
     read: BytesMut,
@@ -26,11 +27,16 @@ pub(crate) struct Connection {
     kept_until: Option<Instant>,
     /// Until when it may be idle.
     idle_until: Option<Instant>,
+    /// How many answers in a row had a body and nothing behind it.
+    clean_answers: u32,
+    /// Until when it counts as busy.
+    busy_until: Option<Instant>,
+    pub(super) timer: Timer,
 }
 
 /// Why a request got no answer.
 #[derive(Debug)]
-pub(crate) enum Error {
+pub enum Error {
     /// No byte of it was written.
     NotSent(io::Error),
     /// The connection broke for this reason; the request may have arrived.
@@ -39,6 +45,8 @@ pub(crate) enum Error {
     Malformed(String),
     /// The answer is larger than allowed.
     TooLarge,
+    /// The time limit ended first.
+    TimedOut,
 }
 
 /// Free space in the buffer before each read.
@@ -54,8 +62,13 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 /// distinguished from one that ran.
 const KEEP_ALIVE_MARGIN: Duration = Duration::from_millis(500);
 
+/// A connection is busy for this long after a request began, once it has had that many clean answers. No server closes a
+/// connection as idle so soon, and one that closes unannounced or sends stray bytes would have done so before.
+const BUSY_FOR: Duration = Duration::from_millis(10);
+const CLEAN_ANSWERS_MIN: u32 = 32;
+
 impl Connection {
-    pub(crate) fn new(stream: TcpStream) -> Self {
+    pub fn new(stream: TcpStream) -> Self {
         // A request is one write; waiting for more of it would only delay it. A socket without the option still works.
         let _ = stream.set_nodelay(true);
         Self {
@@ -65,6 +78,9 @@ impl Connection {
             unsent: Bytes::new(),
             kept_until: None,
             idle_until: None,
+            clean_answers: 0,
+            busy_until: None,
+            timer: Timer::default(),
         }
     }
 
@@ -74,18 +90,23 @@ impl Connection {
     }
 
     /// Whether an idle connection can still take a request.
-    pub(super) fn is_open(&self) -> bool {
-        let bounds = [self.kept_until, self.idle_until];
-        if bounds
-            .into_iter()
-            .flatten()
-            .min()
-            .is_some_and(|until| Instant::now() >= until)
-        {
+    pub(super) fn is_open(&self, now: Instant) -> bool {
+        let has_passed = |until: Option<Instant>| until.is_some_and(|until| now >= until);
+        if has_passed(self.kept_until) || has_passed(self.idle_until) || !self.read.is_empty() {
             return false;
         }
         // Its end, an error and unexpected bytes all mean that it cannot be used for another request.
-        self.read.is_empty() && peek(&self.stream) == Err(Errno::EAGAIN)
+        if self.clean_answers < CLEAN_ANSWERS_MIN || has_passed(self.busy_until) {
+            return peek(&self.stream) == Err(Errno::EAGAIN);
+        }
+        // This makes a system call only if the runtime has seen an event of the socket.
+        let read = self.stream.try_read(&mut [0]);
+        read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+
+    /// Notes that a request begins.
+    pub(super) fn note_request(&mut self, now: Instant) {
+        self.busy_until = Some(now + BUSY_FOR);
     }
 
     /// Has the kernel acknowledge received bytes at once. A server that writes its answer in pieces, with Nagle's algorithm on,
@@ -135,12 +156,14 @@ impl Connection {
                 Progress::Refused => break,
             }
         }
-        let answer = self.receive(parser).await?;
+        let answer = self.receive(&mut parser).await?;
         let is_kept = answer.is_kept && sent == request_len;
         let is_reusable = is_kept && (answer.rest.is_some() || self.is_reusable(answer.kept_for));
+        self.clean_answers = self.clean_answers.saturating_add(1);
         if is_reusable && (options.is_of_head || answer::has_no_body(answer.status)) {
             // So that a body that the server must not send, but does, arrives before the next request is sent.
             self.acknowledge();
+            self.clean_answers = 0;
         }
         Ok((answer, is_reusable))
     }
@@ -149,7 +172,7 @@ impl Connection {
     ///
     /// # Cancel safety
     /// Nothing is lost when it is dropped.
-    pub(crate) async fn next(&mut self, rest: &mut Rest) -> Result<Option<Bytes>, Error> {
+    pub async fn next(&mut self, rest: &mut Rest) -> Result<Option<Bytes>, Error> {
         while !rest.is_ended() {
             let piece = rest.take(&mut self.read)?;
             if !piece.is_empty() {
@@ -195,7 +218,7 @@ impl Connection {
 
     /// Whether another request may follow an answer that was read to its end; `kept_for` is how long the other side keeps the
     /// connection open, as it announced.
-    pub(crate) fn is_reusable(&mut self, kept_for: Option<Duration>) -> bool {
+    pub fn is_reusable(&mut self, kept_for: Option<Duration>) -> bool {
         if let Some(kept_for) = kept_for {
             self.kept_until = Some(Instant::now() + kept_for.saturating_sub(KEEP_ALIVE_MARGIN));
         }
@@ -234,7 +257,7 @@ impl Connection {
         if ready.is_readable() {
             self.reserve();
             match self.stream.try_read_buf(&mut self.read) {
-                Ok(0) => return self.finish_at_close(parser),
+                Ok(0) => return Ok(Progress::Answered(parser.end(&mut self.read)?)),
                 Ok(_) => {
                     if let Some(answer) = parser.take(&mut self.read)? {
                         return Ok(Progress::Answered(answer));
@@ -256,7 +279,7 @@ impl Connection {
         }
     }
 
-    async fn receive(&mut self, mut parser: Parser) -> Result<Answer, Error> {
+    async fn receive(&mut self, parser: &mut Parser) -> Result<Answer, Error> {
         let mut is_acknowledged = false;
         loop {
             self.reserve();
@@ -276,11 +299,6 @@ impl Connection {
                 return Ok(answer);
             }
         }
-    }
-
-    fn finish_at_close(&mut self, parser: &mut Parser) -> Result<Progress, Error> {
-        let parser = std::mem::replace(parser, Parser::new(AnswerOptions::default()));
-        Ok(Progress::Answered(parser.end(&mut self.read)?))
     }
 
     /// Makes room for the next read. For a body of known length the parser has done so already.
@@ -313,7 +331,7 @@ impl From<answer::Error> for Error {
 
 /// Reads the next byte and leaves it in the socket. This asks the socket itself, since the async runtime only knows its state
 /// from the last poll.
-pub(crate) fn peek(stream: &TcpStream) -> nix::Result<usize> {
+pub fn peek(stream: &TcpStream) -> nix::Result<usize> {
     let flags = MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT;
     recv(stream.as_raw_fd(), &mut [0], flags)
 }

@@ -10,62 +10,65 @@ use protocol::invocation::is_hop_by_hop;
 
 mod body;
 
-pub(crate) use self::body::{Framing, Rest};
+pub use self::body::{BUFFERED_BYTES_MAX, Framing, Rest};
 
 /// An answer, either whole or with a body that is still to be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    pub(crate) content_type: Option<String>,
+pub struct Answer {
+    pub status: u16,
+    pub content_type: Option<String>,
     /// The other headers, if they were requested, without those for one connection only.
-    pub(crate) headers: Vec<(String, Bytes)>,
-    pub(crate) body: Bytes,
+    pub headers: Vec<(String, Bytes)>,
+    pub body: Bytes,
     /// The body, if it is streamed.
-    pub(crate) rest: Option<Rest>,
+    pub rest: Option<Box<Rest>>,
     /// Whether the other side takes another request on the connection.
-    pub(crate) is_kept: bool,
+    pub is_kept: bool,
     /// How long it keeps the connection open, as it announced.
-    pub(crate) kept_for: Option<Duration>,
+    pub kept_for: Option<Duration>,
     /// Where or when to retry, which few answers say.
-    pub(crate) retry_hints: Option<Box<RetryHints>>,
+    pub retry_hints: Option<Box<RetryHints>>,
 }
 
 /// Where or when to retry, as the headers say.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RetryHints {
+pub struct RetryHints {
     /// `location`, of a redirect.
-    pub(crate) location: Option<String>,
+    pub location: Option<String>,
     /// `retry-after`.
-    pub(crate) retry_after: Option<String>,
+    pub retry_after: Option<String>,
 }
 
 /// Why the bytes are not a complete answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Error {
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
     /// It is not HTTP, or not readable for a client of HTTP/1.1.
+    #[error("{0}")]
     Malformed(String),
     /// Its body is longer than allowed.
+    #[error("the body is too large")]
     TooLarge,
     /// The bytes ended before the answer did.
+    #[error("connection closed early")]
     Cut,
 }
 
 /// How to read an answer.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct AnswerOptions {
+pub struct AnswerOptions {
     /// The most bytes of a buffered body.
-    pub(crate) body_bytes_max: usize,
+    pub body_bytes_max: usize,
     /// The most bytes of a body that may be streamed; `None` if it must be buffered.
-    pub(crate) stream_bytes_max: Option<usize>,
+    pub stream_bytes_max: Option<usize>,
     /// Whether to return its other headers.
-    pub(crate) has_headers: bool,
+    pub has_headers: bool,
     /// Whether it is the answer to `HEAD`, which has the head of a body and no body.
-    pub(crate) is_of_head: bool,
+    pub is_of_head: bool,
 }
 
 impl AnswerOptions {
     /// The most bytes of the body, streamed or buffered.
-    pub(crate) fn bytes_max(&self) -> usize {
+    pub fn bytes_max(&self) -> usize {
         self.stream_bytes_max.unwrap_or(self.body_bytes_max)
     }
 }
@@ -90,18 +93,19 @@ enum State {
 
 /// The relevant parts of a head.
 #[derive(Debug)]
-struct Head {
-    status: u16,
+pub struct Head {
+    pub status: u16,
     content_type: Option<String>,
     headers: Vec<(String, Bytes)>,
-    is_kept: bool,
+    /// Whether the other side takes another request on the connection.
+    pub is_kept: bool,
     kept_for: Option<Duration>,
     retry_hints: Option<Box<RetryHints>>,
 }
 
 /// The largest head, and the most bytes of trailers.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-pub(crate) const HEADERS_MAX: usize = 100;
+pub const HEADERS_MAX: usize = 100;
 
 impl Parser {
     pub(super) fn new(options: AnswerOptions) -> Self {
@@ -116,7 +120,7 @@ impl Parser {
     /// is to be streamed. Bytes that are left behind a whole answer do not belong to it.
     pub(super) fn take(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, Error> {
         while let State::Head { seen } = &mut self.state {
-            match head(buffer, seen, self.options)? {
+            match take_head(buffer, seen, self.options)? {
                 None => return Ok(None),
                 // An interim answer like `100 Continue`, which the final one follows.
                 Some((head, _)) if (100..200).contains(&head.status) => {
@@ -142,13 +146,13 @@ impl Parser {
         }
         let rest = std::mem::replace(framing, Framing::UntilClose);
         Ok(Some(Answer {
-            rest: Some(Rest::new(rest, bytes_max)),
+            rest: Some(Box::new(Rest::new(rest, bytes_max))),
             ..head.answer(Bytes::new())
         }))
     }
 
     /// Ends the answer when the connection is closed; to be called when `take` had all bytes and returned no answer.
-    pub(super) fn end(mut self, buffer: &mut BytesMut) -> Result<Answer, Error> {
+    pub(super) fn end(&mut self, buffer: &mut BytesMut) -> Result<Answer, Error> {
         match &mut self.state {
             State::Body(head, Framing::UntilClose) => {
                 let body = buffer.split().freeze();
@@ -191,8 +195,8 @@ impl RetryHints {
     }
 }
 
-/// Takes a head from the buffer once all of it is there.
-fn head(
+/// Takes a head from the buffer once all of it is there. `seen` counts the bytes that were searched.
+pub fn take_head(
     buffer: &mut BytesMut,
     seen: &mut usize,
     options: AnswerOptions,
@@ -222,13 +226,13 @@ fn head(
     Ok(Some(read))
 }
 
-pub(crate) fn ends_head(bytes: &[u8]) -> bool {
+pub fn ends_head(bytes: &[u8]) -> bool {
     bytes.windows(2).any(|pair| pair == b"\n\n")
         || bytes.windows(4).any(|four| four == b"\r\n\r\n")
         || bytes.windows(3).any(|three| three == b"\n\r\n")
 }
 
-pub(crate) fn check_head_size(buffer: &BytesMut) -> Result<(), Error> {
+pub fn check_head_size(buffer: &BytesMut) -> Result<(), Error> {
     if buffer.len() > HEAD_BYTES_MAX {
         let why = format!("the head has more than {HEAD_BYTES_MAX} bytes");
         return Err(Error::Malformed(why));
@@ -319,7 +323,7 @@ fn framing(
 }
 
 /// Whether answers with this status end with their head.
-pub(crate) fn has_no_body(status: u16) -> bool {
+pub fn has_no_body(status: u16) -> bool {
     matches!(status, 204 | 304)
 }
 
@@ -349,24 +353,28 @@ fn forwarded_headers(
 }
 
 /// Parses the length in a field. All such fields must have the same one.
-pub(crate) fn content_length(value: &[u8], known: Option<usize>) -> Result<usize, Error> {
+pub fn content_length(value: &[u8], known: Option<usize>) -> Result<usize, Error> {
     let malformed = || {
         let value = String::from_utf8_lossy(value);
         Error::Malformed(format!("content-length is {value:?}"))
     };
     let mut known = known;
     for part in value.split(|byte| *byte == b',') {
-        let part = part.trim_ascii();
-        if part.is_empty() || !part.iter().all(u8::is_ascii_digit) {
-            return Err(malformed());
-        }
-        let text = std::str::from_utf8(part).map_err(|_| malformed())?;
-        let length = text.parse().map_err(|_| malformed())?;
+        let length = decimal(part.trim_ascii()).ok_or_else(malformed)?;
         if *known.get_or_insert(length) != length {
             return Err(malformed());
         }
     }
     known.ok_or_else(malformed)
+}
+
+/// Parses digits, without a sign or spaces.
+pub(crate) fn decimal(digits: &[u8]) -> Option<usize> {
+    digits.first()?;
+    digits.iter().try_fold(0_usize, |number, digit| {
+        let digit = char::from(*digit).to_digit(10)?;
+        number.checked_mul(10)?.checked_add(digit as usize)
+    })
 }
 
 /// The N of `timeout=N`.

@@ -293,7 +293,7 @@ fn read_stream(bytes: &[u8], cuts: &[usize]) -> Result<(Vec<u8>, usize), Error> 
                 continue;
             };
             body.extend_from_slice(&answer.body);
-            rest = answer.rest;
+            rest = answer.rest.map(|rest| *rest);
             if rest.is_none() {
                 return Ok((body, buffer.len() + bytes.len()));
             }

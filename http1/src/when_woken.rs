@@ -9,18 +9,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// A future that skips the polls which it did not ask for.
-pub(super) struct WhenWoken<F> {
+#[derive(Debug)]
+pub struct WhenWoken<F> {
     future: F,
     signal: Option<Arc<Signal>>,
 }
 
+#[derive(Debug)]
 struct Signal {
     is_woken: AtomicBool,
     task: Waker,
 }
 
 impl<F> WhenWoken<F> {
-    pub(super) fn new(future: F) -> Self {
+    /// Wraps a future.
+    pub fn new(future: F) -> Self {
         Self {
             future,
             signal: None,
@@ -43,7 +46,9 @@ impl<F: Future + Unpin> Future for WhenWoken<F> {
             task: context.waker().clone(),
         }));
         let waker = Waker::from(Arc::clone(signal));
-        Pin::new(&mut self.future).poll(&mut Context::from_waker(&waker))
+        // Without the budget of the task, which a client that never pauses uses up before each poll.
+        Pin::new(&mut tokio::task::unconstrained(&mut self.future))
+            .poll(&mut Context::from_waker(&waker))
     }
 }
 

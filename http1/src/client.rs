@@ -1,0 +1,7 @@
+//! The client for instances, and for webhooks without TLS. Dropping a request closes its connection.
+
+mod connection;
+mod pool;
+
+pub use self::connection::{Connection, Error, peek};
+pub use self::pool::{Bounds, Exchanged, Pool};

@@ -1,0 +1,17 @@
+//! HTTP/1 on the warm path: the server for clients and peers, and the client for instances and webhooks.
+//!
+//! A connection is driven by the one future that uses it. There is no task or channel between them, and no timer is created for a
+//! request (docs/adr/0053).
+
+pub mod answer;
+mod client;
+mod output;
+pub mod server;
+mod timer;
+mod when_woken;
+
+pub use self::answer::{Answer, AnswerOptions, Rest, RetryHints};
+pub use self::client::{Bounds, Connection, Error, Exchanged, Pool, peek};
+pub use self::output::{Output, write_content_length, write_field};
+pub use self::timer::Timer;
+pub use self::when_woken::WhenWoken;

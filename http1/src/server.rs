@@ -1,0 +1,83 @@
+//! Serves the requests of one connection, one after the other.
+//!
+//! Time limits are the caller's: [`Activity`] has that of heads, the handler that of bodies, and the stream that of writes.
+
+use std::error::Error;
+use std::future::poll_fn;
+use std::io;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body::Body;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+mod activity;
+mod connection;
+mod field_lines;
+mod half_close;
+mod incoming;
+mod request;
+mod response;
+
+pub use self::activity::Activity;
+use self::connection::Connection;
+pub use self::field_lines::FieldLines;
+pub use self::incoming::Incoming;
+use self::response::Sending;
+
+/// How a connection is served.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// The largest head of a request.
+    pub head_bytes_max: usize,
+    /// Whether a client may close its writing side and still get its answer. Otherwise that cancels its request.
+    pub allows_half_close: bool,
+    /// Whether responses get a `date` header.
+    pub sends_date: bool,
+}
+
+/// Serves requests until the connection ends. When the client disconnects, the handler's future or its body is dropped.
+///
+/// # Errors
+/// When the connection breaks or the body of a response fails. The stream is not shut down then, so that the client can tell.
+pub async fn serve<S, F, B>(
+    stream: S,
+    options: Options,
+    activity: &Activity,
+    handler: impl Fn(Request<Incoming>) -> F,
+) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    F: Future<Output = Response<B>>,
+    B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
+{
+    let mut connection = Connection::new(stream, options);
+    loop {
+        let request = poll_fn(|context| connection.poll_request(context)).await?;
+        activity.begin_request();
+        let Some(request) = request else { break };
+        let mut sending = {
+            // Boxed, so that idle connections stay small. Allocating first lets the compiler build the future in place.
+            let mut answering = Box::into_pin(Box::write(Box::new_uninit(), handler(request)));
+            poll_fn(|context| {
+                let response = connection.poll_handler(context, answering.as_mut());
+                response.map_ok(|response| {
+                    connection.end_request_body(context);
+                    connection.exchange.is_kept &= !activity.is_closing();
+                    Sending::begin(&mut connection, response)
+                })
+            })
+            .await?
+        };
+        poll_fn(|context| sending.poll(&mut connection, context)).await?;
+        if !connection.exchange.is_kept || activity.is_closing() {
+            break;
+        }
+        connection.reset_input();
+        activity.end_request();
+    }
+    Box::pin(connection.close()).await
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,72 @@
+//! Whether a connection is serving a request or waiting for one.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+/// What a connection shares with the code that decides when it ends.
+#[derive(Debug)]
+pub struct Activity {
+    wait: Mutex<Option<(Instant, bool)>>,
+    is_closing: AtomicBool,
+}
+
+impl Default for Activity {
+    /// Of a connection that was just opened.
+    fn default() -> Self {
+        Self {
+            wait: Mutex::new(Some((Instant::now(), false))),
+            is_closing: AtomicBool::new(false),
+        }
+    }
+}
+
+impl Activity {
+    /// Since when the connection waits for a complete head, and whether it had a request before. `None` while it has one.
+    pub fn idle_since(&self) -> Option<(Instant, bool)> {
+        *self.wait()
+    }
+
+    /// Ends when the first head takes longer than `first`, or a later one longer than both limits. A head that trickles in gains no
+    /// time.
+    pub async fn head_timeout(&self, first: Duration, idle: Duration) {
+        let idle = idle.max(first);
+        loop {
+            let now = Instant::now();
+            let due = match self.idle_since() {
+                Some((since, false)) => since + first,
+                Some((since, true)) => since + idle,
+                None => now + idle,
+            };
+            if due <= now {
+                return;
+            }
+            sleep_until(due).await;
+        }
+    }
+
+    /// Makes the current request the last one. Returns whether there is one; if not, the caller drops the connection. Must be called
+    /// in the task that serves it.
+    pub fn close_after_request(&self) -> bool {
+        self.is_closing.store(true, Ordering::Relaxed);
+        self.idle_since().is_none()
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn begin_request(&self) {
+        *self.wait() = None;
+    }
+
+    pub(super) fn end_request(&self) {
+        *self.wait() = Some((Instant::now(), true));
+    }
+
+    fn wait(&self) -> MutexGuard<'_, Option<(Instant, bool)>> {
+        self.wait.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

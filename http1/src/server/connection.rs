@@ -1,0 +1,271 @@
+//! The reading side of a server's connection: heads, bodies, and the client's disconnect.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http::Request;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::half_close::{Probes, Stage};
+use super::incoming::{Sender, broken};
+use super::request::{Exchange, take_head};
+use super::{Incoming, Options, response};
+use crate::Output;
+use crate::answer::{Framing, Rest};
+
+/// The buffer of an idle connection.
+const INPUT_BYTES: usize = 2 * 1024;
+/// Room for one read of a body.
+const BODY_READ_BYTES_MAX: usize = 128 * 1024;
+const CHUNKED_READ_BYTES: usize = 32 * 1024;
+
+/// How long the unread rest of a request is discarded before the connection is closed. Closing with unread bytes resets the
+/// connection, and the client may not see its response.
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) struct Connection<S> {
+    stream: S,
+    pub(super) options: Options,
+    pub(super) exchange: Exchange,
+    pub(super) output: Output,
+    input: BytesMut,
+    /// Whether the input buffer has grown beyond [`INPUT_BYTES`].
+    is_grown: bool,
+    /// Bytes of the input that do not contain the end of a head.
+    seen: usize,
+    /// The part of the request's body that was not read yet.
+    body: Option<Box<(Rest, Sender)>>,
+    /// Whether a request was not read to its end.
+    must_linger: bool,
+    /// Set once the client has closed its writing side.
+    probes: Option<Box<Probes>>,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    pub(super) fn new(stream: S, options: Options) -> Self {
+        Self {
+            stream,
+            options,
+            exchange: Exchange::default(),
+            output: Output::default(),
+            input: BytesMut::with_capacity(INPUT_BYTES),
+            is_grown: false,
+            seen: 0,
+            body: None,
+            must_linger: false,
+            probes: None,
+        }
+    }
+
+    /// Reads the next request; `None` if the client has closed, or its request is refused.
+    pub(super) fn poll_request(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<Option<Request<Incoming>>>> {
+        loop {
+            if self.input.len() > self.seen {
+                let bytes_max = self.options.head_bytes_max;
+                match take_head(
+                    &mut self.input,
+                    &mut self.seen,
+                    bytes_max,
+                    &mut self.exchange,
+                ) {
+                    Ok(Some(mut request)) => {
+                        *request.body_mut() = self.begin_body(context);
+                        return Poll::Ready(Ok(Some(request)));
+                    }
+                    Ok(None) => self.grow_input(INPUT_BYTES),
+                    Err(status) => {
+                        response::write_refusal(self.output.buffer(), status);
+                        self.abandon_request();
+                        return Poll::Ready(Ok(None));
+                    }
+                }
+            }
+            if ready!(self.poll_read(context))? == 0 {
+                return Poll::Ready(Ok(None));
+            }
+        }
+    }
+
+    fn begin_body(&mut self, context: &Context<'_>) -> Incoming {
+        let framing = match self.exchange.length {
+            Some(length) if length <= self.input.len() => {
+                return self.input.split_to(length).freeze().into();
+            }
+            Some(length) => Framing::Length(length),
+            None => Framing::chunked(),
+        };
+        // The handler limits the size.
+        let rest = Rest::new(framing, usize::MAX);
+        let (sender, body) = Sender::new(rest.length(), context.waker());
+        self.body = Some(Box::new((rest, sender)));
+        body
+    }
+
+    /// Polls the handler, and reads as much of the request's body as it asks for.
+    pub(super) fn poll_handler<F: Future>(
+        &mut self,
+        context: &mut Context<'_>,
+        mut handler: Pin<&mut F>,
+    ) -> Poll<io::Result<F::Output>> {
+        loop {
+            if let Poll::Ready(response) = handler.as_mut().poll(context) {
+                return Poll::Ready(Ok(response));
+            }
+            let Some(mut body) = self.body.take_if(|body| body.1.is_wanted()) else {
+                return self.poll_disconnect(context, Stage::Unanswered).map(Err);
+            };
+            let (rest, sender) = &mut *body;
+            if std::mem::take(&mut self.exchange.expects_continue) {
+                self.begin_head()
+                    .extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
+            }
+            let Poll::Ready(piece) = self.poll_piece(context, rest) else {
+                self.body = Some(body);
+                return Poll::Pending;
+            };
+            let is_last = piece.is_err() || rest.is_ended();
+            if piece.is_err() {
+                self.abandon_request();
+            }
+            sender.send(piece, is_last);
+            self.body = (!is_last).then_some(body);
+        }
+    }
+
+    /// Reads the next piece of a body. Only the last one may be empty.
+    fn poll_piece(
+        &mut self,
+        context: &mut Context<'_>,
+        rest: &mut Rest,
+    ) -> Poll<io::Result<Bytes>> {
+        ready!(self.poll_send(context))?;
+        loop {
+            let piece = rest.take(&mut self.input).map_err(broken)?;
+            if !piece.is_empty() || rest.is_ended() {
+                return Poll::Ready(Ok(piece));
+            }
+            let length = rest
+                .length()
+                .and_then(|length| usize::try_from(length).ok());
+            // A read that leaves room tells the runtime that the socket is empty, which saves a system call.
+            self.grow_input(
+                length
+                    .unwrap_or(CHUNKED_READ_BYTES)
+                    .min(BODY_READ_BYTES_MAX)
+                    + 1,
+            );
+            if ready!(self.poll_read(context))? == 0 {
+                return Poll::Ready(Err(broken("the connection closed before its end")));
+            }
+        }
+    }
+
+    /// Discards what the handler left of the body. Unless that is little and has arrived, the connection ends with the response.
+    pub(super) fn end_request_body(&mut self, context: &mut Context<'_>) {
+        let Some(mut body) = self.body.take() else {
+            return;
+        };
+        let rest = &mut body.0;
+        // One piece from the buffer, and one from the socket.
+        for _ in 0..2 {
+            match self.poll_piece(context, rest) {
+                Poll::Ready(Ok(_)) if rest.is_ended() => return,
+                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(Err(_)) | Poll::Pending => break,
+            }
+        }
+        self.abandon_request();
+    }
+
+    fn abandon_request(&mut self) {
+        (self.exchange.is_kept, self.must_linger) = (false, true);
+    }
+
+    /// Sends what is buffered, then waits until the client has disconnected. One that has sent more is not watched.
+    pub(super) fn poll_disconnect(
+        &mut self,
+        context: &mut Context<'_>,
+        stage: Stage,
+    ) -> Poll<io::Error> {
+        if let Err(error) = ready!(self.poll_send(context)) {
+            return Poll::Ready(error);
+        }
+        if self.input.is_empty()
+            && let Err(error) = ready!(self.poll_read(context))
+        {
+            return Poll::Ready(error);
+        }
+        match &mut self.probes {
+            None => Poll::Pending,
+            Some(probes) if self.options.allows_half_close => {
+                probes.poll(&mut self.stream, context, stage)
+            }
+            Some(_) => Poll::Ready(io::ErrorKind::UnexpectedEof.into()),
+        }
+    }
+
+    /// The buffer for the head of a response, whose first bytes may have been sent as probes.
+    pub(super) fn begin_head(&mut self) -> &mut Vec<u8> {
+        if let Some(probes) = &mut self.probes {
+            self.output.skip(probes.restart());
+        }
+        self.output.buffer()
+    }
+
+    /// Sends what is buffered.
+    pub(super) fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.output.is_empty() {
+            return Poll::Ready(Ok(()));
+        }
+        if let Some(probes) = &mut self.probes {
+            probes.restart();
+        }
+        self.output.poll_send(&mut self.stream, context)
+    }
+
+    /// Prepares the buffer for the next request.
+    pub(super) fn reset_input(&mut self) {
+        if self.input.is_empty()
+            && (std::mem::take(&mut self.is_grown) || !self.input.try_reclaim(INPUT_BYTES))
+        {
+            self.input = BytesMut::with_capacity(INPUT_BYTES);
+        }
+    }
+
+    pub(super) async fn close(&mut self) -> io::Result<()> {
+        poll_fn(|context| self.poll_send(context)).await?;
+        self.stream.shutdown().await?;
+        if self.must_linger || !self.input.is_empty() {
+            let mut sink = tokio::io::sink();
+            let discarding = tokio::io::copy(&mut self.stream, &mut sink);
+            // The response is sent, however this ends.
+            let _ = tokio::time::timeout(LINGER_TIMEOUT, discarding).await;
+        }
+        Ok(())
+    }
+
+    fn grow_input(&mut self, room: usize) {
+        if !self.input.try_reclaim(room) {
+            self.input.reserve(room);
+            self.is_grown = true;
+        }
+    }
+
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.probes.is_some() {
+            return Poll::Ready(Ok(0));
+        }
+        let count = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(context))?;
+        if count == 0 {
+            self.probes = Some(Box::default());
+        }
+        Poll::Ready(Ok(count))
+    }
+}

@@ -194,7 +194,7 @@ impl Connection {
             } else {
                 // The rest of a head that has begun must arrive in time.
                 let within = self.shared.lambda.request_timeout;
-                let filled = tokio::time::timeout(within, self.fill()).await;
+                let filled = tokio::time::timeout(within, self.fill_rest()).await;
                 filled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             };
             match filled {
@@ -227,7 +227,7 @@ impl Connection {
                         return Err(BodyError::Broken);
                     }
                 }
-                match self.fill().await {
+                match self.fill_rest().await {
                     Ok(count) if count > 0 => {}
                     Ok(_) | Err(_) => return Err(BodyError::Broken),
                 }
@@ -244,6 +244,14 @@ impl Connection {
             self.read.reserve(READ_BYTES);
         }
         self.reader.read_buf(&mut self.read).await
+    }
+
+    /// Reads more of a request that has begun. A runtime that uses Nagle's algorithm sends it only when the beginning is
+    /// acknowledged, which the kernel would delay by 40 ms.
+    pub(super) async fn fill_rest(&mut self) -> io::Result<usize> {
+        // Without the option the rest only arrives later.
+        let _ = self.reader.as_ref().set_quickack(true);
+        self.fill().await
     }
 
     /// Refuses a request, and reads its body, so that the connection can be reused.

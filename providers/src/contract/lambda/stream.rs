@@ -79,7 +79,7 @@ impl Streaming {
             if self.rest.is_ended() {
                 break;
             }
-            match self.connection.fill().await {
+            match self.connection.fill_rest().await {
                 Ok(count) if count > 0 => {}
                 Ok(_) => return Err(Broken::Cut("it closed before the answer was whole".into())),
                 Err(error) => return Err(Broken::Cut(error.to_string())),

@@ -387,3 +387,29 @@ async fn dropped_stream_closes_its_connection() {
     drop(ended(call).await.unwrap());
     assert_eq!(runtime.read_answer().await.status, 0);
 }
+
+#[tokio::test]
+async fn answer_in_pieces_waits_for_no_delayed_acknowledgement() {
+    let (scene, mut runtime) = Scene::one().await;
+    let mut times = Vec::new();
+    for round in 0..40 {
+        let call = scene.invoke(&format!("call{round}"), None);
+        runtime.given().await;
+        let began = Instant::now();
+        let line = format!("POST /2018-06-01/runtime/invocation/call{round}/response HTTP/1.1\r\n");
+        for piece in [&line, "content-length: 2\r\n\r\n", "{}"] {
+            runtime.0.write_all(piece.as_bytes()).await.unwrap();
+        }
+        ended(call).await.unwrap();
+        times.push(began.elapsed());
+        assert_eq!(runtime.read_answer().await.status, 202);
+        runtime.request_next().await;
+    }
+    // Linux delays none of the first acknowledgements, and each later one by 40 ms.
+    assert!(
+        times[20..]
+            .iter()
+            .any(|time| *time < Duration::from_millis(35)),
+        "{times:?}"
+    );
+}

@@ -91,8 +91,10 @@ async fn progress_bar_is_shown_only_on_terminal() {
         "/dev/null",
     ]);
     for (name, value) in program.get_envs() {
-        assert!(value.is_none(), "settings of the tests are only removed");
-        watched.env_remove(name);
+        match value {
+            Some(value) => watched.env(name, value),
+            None => watched.env_remove(name),
+        };
     }
     let watched = output(watched).await;
     let shown = text(&watched.stdout);

@@ -35,7 +35,9 @@ build=(cargo build --release --workspace --target "$triple" --bin hearth)
   scripts/with-engine.sh env HEARTH_BIN="$programs/hearth" LLVM_PROFILE_FILE="$work/profiles/%m.profraw" \
     "$programs/bench" --only "$rows" --rounds 3 --seconds 0.3 >"$work/training.log"
   "$profdata" merge --failure-mode=all --output "$work/hearth.profdata" "$work/profiles"
-  RUSTFLAGS="$static -C profile-use=$work/hearth.profdata" "${build[@]}" --target-dir "$work/final"
+  # Functions that inline code of the crates which scripts/pgo-rustc.sh skips match no profile, as expected.
+  RUSTFLAGS="$static -C profile-use=$work/hearth.profdata -C llvm-args=-no-pgo-warn-mismatch" \
+    "${build[@]}" --target-dir "$work/final"
 } >&2
 
 install "$work/final/$triple/release/hearth" "$work/hearth"

@@ -12,7 +12,7 @@ use chitchat::{
 use config::Keyring;
 use config::settings::ClusterSettings;
 use protocol::{Generation, NodeId};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -25,10 +25,12 @@ mod keys;
 #[cfg(any(test, feature = "test-util"))]
 pub mod scripted;
 mod sealed;
+mod seeds;
 
 use gossip::Gossip;
 use keys::Bounds;
 use sealed::SealedTransport;
+use seeds::Seeds;
 
 #[cfg(test)]
 mod tests;
@@ -37,6 +39,9 @@ mod tests;
 const HEARTBEATS_MAX: usize = 1000;
 /// The failure detector ignores longer gaps between heartbeats: the peer or this node was paused.
 const HEARTBEAT_GAP_MAX: Duration = Duration::from_secs(3);
+
+/// The most addresses of seeds that wait to be contacted.
+const CONTACTS_MAX: usize = 64;
 
 /// The other nodes as gossip reports them: one entry per node, of its highest generation. This node is not included.
 pub type Members = BTreeMap<NodeId, Arc<Member>>;
@@ -202,8 +207,19 @@ impl Membership {
             CancellationToken::new(),
             TaskTracker::new(),
         );
+        let seeds = Seeds {
+            names: settings.seeds.clone(),
+            listen: listen_address,
+            advertise,
+        };
+        let (contact, contacts) = mpsc::channel(CONTACTS_MAX);
+        if !seeds.names.is_empty() {
+            let watch = seeds.watch(members.clone(), contact);
+            tasks.spawn(stop.clone().run_until_cancelled_owned(watch));
+        }
         let gossip = Gossip {
             handle,
+            contacts,
             identity: identity.clone(),
             bounds,
             interval: settings.gossip_interval,

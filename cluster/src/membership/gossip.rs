@@ -1,13 +1,14 @@
 //! The task between chitchat and the rest of the node: gossips this node's state, and publishes the state of the others.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState};
 use config::Keyring;
 use protocol::{Generation, NodeId};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,8 @@ const FORGET_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Gossip {
     pub(super) handle: ChitchatHandle,
+    /// Addresses to gossip with at once.
+    pub(super) contacts: mpsc::Receiver<SocketAddr>,
     pub(super) identity: Identity,
     pub(super) bounds: Bounds,
     pub(super) interval: Duration,
@@ -51,6 +54,8 @@ impl Gossip {
                     self.failed.cancel();
                     return;
                 }
+                // Fails only when gossip has stopped, which the arm above reports.
+                Some(address) = self.contacts.recv() => drop(self.handle.gossip(address)),
                 Ok(()) = live.changed() => self.publish_members(&mut incarnations).await,
                 _ = forget_ticks.tick() => self.publish_members(&mut incarnations).await,
                 Ok(()) = self.keyring.changed() => self.publish_local_state().await,

@@ -25,11 +25,13 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
+mod parts;
 mod seal;
 mod sessions;
 mod window;
 
-use sessions::{DATAGRAM_BYTES_MAX, Dropped, Incoming, Sessions};
+use parts::DATAGRAM_BYTES_MAX;
+use sessions::{Dropped, Incoming, Sessions};
 
 /// How long a datagram may take between the two private sockets. The kernel delivers it at once; this expires only on a stalled
 /// machine or if chitchat cannot parse the datagram.

@@ -18,6 +18,10 @@ const HEADER_BYTES: usize = 1 + SESSION_BYTES + 8;
 const INNER_BYTES: usize = 1 + SESSION_BYTES;
 const TAG_BYTES: usize = 16;
 
+/// The first counter of a session. It tells peers that this node reads [`Kind::Part`]: earlier versions count from 0, and no other
+/// place in a datagram takes a value that they accept and ignore.
+const FIRST_COUNTER: u64 = 1 << 63;
+
 /// The bytes that sealing adds to a payload.
 pub(super) const OVERHEAD_BYTES: usize = HEADER_BYTES + INNER_BYTES + TAG_BYTES;
 
@@ -45,12 +49,14 @@ impl fmt::Debug for Session {
 pub(super) enum Kind {
     /// A gossip message.
     Whole,
-    /// The first part of a gossip message that does not fit.
+    /// The first half of a gossip message, from or to a node that knows no [`Kind::Part`].
     First,
     /// The rest of it.
     Rest,
     /// Tells the sender's session, in response to a datagram that names another one. Payload: that datagram's counter.
     Hello,
+    /// One of the numbered parts of a gossip message.
+    Part,
 }
 
 impl Kind {
@@ -60,13 +66,20 @@ impl Kind {
             Self::First => 1,
             Self::Rest => 2,
             Self::Hello => 3,
+            Self::Part => 4,
         }
     }
 
     fn from_code(code: u8) -> Option<Self> {
-        [Self::Whole, Self::First, Self::Rest, Self::Hello]
-            .into_iter()
-            .find(|kind| kind.code() == code)
+        [
+            Self::Whole,
+            Self::First,
+            Self::Rest,
+            Self::Hello,
+            Self::Part,
+        ]
+        .into_iter()
+        .find(|kind| kind.code() == code)
     }
 }
 
@@ -78,6 +91,13 @@ pub(super) struct OpenedDatagram {
     pub(super) kind: Kind,
     pub(super) to: Session,
     pub(super) payload: Vec<u8>,
+}
+
+impl OpenedDatagram {
+    /// Whether its sender reads [`Kind::Part`].
+    pub(super) fn sender_joins_parts(&self) -> bool {
+        self.counter >= FIRST_COUNTER
+    }
 }
 
 /// Why a datagram cannot be opened.
@@ -111,7 +131,7 @@ impl Seal {
             ciphers: ciphers(keys),
             aad,
             session: Session::random(),
-            counter: 0,
+            counter: FIRST_COUNTER,
         }
     }
 
@@ -128,6 +148,12 @@ impl Seal {
     /// Starts a new session.
     pub(super) fn renew(&mut self) {
         self.session = Session::random();
+        self.counter = FIRST_COUNTER;
+    }
+
+    /// Counts as a version that knows no [`Kind::Part`].
+    #[cfg(test)]
+    pub(super) fn count_from_zero(&mut self) {
         self.counter = 0;
     }
 
@@ -136,7 +162,7 @@ impl Seal {
         let counter = self.counter;
         self.counter = counter
             .checked_add(1)
-            .expect("no process sends 2^64 datagrams");
+            .expect("no process sends 2^63 datagrams");
         let mut inner = Vec::with_capacity(INNER_BYTES + payload.len() + TAG_BYTES);
         inner.push(kind.code());
         inner.extend_from_slice(&to.0);

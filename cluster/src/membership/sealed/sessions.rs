@@ -11,11 +11,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 
+use super::parts::{self, Added, DATAGRAM_BYTES_MAX, PARTS_MAX, PAYLOAD_BYTES_MAX, Reassembly};
 use super::seal::{Kind, OVERHEAD_BYTES, OpenError, OpenedDatagram, Seal, Session};
 use super::window::Window;
-
-/// The most bytes a datagram may have over IPv4.
-pub(super) const DATAGRAM_BYTES_MAX: usize = 65_507;
 
 /// Senders whose counters are remembered. When there are more, this end starts a new session instead of forgetting one of them.
 const SENDERS_MAX: usize = 1024;
@@ -24,7 +22,7 @@ const SENDERS_MAX: usize = 1024;
 const ROUTES_MAX: usize = 4096;
 
 /// Recent counters per address, by which a Hello is matched to the address that it answers for.
-const RECENT_MAX: usize = 32;
+const RECENT_MAX: usize = 32 + PARTS_MAX;
 
 /// What to do about a received datagram.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,7 +52,7 @@ pub(super) enum Dropped {
     Replay,
     /// Addressed to an earlier incarnation of this node, or to another node.
     Stale,
-    /// The second part of a message whose first part is missing.
+    /// Part of a message of which another part is missing.
     Incomplete,
     /// Sent by this process: one of the seeds is this node.
     Own,
@@ -102,12 +100,15 @@ pub(super) struct Sessions {
 struct Sender {
     window: Window,
     first: Option<(u64, Vec<u8>)>,
+    parts: Reassembly,
 }
 
 /// The state for sending to one address.
 #[derive(Debug, Default)]
 struct Route {
     session: Option<Session>,
+    /// Whether the node of that session reads [`Kind::Part`].
+    joins_parts: bool,
     /// The last message, while the session is not known; it is sent again once it is.
     held: Option<Vec<u8>>,
     recent: VecDeque<u64>,
@@ -129,7 +130,7 @@ impl Sessions {
         self.seal.set_keys(keys);
     }
 
-    /// Seals a message for an address: one datagram, or two when it does not fit into one.
+    /// Seals a message for an address: one datagram, or several when it is long.
     pub(super) fn outgoing(&mut self, address: SocketAddr, message: &[u8]) -> Vec<Vec<u8>> {
         let route = route(&mut self.routes, &mut self.uses, address);
         route.held = route.session.is_none().then(|| message.to_vec());
@@ -156,6 +157,7 @@ impl Sessions {
         let sender = self.senders.entry(opened.from).or_insert_with(|| Sender {
             window: Window::new(),
             first: None,
+            parts: Reassembly::default(),
         });
         if !sender.window.accept(opened.counter) {
             return Incoming::Dropped(Dropped::Replay, None);
@@ -166,13 +168,22 @@ impl Sessions {
             Kind::Rest => match sender.first.take() {
                 Some((counter, mut message)) if counter.checked_add(1) == Some(opened.counter) => {
                     message.extend_from_slice(&opened.payload);
-                    self.set_session(address, opened.from);
+                    self.set_session(address, &opened);
                     return Incoming::Deliver(message);
                 }
                 _ => return Incoming::Dropped(Dropped::Incomplete, None),
             },
+            Kind::Part => match sender.parts.add(opened.counter, &opened.payload) {
+                Added::Complete(message) => {
+                    self.set_session(address, &opened);
+                    return Incoming::Deliver(message);
+                }
+                Added::Pending => {}
+                Added::Incomplete => return Incoming::Dropped(Dropped::Incomplete, None),
+                Added::Malformed => return Incoming::Dropped(Dropped::Malformed, None),
+            },
             Kind::Whole => {
-                self.set_session(address, opened.from);
+                self.set_session(address, &opened);
                 return Incoming::Deliver(opened.payload);
             }
         }
@@ -211,7 +222,7 @@ impl Sessions {
         let Some(reached_at) = reached_at else {
             return Incoming::Nothing;
         };
-        self.set_session(reached_at, opened.from);
+        self.set_session(reached_at, opened);
         let route = route(&mut self.routes, &mut self.uses, reached_at);
         match route.held.take() {
             Some(message) => {
@@ -221,8 +232,10 @@ impl Sessions {
         }
     }
 
-    fn set_session(&mut self, address: SocketAddr, session: Session) {
-        route(&mut self.routes, &mut self.uses, address).session = Some(session);
+    fn set_session(&mut self, address: SocketAddr, received: &OpenedDatagram) {
+        let route = route(&mut self.routes, &mut self.uses, address);
+        route.session = Some(received.from);
+        route.joins_parts = received.sender_joins_parts();
     }
 }
 
@@ -246,14 +259,10 @@ fn route<'a>(
 
 fn seal_message(seal: &mut Seal, route: &mut Route, message: &[u8]) -> Vec<Vec<u8>> {
     let to = route.session.unwrap_or(Session::UNKNOWN);
-    let parts: &[(Kind, &[u8])] =
-        match message.split_at_checked(DATAGRAM_BYTES_MAX - OVERHEAD_BYTES) {
-            None | Some((_, [])) => &[(Kind::Whole, message)],
-            Some((first, rest)) => &[(Kind::First, first), (Kind::Rest, rest)],
-        };
+    let parts = payloads(route, message);
     let mut datagrams = Vec::with_capacity(parts.len());
     for (kind, payload) in parts {
-        let (counter, datagram) = seal.seal(*kind, to, payload);
+        let (counter, datagram) = seal.seal(kind, to, &payload);
         if route.recent.len() == RECENT_MAX {
             route.recent.pop_front();
         }
@@ -261,6 +270,27 @@ fn seal_message(seal: &mut Seal, route: &mut Route, message: &[u8]) -> Vec<Vec<u
         datagrams.push(datagram);
     }
     datagrams
+}
+
+/// Splits a message in the way that its receiver can join.
+fn payloads(route: &Route, message: &[u8]) -> Vec<(Kind, Vec<u8>)> {
+    if message.len() <= PAYLOAD_BYTES_MAX {
+        vec![(Kind::Whole, message.to_vec())]
+    } else if route.session.is_none() {
+        // Never delivered: it only asks for the Hello.
+        vec![(Kind::Whole, Vec::new())]
+    } else if route.joins_parts {
+        let parts = parts::split(message);
+        parts.map(|part| (Kind::Part, part)).collect()
+    } else if (2 * PAYLOAD_BYTES_MAX + 1..=DATAGRAM_BYTES_MAX - OVERHEAD_BYTES)
+        .contains(&message.len())
+    {
+        // An earlier version joins only two halves, so this message needs IP fragments, as those of that node do.
+        vec![(Kind::Whole, message.to_vec())]
+    } else {
+        let (first, rest) = message.split_at(message.len() / 2);
+        vec![(Kind::First, first.to_vec()), (Kind::Rest, rest.to_vec())]
+    }
 }
 
 #[cfg(test)]

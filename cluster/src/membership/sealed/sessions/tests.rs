@@ -130,23 +130,61 @@ fn a_hello_never_answers_a_hello() {
     );
 }
 
+/// Two ends that know each other; the second is of a version that joins only halves.
+fn ends_with_earlier_version() -> (Sessions, Sessions) {
+    let (mut one, mut earlier) = ends();
+    earlier.seal.count_from_zero();
+    let first = one.outgoing(address(2), b"syn");
+    assert_eq!(exchange(&mut one, &mut earlier, first).1, [b"syn"]);
+    (one, earlier)
+}
+
+fn message_of(len: usize) -> Vec<u8> {
+    (0..=250).cycle().take(len).collect()
+}
+
+const LENGTHS: [usize; 5] = [
+    PAYLOAD_BYTES_MAX,
+    PAYLOAD_BYTES_MAX + 1,
+    2 * PAYLOAD_BYTES_MAX,
+    2 * PAYLOAD_BYTES_MAX + 1,
+    DATAGRAM_BYTES_MAX,
+];
+
 #[test]
-fn a_message_too_long_for_a_datagram_arrives_whole() {
-    let (mut one, mut other) = connected_ends();
-    let message: Vec<u8> = (0..=250).cycle().take(DATAGRAM_BYTES_MAX).collect();
-    let datagrams = one.outgoing(address(2), &message);
-    assert_eq!(datagrams.len(), 2);
-    assert!(
-        datagrams
-            .iter()
-            .all(|datagram| datagram.len() <= DATAGRAM_BYTES_MAX)
-    );
-    assert_eq!(exchange(&mut one, &mut other, datagrams).1, [message]);
+fn long_message_arrives_in_datagrams_of_at_most_1200_bytes() {
+    for len in LENGTHS {
+        for (mut one, mut other) in [ends(), connected_ends()] {
+            let datagrams = one.outgoing(address(2), &message_of(len));
+            assert!(datagrams.iter().all(|datagram| datagram.len() <= 1200));
+            let delivered = exchange(&mut one, &mut other, datagrams).1;
+            assert_eq!(delivered, [message_of(len)]);
+        }
+    }
+}
+
+#[test]
+fn earlier_version_gets_only_what_it_can_join() {
+    for len in LENGTHS {
+        let (mut one, mut earlier) = ends_with_earlier_version();
+        let datagrams = one.outgoing(address(2), &message_of(len));
+        let bytes_max = if len <= 2 * PAYLOAD_BYTES_MAX {
+            1200
+        } else {
+            DATAGRAM_BYTES_MAX
+        };
+        for datagram in &datagrams {
+            assert_ne!(earlier.seal.open(datagram).unwrap().kind, Kind::Part);
+            assert!(datagram.len() <= bytes_max);
+        }
+        let delivered = exchange(&mut one, &mut earlier, datagrams).1;
+        assert_eq!(delivered, [message_of(len)]);
+    }
 }
 
 #[test]
 fn half_a_message_is_dropped() {
-    let (mut one, mut other) = connected_ends();
+    let (mut one, mut other) = ends_with_earlier_version();
     let datagrams = one.outgoing(address(2), &vec![1; DATAGRAM_BYTES_MAX]);
     let rest_only = other.incoming(address(1), &datagrams[1]);
     assert_eq!(rest_only, Incoming::Dropped(Dropped::Incomplete, None));
@@ -268,14 +306,14 @@ proptest! {
     /// Input from a node with the secret is validated too: a bug or a later version there must not crash this node.
     #[test]
     fn any_well_sealed_datagram_is_read_without_a_panic(
-        payloads in proptest::collection::vec((0_usize..4, any::<Vec<u8>>()), 1..20),
+        payloads in proptest::collection::vec((0_usize..5, any::<Vec<u8>>()), 1..20),
     ) {
         let (mut one, mut other) = connected_ends();
         for (kind, payload) in payloads {
-            let kind = [Kind::Whole, Kind::First, Kind::Rest, Kind::Hello][kind];
+            let kind = [Kind::Whole, Kind::First, Kind::Rest, Kind::Hello, Kind::Part][kind];
             let (_, datagram) = one.seal.seal(kind, other.seal.session(), &payload);
             match other.incoming(address(1), &datagram) {
-                Incoming::Deliver(message) => prop_assert!(message.ends_with(&payload)),
+                Incoming::Deliver(message) => prop_assert!(kind == Kind::Part || message.ends_with(&payload)),
                 Incoming::Send(..) | Incoming::Nothing | Incoming::Dropped(..) => {}
             }
         }

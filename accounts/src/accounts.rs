@@ -198,6 +198,15 @@ pub(crate) fn value(record: &impl Serialize) -> Result<Bytes, Error> {
     Ok(value.into())
 }
 
+/// Encodes a record that replaces an entry, with the fields of that which this version does not know.
+pub(crate) fn rewritten<T>(before: Option<&Entry>, record: &T) -> Bytes
+where
+    T: Serialize + serde::de::DeserializeOwned,
+{
+    let stored = before.map_or(&[][..], |entry| &entry.value);
+    protocol::stored::rewrite(stored, record).into()
+}
+
 /// Decodes a record from the store.
 pub(crate) fn parse<T: for<'de> serde::Deserialize<'de>>(entry: &Entry) -> Result<T, Error> {
     serde_json::from_slice(&entry.value).map_err(|error| {

@@ -9,7 +9,7 @@ use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use subtle::ConstantTimeEq;
 
-use crate::accounts::{ATTEMPTS_MAX, Tokens, parse, value};
+use crate::accounts::{ATTEMPTS_MAX, Tokens, parse, rewritten, value};
 use crate::jwt::{self, Claims};
 use crate::password::{HashPermit, is_too_long};
 use crate::records::user::{Email, UserId, UserState};
@@ -192,7 +192,7 @@ impl Accounts {
         };
         let transaction = Transaction {
             preconditions: vec![(key.clone(), Precondition::At(entry.revision))],
-            writes: vec![Write::Put(key, value(&record)?)],
+            writes: vec![Write::Put(key, rewritten(Some(&entry), &record))],
         };
         match self.commit(transaction).await? {
             true => Ok(tokens),
@@ -302,7 +302,7 @@ impl Accounts {
             };
             let transaction = Transaction {
                 preconditions: vec![(key.clone(), precondition)],
-                writes: vec![Write::Put(key.clone(), value(&record)?)],
+                writes: vec![Write::Put(key.clone(), rewritten(entry.as_ref(), &record))],
             };
             if self.commit(transaction).await? {
                 return Ok(());

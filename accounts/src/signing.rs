@@ -10,7 +10,7 @@ use config::store::{self, Listing, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
-use crate::accounts::value;
+use crate::accounts::{rewritten, value};
 use crate::records::Millis;
 use crate::records::signing::{self, Record};
 use crate::{Accounts, Error, jwt};
@@ -149,9 +149,10 @@ impl Accounts {
             transaction
                 .preconditions
                 .push((entry.key.clone(), Precondition::At(entry.revision)));
-            transaction
-                .writes
-                .push(Write::Put(entry.key.clone(), value(&retiring)?));
+            transaction.writes.push(Write::Put(
+                entry.key.clone(),
+                rewritten(Some(entry), &retiring),
+            ));
         }
         match self.inner.store.commit(transaction).await {
             Ok(_) => {

@@ -4,7 +4,7 @@ use config::store::retry::STORE_TIMEOUT;
 use config::store::{self, Precondition, Transaction, Write};
 use protocol::{Space, SpaceLimits};
 
-use crate::accounts::{ATTEMPTS_MAX, parse, value};
+use crate::accounts::{ATTEMPTS_MAX, parse, rewritten, value};
 use crate::records::space::{self, Events, SpaceSettings};
 use crate::{Accounts, Error};
 
@@ -52,9 +52,11 @@ impl Accounts {
                 None => SpaceSettings::default(),
             };
             change(&mut settings);
-            let write = match settings == SpaceSettings::default() {
-                true => Write::Delete(key.clone()),
-                false => Write::Put(key.clone(), value(&settings)?),
+            let next = rewritten(entry.as_ref(), &settings);
+            let write = if next == value(&SpaceSettings::default())? {
+                Write::Delete(key.clone())
+            } else {
+                Write::Put(key.clone(), next)
             };
             let unchanged = entry.map_or(Precondition::Absent, |entry| {
                 Precondition::At(entry.revision)

@@ -7,7 +7,7 @@ use config::settings::{Secret, SignUp};
 use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::{Space, UserLimits};
 
-use crate::accounts::{ATTEMPTS_MAX, parse, value};
+use crate::accounts::{ATTEMPTS_MAX, parse, rewritten, value};
 use crate::login::LoginSubjects;
 use crate::password::check_new_password;
 use crate::records::user::{self, Email, Record, Role, User, UserId, UserState};
@@ -289,7 +289,10 @@ impl Accounts {
             }
             change(&mut record);
             // A session or key that is created concurrently requires the user's record to be unchanged, so none is missed here.
-            let mut writes = vec![Write::Put(entry.key.clone(), value(&record)?)];
+            let mut writes = vec![Write::Put(
+                entry.key.clone(),
+                rewritten(Some(&entry), &record),
+            )];
             for prefix in deleted_prefixes {
                 let listed = self.inner.store.list(prefix).await?;
                 let listed = listed.entries.into_iter();

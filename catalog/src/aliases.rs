@@ -1,7 +1,7 @@
 //! Aliases. A change writes one record, so that no node ever sees a part of it.
 
 use config::Revision;
-use config::store::{Error as StoreError, Precondition};
+use config::store::{Entry, Error as StoreError, Precondition};
 use protocol::version::{Canary, Target};
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 
@@ -41,7 +41,7 @@ impl Catalog {
         let (space, id) = (alias.space.as_str(), alias.function_id.as_str());
         let name = alias.name.as_str();
         for attempt in 0..ATTEMPTS_MAX {
-            let (before, change) = self.alias_before(space, id, name).await?;
+            let (before, entry, change) = self.alias_before(space, id, name).await?;
             match (&before, expected) {
                 (Some(_), Expected::Absent) => {
                     let (function, name) = (id.to_owned(), alias.name.clone());
@@ -70,7 +70,7 @@ impl Catalog {
                 version,
                 function: id.to_owned(),
             };
-            if let Some(stored) = self.put_alias(next, change, unknown).await? {
+            if let Some(stored) = self.put_alias(next, entry, change, unknown).await? {
                 return Ok(Written {
                     stored,
                     is_new: before.is_none(),
@@ -94,7 +94,7 @@ impl Catalog {
         at: Option<Revision>,
     ) -> Result<Versioned<Alias>, Error> {
         for attempt in 0..ATTEMPTS_MAX {
-            let (before, change) = self.alias_before(space, id, name).await?;
+            let (before, entry, change) = self.alias_before(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             let mut next = Alias::clone(&before.record);
             let (function, name) = (id.to_owned(), next.name.clone());
@@ -106,7 +106,7 @@ impl Catalog {
                 name: name.clone(),
                 version,
             };
-            if let Some(stored) = self.put_alias(next, change, gone).await? {
+            if let Some(stored) = self.put_alias(next, entry, change, gone).await? {
                 return Ok(stored);
             }
             pause(attempt).await;
@@ -126,7 +126,7 @@ impl Catalog {
         at: Option<Revision>,
     ) -> Result<(), Error> {
         for attempt in 0..ATTEMPTS_MAX {
-            let (before, mut change) = self.alias_before(space, id, name).await?;
+            let (before, _, mut change) = self.alias_before(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             change.delete(before.record.key());
             let url = FunctionUrl::id_of(id, Some(name));
@@ -206,7 +206,7 @@ impl Catalog {
         space: &str,
         id: &str,
         name: &str,
-    ) -> Result<(Option<Versioned<Alias>>, Change), Error> {
+    ) -> Result<(Option<Versioned<Alias>>, Option<Entry>, Change), Error> {
         let key = Alias::key_of(space, &Alias::id_of(id, name));
         let (function_key, numbers_key) = (Function::key_of(space, id), guards::numbers(space, id));
         let (function, entry, numbers) = tokio::try_join!(
@@ -222,7 +222,7 @@ impl Catalog {
         change.expect(function_key, Precondition::Present);
         change.require_unchanged(key, entry.as_ref());
         change.move_numbers(numbers_key, numbers.as_ref());
-        Ok((stored, change))
+        Ok((stored, entry, change))
     }
 
     async fn check_room_for_alias(&self, space: &str, id: &str) -> Result<(), Error> {
@@ -239,6 +239,7 @@ impl Catalog {
     async fn put_alias(
         &self,
         alias: Alias,
+        before: Option<Entry>,
         mut change: Change,
         missing: impl Fn(Version) -> VersionError,
     ) -> Result<Option<Versioned<Alias>>, Error> {
@@ -247,7 +248,7 @@ impl Catalog {
             let key = PublishedVersion::key_of(space, &PublishedVersion::id_of(id, version));
             change.require(key, missing(version).into());
         }
-        change.put(alias.key(), encode(&alias));
+        change.rewrite::<Alias>(alias.key(), before.as_ref(), encode(&alias));
         let Some(revision) = self.commit(change).await? else {
             return Ok(None);
         };

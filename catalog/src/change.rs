@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use config::store::{Entry, Precondition, Transaction, Write};
+use protocol::stored::keep_unknown;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::Error;
 
@@ -36,6 +39,17 @@ impl Change {
 
     pub(crate) fn put(&mut self, key: String, value: impl Into<Bytes>) {
         self.transaction.writes.push(Write::Put(key, value.into()));
+    }
+
+    /// Stores an encoded record in place of an entry, and keeps the fields of that which this version does not know.
+    pub(crate) fn rewrite<T: Serialize + DeserializeOwned>(
+        &mut self,
+        key: String,
+        before: Option<&Entry>,
+        value: impl Into<Vec<u8>>,
+    ) {
+        let stored = before.map_or(&[][..], |entry| &entry.value);
+        self.put(key, keep_unknown::<T>(stored, value.into()));
     }
 
     pub(crate) fn delete(&mut self, key: String) {

@@ -2,7 +2,7 @@
 
 use protocol::Record;
 use protocol::package::LayerVersion;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::records::contended;
@@ -12,7 +12,7 @@ use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned, pause};
 /// The prefix of the entries with the highest number that each layer ever had, so that no number is used twice.
 pub(crate) const NUMBERS_PREFIX: &str = "layernumbers/";
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Numbers {
     last: u32,
 }
@@ -36,8 +36,9 @@ impl Catalog {
             };
             let mut change = Change::default();
             change.require_unchanged(numbers_key.clone(), numbers.as_ref());
-            change.put(
+            change.rewrite::<Numbers>(
                 numbers_key.clone(),
+                numbers.as_ref(),
                 json!({"last": layer.version}).to_string(),
             );
             change.put(layer.key(), json!(layer).to_string());

@@ -53,10 +53,9 @@ impl Progress {
             .ok()
     }
 
-    /// The record as it is stored.
-    pub fn write(&self) -> bytes::Bytes {
-        let value = serde_json::to_vec(self).expect("numbers and strings can be written as JSON");
-        value.into()
+    /// Encodes the record that replaces `stored`, which is empty for the first one.
+    pub fn write(&self, stored: &[u8]) -> bytes::Bytes {
+        protocol::stored::rewrite(stored, self).into()
     }
 }
 

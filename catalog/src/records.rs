@@ -80,7 +80,8 @@ impl Catalog {
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&previous.entry));
             record.check(Some(&previous), &mut change, self).await?;
-            change.put(key.clone(), record.encode(Some(&previous)));
+            let value = record.encode(Some(&previous));
+            change.rewrite::<R>(key.clone(), Some(&previous.entry), value);
             let before = previous.record().map(R::guards).unwrap_or_default();
             let after = record.guards();
             let removed = before.iter().filter(|guard| !after.contains(guard));

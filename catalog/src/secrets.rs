@@ -80,7 +80,7 @@ impl Catalog {
             secret.set_sealed(&data_key.seal(&key, value.expose()));
             let mut change = Change::default();
             change.require_unchanged(key.clone(), before.as_ref());
-            change.put(key.clone(), secret.encode(None));
+            change.rewrite::<SecretRecord>(key.clone(), before.as_ref(), secret.encode(None));
             if before.is_none() {
                 let limit = (self.secrets.per_space_max, "secrets.per_space_max");
                 self.require_room::<SecretRecord>(space, limit, &mut change)

@@ -18,6 +18,7 @@ mod cors;
 mod event_types;
 mod schedules;
 mod secrets;
+mod unknown_fields;
 mod versions;
 
 /// Two nodes on one store.

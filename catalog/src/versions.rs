@@ -87,11 +87,10 @@ impl Catalog {
             change.require_unchanged(key.clone(), Some(&entry));
             change.require_unchanged(numbers_key.clone(), numbers.as_ref());
             change.expect(published.key(), Precondition::Absent);
-            change.put(published.key(), encode(&published));
-            let numbers = Numbers {
-                last: next.number(),
-            };
-            change.put(numbers_key.clone(), encode(&numbers));
+            change.put(published.key(), encode_version(&published, &entry));
+            let last = next.number();
+            let value = encode(&Numbers { last });
+            change.rewrite::<Numbers>(numbers_key.clone(), numbers.as_ref(), value);
             change.touch(published.guards());
             if let Some(revision) = self.commit(change).await? {
                 let stored = Versioned::new(published, revision);
@@ -361,6 +360,14 @@ pub(crate) fn contended(id: &str) -> Error {
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("a record has string keys only")
+}
+
+/// Encodes a version with the fields of its function's entry that this node does not know.
+fn encode_version(published: &PublishedVersion, function: &Entry) -> Vec<u8> {
+    let function = protocol::stored::rewrite(&function.value, &published.function);
+    let mut version = serde_json::json!(published);
+    version["function"] = serde_json::from_slice(&function).expect("it was just encoded");
+    encode(&version)
 }
 
 fn last_number(entry: &Entry) -> Result<u32, Error> {

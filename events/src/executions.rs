@@ -94,6 +94,9 @@ struct Record {
     /// Whether it has ended, and its notifications are pending.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_untold: bool,
+    /// The record as it was read; empty for a new one.
+    #[serde(skip)]
+    stored: Bytes,
 }
 
 /// A record and the revision it was read at.
@@ -405,8 +408,7 @@ impl Filter {
 
 impl Record {
     fn write(&self) -> Bytes {
-        let json = serde_json::to_vec(self).expect("a record can be serialized");
-        json.into()
+        protocol::stored::rewrite(&self.stored, self).into()
     }
 }
 
@@ -422,7 +424,10 @@ impl LocalRuns {
 /// Parses the record in an entry of the store; one in the format of a later version is logged and skipped.
 fn parse(entry: &Entry) -> Option<Record> {
     match serde_json::from_slice(&entry.value) {
-        Ok(record) => Some(record),
+        Ok(record) => Some(Record {
+            stored: entry.value.clone(),
+            ..record
+        }),
         Err(error) => {
             tracing::warn!(key = entry.key, %error, "malformed execution record");
             None

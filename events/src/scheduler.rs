@@ -452,6 +452,7 @@ fn known(entry: &Entry) -> Option<(Key, Known)> {
     let key = entry.key.strip_prefix(PROGRESS_PREFIX)?;
     let known = Known {
         progress: Progress::read(&entry.value)?,
+        stored: entry.value.clone(),
         revision: entry.revision,
     };
     Some((key.into(), known))

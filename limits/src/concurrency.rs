@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::Revision;
 use config::store::{self, Precondition, Store};
+use protocol::stored::rewrite;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
 
@@ -168,7 +169,7 @@ impl ConcurrencyLimit {
         let peak = self.peak.swap(used, Ordering::Relaxed).max(used);
         let max = u64::from(self.max.load(Ordering::Relaxed));
         for _ in 0..TRIES_MAX {
-            let (mut shares, revision) = self.read(store).await?;
+            let (mut shares, entry) = self.read(store).await?;
             // Read after the answer, as for a bucket.
             let time = now();
             let before = shares.clone();
@@ -197,7 +198,7 @@ impl ConcurrencyLimit {
             if !needs_write(&before, &shares, &self.own_id, lost_after) {
                 shares = before;
             } else {
-                match self.write(store, revision, &shares).await {
+                match self.write(store, entry.as_ref(), &shares).await {
                     Ok(written) => {
                         self.written.fetch_max(written.0, Ordering::Relaxed);
                     }
@@ -294,9 +295,9 @@ impl ConcurrencyLimit {
         self.external_usage.as_ref().map_or(0, |count| count())
     }
 
-    async fn read(&self, store: &dyn Store) -> Result<(Shares, Option<Revision>), Error> {
+    async fn read(&self, store: &dyn Store) -> Result<(Shares, Option<store::Entry>), Error> {
         Ok(match record::read(store, &self.key).await? {
-            Some((shares, revision)) => (shares, Some(revision)),
+            Some((shares, entry)) => (shares, Some(entry)),
             None => (Shares::new(rand::random()), None),
         })
     }
@@ -305,15 +306,16 @@ impl ConcurrencyLimit {
     async fn write(
         &self,
         store: &dyn Store,
-        revision: Option<Revision>,
+        before: Option<&store::Entry>,
         shares: &Shares,
     ) -> Result<Revision, store::Error> {
+        let revision = before.map(|entry| entry.revision);
         let as_read = Some(revision.map_or(Precondition::Absent, Precondition::At));
         match (shares.nodes.is_empty(), revision) {
             (true, None) => Ok(Revision::default()),
             (true, Some(_)) => store.delete(&self.key, as_read).await,
             (false, _) => {
-                let value = serde_json::to_vec(shares).expect("numbers and names are always JSON");
+                let value = rewrite(before.map_or(&[][..], |entry| &entry.value), shares);
                 store.put(&self.key, Bytes::from(value), as_read).await
             }
         }

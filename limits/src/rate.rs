@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Revision;
 use config::store::{self, Precondition, Store};
+use protocol::stored::rewrite;
 use tokio::sync::Mutex;
 
 use crate::bucket::{Bucket, Rate, TOKEN, Timeline};
@@ -133,7 +133,7 @@ impl RateLimit {
         let demand = self.tokens.take_demand();
         let wanted = self.expected(demand, settling.settled_at, now());
         for _ in 0..TRIES_MAX {
-            let (mut bucket, revision) = self.read(store).await?;
+            let (mut bucket, entry) = self.read(store).await?;
             // Read after the answer, so that this node never takes the bucket's time for later than it is.
             let time = now();
             settling
@@ -146,7 +146,7 @@ impl RateLimit {
                 wanted.min(self.rate.capacity()),
             );
             let is_at_rest = demand == 0 && bucket.left == self.rate.capacity();
-            match self.write(store, revision, &bucket, is_at_rest).await {
+            match self.write(store, entry.as_ref(), &bucket, is_at_rest).await {
                 Ok(()) => {
                     self.has_begun.store(true, Ordering::Relaxed);
                     self.tokens.adjust(change);
@@ -199,9 +199,9 @@ impl RateLimit {
         projected.min(part.max(demand)).min(self.rate.capacity())
     }
 
-    async fn read(&self, store: &dyn Store) -> Result<(Bucket, Option<Revision>), Error> {
+    async fn read(&self, store: &dyn Store) -> Result<(Bucket, Option<store::Entry>), Error> {
         Ok(match record::read(store, &self.key).await? {
-            Some((bucket, revision)) => (bucket, Some(revision)),
+            Some((bucket, entry)) => (bucket, Some(entry)),
             None => (Bucket::full(self.rate, rand::random()), None),
         })
     }
@@ -210,10 +210,11 @@ impl RateLimit {
     async fn write(
         &self,
         store: &dyn Store,
-        revision: Option<Revision>,
+        before: Option<&store::Entry>,
         bucket: &Bucket,
         is_at_rest: bool,
     ) -> Result<(), store::Error> {
+        let revision = before.map(|entry| entry.revision);
         let as_read = Some(revision.map_or(Precondition::Absent, Precondition::At));
         if is_at_rest {
             if revision.is_some() {
@@ -221,7 +222,7 @@ impl RateLimit {
             }
             return Ok(());
         }
-        let value = serde_json::to_vec(bucket).expect("three numbers are always JSON");
+        let value = rewrite(before.map_or(&[][..], |entry| &entry.value), bucket);
         store.put(&self.key, Bytes::from(value), as_read).await?;
         Ok(())
     }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use config::{Revision, Store};
+use config::Store;
+use config::store::Entry;
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
@@ -11,14 +12,14 @@ use crate::error::Error;
 /// learn by then that this node gives its part.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Reads the record of a limit, and the revision of its last change; `None` if it has no record.
+/// Reads the record of a limit, and its entry; `None` if it has no record.
 ///
 /// # Errors
 /// When the store does not answer, or the record is not a limit's.
 pub(crate) async fn read<T: DeserializeOwned>(
     store: &dyn Store,
     key: &str,
-) -> Result<Option<(T, Revision)>, Error> {
+) -> Result<Option<(T, Entry)>, Error> {
     let Some(entry) = store.get_within(key, READ_TIMEOUT).await? else {
         return Ok(None);
     };
@@ -26,5 +27,5 @@ pub(crate) async fn read<T: DeserializeOwned>(
         key: key.to_owned(),
         source,
     })?;
-    Ok(Some((record, entry.revision)))
+    Ok(Some((record, entry)))
 }

@@ -35,7 +35,6 @@ pub enum Destination {
 
 /// A destination as it is written: exactly one of these is set.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Members {
     function: Option<FunctionId>,
     event: Option<EventType>,

@@ -25,6 +25,7 @@ pub mod schedule;
 mod schema;
 pub mod secret;
 pub mod secret_id;
+pub mod stored;
 pub mod subscription;
 pub mod text;
 pub mod time;

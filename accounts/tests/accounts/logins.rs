@@ -253,3 +253,31 @@ async fn snapshot_on_disk_is_private_and_without_passwords() {
     assert!(!text.contains("argon2") && !text.contains("refresh"));
     assert!(!text.contains(tokens.token.expose()));
 }
+
+#[tokio::test]
+async fn user_and_session_keep_fields_of_a_later_version() {
+    let store = store();
+    let node = node(&store, settings()).await;
+    let user = sign_up(&node.accounts, EMAIL).await;
+    let tokens = login(&node.accounts, EMAIL).await;
+    let read = async |prefix| {
+        let entry = store.list(prefix).await.unwrap().entries.remove(0);
+        let record: serde_json::Value = serde_json::from_slice(&entry.value).unwrap();
+        (entry, record)
+    };
+    for prefix in ["users/", "sessions/"] {
+        let (entry, mut record) = read(prefix).await;
+        record["later"] = 1.into();
+        let value = record.to_string().into();
+        store.put(&entry.key, value, None).await.unwrap();
+    }
+    let added_at = store.list("").await.unwrap().revision;
+    node.accounts.refresh(&tokens.refresh_token).await.unwrap();
+    let team = "team".parse().unwrap();
+    node.accounts.join_space(&user.id, &team).await.unwrap();
+    for prefix in ["users/", "sessions/"] {
+        let (entry, record) = read(prefix).await;
+        assert!(entry.revision > added_at, "{prefix} was not written");
+        assert_eq!(record["later"], 1, "{prefix}");
+    }
+}

@@ -268,6 +268,7 @@ impl Executions {
             is_waited_for: false,
             key: key.map(|(key, _)| key.clone()),
             is_untold: false,
+            stored: Bytes::new(),
         };
         let record_key = execution_key(new.space, id);
         let mut transaction = Transaction {

@@ -63,6 +63,7 @@ impl Executions {
             is_waited_for: true,
             key: None,
             is_untold: false,
+            stored: Bytes::new(),
         };
         record.begin(&self.node_name, unix_ms(now));
         // Registered before the record is written: a cancellation after that finds the run.

@@ -512,3 +512,24 @@ async fn only_one_node_sweeps_per_interval() {
     }
     assert_eq!(swept, 1);
 }
+
+#[tokio::test]
+async fn execution_keeps_fields_of_a_later_version() {
+    let cluster = Cluster::new(1, ExecutionsSettings::default());
+    let id = cluster.queued(0).await;
+    let key = execution_key(&cluster.space, id);
+    let read = async || -> serde_json::Value {
+        let entry = cluster.store.get(&key).await.unwrap().unwrap();
+        serde_json::from_slice(&entry.value).unwrap()
+    };
+    let mut record = read().await;
+    let claim = serde_json::from_value(record["claim"].clone()).unwrap();
+    record["later"] = 1.into();
+    let value = record.to_string().into();
+    cluster.store.put(&key, value, None).await.unwrap();
+    let run = cluster.begin(0, id, claim).await.unwrap();
+    assert!(cluster.succeed(0, &run).await);
+    let record = read().await;
+    assert_eq!(record["status"], "succeeded");
+    assert_eq!(record["later"], 1);
+}

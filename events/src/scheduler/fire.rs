@@ -212,7 +212,7 @@ impl AttemptRunner {
             ),
             (format!("{PROGRESS_PREFIX}{key}"), unchanged),
         ];
-        self.write(attempt, preconditions, progress).await
+        self.write(attempt, preconditions, before, progress).await
     }
 
     /// Ends a claim of this node, even if the schedule was edited meanwhile. If it was restarted or deleted, the claim is gone,
@@ -225,22 +225,29 @@ impl AttemptRunner {
     ) -> Result<Known, AttemptResult> {
         let key = format!("{PROGRESS_PREFIX}{}", attempt.key);
         let preconditions = vec![(key, Precondition::At(claimed.revision))];
-        self.write(attempt, preconditions, progress).await
+        self.write(attempt, preconditions, Some(claimed), progress)
+            .await
     }
 
     async fn write(
         &self,
         attempt: &Attempt,
         preconditions: Vec<(String, Precondition)>,
+        before: Option<&Known>,
         progress: Progress,
     ) -> Result<Known, AttemptResult> {
         let key = format!("{PROGRESS_PREFIX}{}", attempt.key);
+        let stored = progress.write(before.map_or(&[][..], |before| &before.stored));
         let transaction = Transaction {
             preconditions,
-            writes: vec![Write::Put(key, progress.write())],
+            writes: vec![Write::Put(key, stored.clone())],
         };
         match self.store.commit(transaction).await {
-            Ok(revision) => Ok(Known { progress, revision }),
+            Ok(revision) => Ok(Known {
+                progress,
+                stored,
+                revision,
+            }),
             Err(StoreError::Precondition { .. }) => Err(AttemptResult::Lost),
             Err(error) => {
                 self.warn_store(&error);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::router::pick::rank;
+use bytes::Bytes;
 use catalog::Registry;
 use catalog::progress::{Claim, Progress};
 use catalog::registry::RegisteredSchedule;
@@ -56,6 +57,8 @@ pub(super) struct State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) progress: Progress,
+    /// The record as the store has it.
+    pub(super) stored: Bytes,
     pub(super) revision: Revision,
 }
 

@@ -3,6 +3,7 @@
 
 use std::num::NonZeroU32;
 
+use config::Revision;
 use config::store::{Entry, Listing, MemoryStore, Transaction, Watch};
 use protocol::Effect;
 

@@ -91,9 +91,13 @@ impl Packages {
             &self.0.args.store,
             ArchiveRecord::key_for(space, archive.sha256),
         );
-        let (record, precondition) = match store.get(&key).await? {
-            Some(entry) => (decode(&entry)?, Precondition::Present),
-            None => (self.new_record(space, archive).await?, Precondition::Absent),
+        let (record, value, precondition) = match store.get(&key).await? {
+            Some(entry) => (decode(&entry)?, entry.value, Precondition::Present),
+            None => {
+                let record = self.new_record(space, archive).await?;
+                let value = record.encode();
+                (record, value, Precondition::Absent)
+            }
         };
         let being_removed = || {
             Error::Unavailable(format!(
@@ -106,7 +110,7 @@ impl Packages {
                 (key.clone(), precondition),
                 (record.tombstone().key(), Precondition::Absent),
             ],
-            writes: vec![Write::Put(key.clone(), record.encode())],
+            writes: vec![Write::Put(key.clone(), value)],
         };
         match store.commit(transaction).await {
             Ok(_) => Ok(record),

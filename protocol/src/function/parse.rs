@@ -98,7 +98,9 @@ impl Function {
         body: &[u8],
     ) -> Result<(Self, Vec<UnknownField>), Invalid> {
         let mut unknown = Vec::new();
-        let sent: Sent = read(&parse_object(body)?, "", &mut unknown)?;
+        let body = parse_object(body)?;
+        check_destination_fields(&body)?;
+        let sent: Sent = read(&body, "", &mut unknown)?;
         let type_name = match sent.type_name.as_deref() {
             None | Some("") => return Err(Invalid("provider configuration not set".into())),
             Some(name) => name,
@@ -463,6 +465,20 @@ fn parse_object(body: &[u8]) -> Result<Value, Invalid> {
         }
     }
     Ok(Value::Object(record))
+}
+
+/// Refuses unknown fields of destinations, for every type. Stored destinations may have some.
+fn check_destination_fields(body: &Value) -> Result<(), Invalid> {
+    for field in ["onSuccess", "onFailure"] {
+        let members = body["delivery"][field].as_object().into_iter().flatten();
+        let mut names = members.map(|(name, _)| name.as_str());
+        if let Some(name) = names.find(|name| !["function", "event", "url"].contains(name)) {
+            return Err(Invalid(format!(
+                "delivery.{field}.{name}: unknown field `{name}`, expected one of `function`, `event`, `url`"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Deserializes a value. Errors name the path of the invalid field; unknown fields are collected.

@@ -43,6 +43,7 @@ fn known(until_ms: u64, revision: u64) -> Known {
             claim: None,
             fired: None,
         },
+        stored: Bytes::new(),
         revision: Revision(revision),
     }
 }

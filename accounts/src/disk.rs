@@ -2,8 +2,7 @@
 //!
 //! It has no passwords and no refresh tokens, and the private halves of signing keys are sealed.
 
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -67,24 +66,7 @@ pub(crate) async fn read(data_dir: PathBuf, cluster_id: String) -> Option<Snapsh
 }
 
 fn write(data_dir: &Path, snapshot: &Snapshot) -> io::Result<()> {
-    let path = data_dir.join(FILE);
-    let new = path.with_extension("new");
-    // An existing file would keep its mode, so it is removed first.
-    match std::fs::remove_file(&new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut options = std::fs::OpenOptions::new();
-    let file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&new)?;
-    let mut file = io::BufWriter::new(file);
-    serde_json::to_writer(&mut file, snapshot)?;
-    file.flush()?;
-    file.get_ref().sync_all()?;
-    std::fs::rename(new, path)
+    files::replace(&data_dir.join(FILE), serde_json::to_vec(snapshot)?)
 }
 
 fn read_file(data_dir: &Path, cluster_id: &str) -> io::Result<Snapshot> {

@@ -1,8 +1,5 @@
 //! `hearth export` and `hearth import`: the configuration of a cluster as one document.
 
-use std::fs::OpenOptions;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -62,18 +59,8 @@ pub(crate) async fn export(
         return Ok(console.json(&answer.text())?);
     };
     let shown = file.display();
-    let write = || {
-        let mut made = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(file)?;
-        made.write_all(answer.text().as_bytes())?;
-        made.sync_all()
-    };
-    write().map_err(|error: std::io::Error| {
-        Failure::new(Exit::Failed, format!("cannot write {shown}: {error}"))
-    })?;
+    files::create(file, answer.text().as_bytes())
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot write {shown}: {error}")))?;
     if !code.is_empty() {
         let dir = code::directory(file);
         code.download(&api, &dir).await?;

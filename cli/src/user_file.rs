@@ -1,7 +1,7 @@
 //! A JSON file of the command line in the user's config directory: only its owner can read it, and one command at a time changes it.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -73,15 +73,8 @@ impl UserFile {
     /// # Errors
     /// When the file cannot be written.
     pub(crate) fn write(&self, value: &impl Serialize) -> Result<(), Failure> {
-        // Only the owner can read a temporary file, and the rename replaces the old file atomically.
         let text = serde_json::to_vec_pretty(value).map_err(io::Error::other);
-        let written = text.and_then(|text| {
-            let parent = self.path.parent().unwrap_or_else(|| Path::new("."));
-            let mut file = tempfile::NamedTempFile::new_in(parent)?;
-            file.write_all(&text)?;
-            file.persist(&self.path)?;
-            Ok(())
-        });
+        let written = text.and_then(|text| files::replace(&self.path, text));
         written.map_err(|error| self.failed("write", &self.path, &error))
     }
 

@@ -7,7 +7,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 /// Our crates from left to right: each may depend on those in earlier groups, but not on those in its own.
 const GROUPS: [&[&str]; 10] = [
-    &["protocol"],
+    &["protocol", "files"],
     &["config", "http1"],
     &["vault", "images", "packages", "container"],
     &[
@@ -41,7 +41,7 @@ const NEVER: [(&str, &str); 8] = [
 
 /// The allowed dependencies of our crates outside that order.
 const BESIDE: [(&str, &[&str]); 2] = [
-    ("cli", &["protocol", "scaling"]),
+    ("cli", &["files", "protocol", "scaling"]),
     ("cluster-tests", &["container", "hearth", "protocol"]),
 ];
 

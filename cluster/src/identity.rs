@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -200,7 +200,7 @@ fn load_node_id(data_dir: &Path) -> Result<NodeId, Error> {
             .map_err(|_| malformed(&path, "a node id", &text));
     }
     let node_id = NodeId::random();
-    write(data_dir, &path, node_id.as_str())?;
+    write(&path, node_id.as_str())?;
     Ok(node_id)
 }
 
@@ -218,7 +218,7 @@ fn next_generation(data_dir: &Path) -> Result<Generation, Error> {
         .unwrap_or_default();
     let now_ms = duration_ms(since_epoch);
     let generation = now_ms.max(stored.saturating_add(1));
-    write(data_dir, &path, &generation.to_string())?;
+    write(&path, &generation.to_string())?;
     Ok(Generation(generation))
 }
 
@@ -238,17 +238,8 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Replaces a file atomically: a crash leaves either the old text or the new one.
-fn write(directory: &Path, path: &Path, text: &str) -> Result<(), Error> {
-    let temporary_path = path.with_extension("new");
-    let replace_file = || -> io::Result<()> {
-        let mut file = File::create(&temporary_path)?;
-        writeln!(file, "{text}")?;
-        file.sync_all()?;
-        fs::rename(&temporary_path, path)?;
-        File::open(directory)?.sync_all()
-    };
-    replace_file().map_err(disk_error("write", path))
+fn write(path: &Path, text: &str) -> Result<(), Error> {
+    files::replace(path, format!("{text}\n")).map_err(disk_error("write", path))
 }
 
 fn generate_credentials() -> Result<Credentials, Error> {

@@ -3,9 +3,7 @@
 //! any more.
 
 use std::fmt;
-use std::fs::OpenOptions;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -172,17 +170,9 @@ impl fmt::Debug for ClusterSecret {
 
 /// Creates a file with a random secret, unless it exists.
 fn create(file: &Path) -> io::Result<()> {
-    let created = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(file);
-    match created {
-        Ok(mut file) => {
-            writeln!(file, "{}", hex::encode(rand::random::<[u8; 32]>()))?;
-            file.sync_all()
-        }
+    let secret = hex::encode(rand::random::<[u8; 32]>());
+    match files::create(file, secret + "\n") {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        Err(error) => Err(error),
+        result => result,
     }
 }

@@ -204,6 +204,7 @@ fn remove_tree(top: &Path) -> io::Result<()> {
                 pending.push(path);
             } else if fs::remove_dir(&path).is_err() {
                 let moved = top.join(entry.ino().to_string());
+                #[expect(clippy::disallowed_methods, reason = "the tree is being removed")]
                 fs::rename(path, &moved)?;
                 pending.push(moved);
             }

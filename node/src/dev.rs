@@ -311,24 +311,11 @@ fn node_arguments(arguments: &DevArguments, node: &Settings, secret: &Path) -> V
 
 /// Returns the file with the secret of all nodes below a directory, and creates it if missing.
 fn secret_file(base: &Path) -> anyhow::Result<PathBuf> {
-    use std::os::unix::fs::OpenOptionsExt;
     std::fs::create_dir_all(base).with_context(|| format!("node.data_dir {}", base.display()))?;
     let path = base.join("cluster-secret");
-    match std::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&path)
-    {
-        Ok(mut file) => {
-            use std::io::Write;
-            let text = format!(
-                "{}{}",
-                protocol::NodeId::random(),
-                protocol::NodeId::random()
-            );
-            file.write_all(text.as_bytes())?;
-        }
+    let [first, second] = [(); 2].map(|()| protocol::NodeId::random());
+    match files::create(&path, format!("{first}{second}")) {
+        Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
         Err(error) => bail!("{}: {error}", path.display()),
     }

@@ -84,8 +84,8 @@ impl Writer {
 }
 
 fn write(path: &Path, cluster: &str, snapshot: &Snapshot) -> std::io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = std::io::BufWriter::new(std::fs::File::create(&new)?);
+    let new = files::NewFile::begin(path)?;
+    let mut file = std::io::BufWriter::new(new.file());
     let head = Head {
         format: FORMAT,
         cluster: cluster.to_owned(),
@@ -109,8 +109,9 @@ fn write(path: &Path, cluster: &str, snapshot: &Snapshot) -> std::io::Result<()>
         )?;
     }
     file.write_all(b"\n")?;
-    file.into_inner()?.sync_all()?;
-    std::fs::rename(new, path)
+    file.flush()?;
+    drop(file);
+    new.replace()
 }
 
 /// Reads the snapshot of this cluster, if there is a complete one.

@@ -1,12 +1,13 @@
 //! The zip archives of a backup. They are files in a directory beside its document, named by their digest.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File};
+use std::fs::DirBuilder;
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use files::NewFile;
 use protocol::Space;
 use protocol::package::Digest;
 use reqwest::Method;
@@ -56,13 +57,13 @@ impl Code {
             let sha256 = sha256.to_string();
             let path = ["v1", "spaces", space.as_str(), "archives", &sha256];
             let mut response = api.open(Call::get(&path).timeout(TRANSFER_TIMEOUT)).await?;
-            let mut file = File::create_new(dir.join(format!("{sha256}.zip"))).map_err(failed)?;
+            let new = NewFile::begin(&dir.join(format!("{sha256}.zip"))).map_err(failed)?;
             while let Some(chunk) = api.next_chunk(&mut response, api.limit()).await? {
-                file.write_all(&chunk).map_err(failed)?;
+                new.file().write_all(&chunk).map_err(failed)?;
             }
-            file.sync_all().map_err(failed)?;
+            new.replace().map_err(failed)?;
         }
-        Ok(())
+        files::sync_parent(dir).map_err(failed)
     }
 
     pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<(), Failure> {

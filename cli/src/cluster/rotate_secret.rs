@@ -138,7 +138,7 @@ impl Note {
     }
 
     fn write(&self, secret: &str) -> Result<(), Failure> {
-        fs::write(&self.0, format!("{}\n", name_of(secret))).map_err(|error| {
+        files::replace(&self.0, format!("{}\n", name_of(secret))).map_err(|error| {
             let shown = self.0.display();
             Failure::new(Exit::Failed, format!("cannot write {shown}: {error}"))
         })
@@ -276,19 +276,15 @@ fn read(file: &Path) -> Result<Vec<String>, Failure> {
 /// Replaces the file atomically, so that no node reads half of it, and keeps its owner and permissions.
 fn write(file: &Path, secrets: &[String]) -> Result<(), Failure> {
     let replace = || {
-        let directory = file.parent().filter(|path| !path.as_os_str().is_empty());
-        let directory = directory.unwrap_or_else(|| Path::new("."));
-        let mut new = tempfile::NamedTempFile::new_in(directory)?;
+        let new = files::NewFile::begin(file)?;
         for secret in secrets {
-            writeln!(new, "{secret}")?;
+            writeln!(new.file(), "{secret}")?;
         }
         let before = fs::metadata(file)?;
-        new.as_file().set_permissions(before.permissions())?;
+        new.file().set_permissions(before.permissions())?;
         // The node must still be able to read the file when root replaces it.
-        fchown(new.as_file(), Some(before.uid()), Some(before.gid()))?;
-        new.as_file().sync_all()?;
-        new.persist(file).map_err(|error| error.error)?;
-        Ok(())
+        fchown(new.file(), Some(before.uid()), Some(before.gid()))?;
+        new.replace()
     };
     replace().map_err(|error: std::io::Error| {
         let shown = file.display();

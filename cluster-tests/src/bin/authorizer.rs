@@ -72,6 +72,10 @@ fn answer(question: &Value) -> io::Result<String> {
             // Renamed when complete, so that a reader never sees a partial file.
             let [written, asked] = ["written", "asked"].map(|name| Path::new(&signs).join(name));
             fs::write(&written, process::id().to_string())?;
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "the file need not survive the test"
+            )]
             fs::rename(&written, &asked)?;
             loop {
                 thread::park();

@@ -66,6 +66,10 @@ impl Store {
         // An old record would vouch for this layer before it is durable.
         self.save_stale_index(&mut writer)?;
         self.discard_layer(diff_id, &mut writer)?;
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "write_images flushes all layers together"
+        )]
         fs::rename(root, self.layer_dir(diff_id))?;
         Ok(bytes)
     }

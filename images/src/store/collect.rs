@@ -60,8 +60,7 @@ impl Store {
             let garbage = self
                 .scratch_dir()
                 .join(format!("{:x}", rand::random::<u128>()));
-            fs::rename(layer, &garbage)?;
-            fs::File::open(self.0.dir.join(super::LAYERS))?.sync_all()?;
+            files::rename(&layer, &garbage)?;
             writer.garbage.push(garbage);
         }
         Ok(())

@@ -1,14 +1,13 @@
 //! The list of the store's images, and its file. An image exists once this file names it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::SCRATCH;
 use crate::Config;
 use crate::digest::Digest;
 
@@ -59,11 +58,7 @@ impl Index {
     }
 
     pub(super) fn save(&self, dir: &Path) -> io::Result<()> {
-        let mut file = tempfile::NamedTempFile::new_in(dir.join(SCRATCH))?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.as_file().sync_all()?;
-        file.persist(dir.join(FILE))?;
-        File::open(dir)?.sync_all()
+        files::replace(&dir.join(FILE), serde_json::to_vec(self)?)
     }
 
     pub(super) fn remove(&mut self, id: &str) {

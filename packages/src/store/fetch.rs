@@ -42,7 +42,8 @@ impl Packages {
                 file.write_all(&bytes)?;
                 file.sync_all()
             })?;
-            Ok(File::open(shared.archives.path())?.sync_all()?)
+            // The first archive also creates the directory.
+            Ok(files::sync_parent(shared.archives.path())?)
         })
         .await
     }

@@ -1,7 +1,6 @@
 //! A copy of the wrapped data key in the node's data directory, so that a node that starts without the store can open records.
 
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::Wrapped;
@@ -39,19 +38,5 @@ fn write(path: &Path, value: &[u8]) -> io::Result<()> {
     if std::fs::read(path).is_ok_and(|before| before == value) {
         return Ok(());
     }
-    let new = path.with_extension("new");
-    // A leftover file would keep its mode, so it is removed first.
-    match std::fs::remove_file(&new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut options = std::fs::OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&new)?;
-    file.write_all(value)?;
-    file.sync_all()?;
-    std::fs::rename(new, path)
+    files::replace(path, value)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use files::NewFile;
 use protocol::Effect;
 use redb::{
     Builder, Database, DatabaseError, ReadableDatabase, ReadableTable, StorageError,
@@ -184,43 +185,26 @@ fn create(path: &Path) -> Result<(), String> {
         revision: Revision(0),
     };
     std::fs::create_dir_all(directory(path)).map_err(|error| describe(&error))?;
-    let created = write_new(path, &empty, |unfinished| {
-        // A link, unlike a rename, never replaces a store that another process made meanwhile.
-        match std::fs::hard_link(unfinished, path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-            _ => Ok(()),
-        }
-    });
-    created.map_err(|error| describe(&error))
+    match write_new(path, &empty).and_then(NewFile::create) {
+        // Another process has made the store meanwhile.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created.map_err(|error| describe(&error)),
+    }
 }
 
 /// Replaces the file with one that has these records.
 fn replace(path: &Path, records: &Listing) -> io::Result<()> {
-    write_new(path, records, |unfinished| {
-        std::fs::rename(unfinished, path)
-    })
+    write_new(path, records)?.replace()
 }
 
-/// Writes records to a temporary file beside `path`, which `place` then moves to its name.
-fn write_new(
-    path: &Path,
-    records: &Listing,
-    place: impl FnOnce(&Path) -> io::Result<()>,
-) -> io::Result<()> {
-    let unfinished = path.with_extension(format!("new-{}", std::process::id()));
-    // A killed process with the same id may have left one behind.
-    let _ = std::fs::remove_file(&unfinished);
-    let result = fill(&unfinished, records)
-        .map_err(|error| match error {
-            redb::Error::Io(error) => error,
-            error => io::Error::other(error),
-        })
-        .and_then(|()| place(&unfinished))
-        .and_then(|()| std::fs::File::open(directory(path))?.sync_all());
-    match std::fs::remove_file(&unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => result.and(Err(error)),
-        _ => result,
-    }
+/// Writes records to a file that does not have the name `path` yet.
+fn write_new(path: &Path, records: &Listing) -> io::Result<NewFile> {
+    let new = NewFile::begin(path)?;
+    fill(new.temporary_path(), records).map_err(|error| match error {
+        redb::Error::Io(error) => error,
+        error => io::Error::other(error),
+    })?;
+    Ok(new)
 }
 
 fn directory(path: &Path) -> &Path {

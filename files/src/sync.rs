@@ -1,0 +1,45 @@
+//! Flushes the names of files, which belong to their directory: flushing a file does not flush its name.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+/// Renames a file or a directory, and flushes the directories of both names. It does not flush the content.
+///
+/// # Errors
+/// Those of the file system. If flushing fails, the name has changed nevertheless.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    #[expect(clippy::disallowed_methods, reason = "the directories are flushed")]
+    fs::rename(from, to)?;
+    sync_parent(to)?;
+    if parent(from) != parent(to) {
+        sync_parent(from)?;
+    }
+    Ok(())
+}
+
+/// Flushes the directory that has this path.
+///
+/// # Errors
+/// Those of the file system.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    #[cfg(test)]
+    crate::tests::SYNCED.with_borrow_mut(|synced| synced.push(parent(path).to_owned()));
+    match File::open(parent(path))?.sync_all() {
+        // Some network file systems cannot flush a directory.
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::InvalidInput | ErrorKind::Unsupported
+            ) =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+pub(crate) fn parent(path: &Path) -> &Path {
+    let parent = path.parent().filter(|path| !path.as_os_str().is_empty());
+    parent.unwrap_or_else(|| Path::new("."))
+}

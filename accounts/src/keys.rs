@@ -12,7 +12,7 @@ use protocol::time::duration_ms;
 use crate::accounts::{ATTEMPTS_MAX, parse, value};
 use crate::records::key::{self, Key, NewKey, Record};
 use crate::records::user::{UserId, UserState};
-use crate::{Accounts, Caller, Error, Scope, secrets};
+use crate::{Accounts, Caller, Error, Scope, jwt, secrets};
 
 /// The most characters of a key's name.
 const NAME_CHARACTERS_MAX: usize = 100;
@@ -41,7 +41,10 @@ impl Accounts {
             true => {
                 // Load the data key from the store: a secret derived from an old copy would work on no other node.
                 self.inner.vault.key().await?;
-                (self.secret_access_key(user, &id).await?, String::new())
+                (
+                    self.secret_access_key(user, &id, None).await?,
+                    String::new(),
+                )
             }
             false => {
                 let issued = secrets::new_api_key(user, &id);
@@ -51,6 +54,7 @@ impl Accounts {
         let record = Record {
             name: new.name,
             aws: new.aws,
+            sealed_secret: None,
             hash,
             scopes: new.scopes,
             spaces: new.spaces,
@@ -88,15 +92,24 @@ impl Accounts {
     }
 
     /// The secret of an access key: 240 bits derived from the cluster's data key, so that every node has it and none stores it.
+    /// Only an imported key has a `sealed` one.
     pub(crate) async fn secret_access_key(
         &self,
         user: &UserId,
         id: &str,
+        sealed: Option<&str>,
     ) -> Result<Secret, vault::Error> {
-        let purpose = format!("access key/{user}/{id}");
-        let derived = self.inner.vault.derive(&purpose).await?;
         // AWS secret access keys have 40 characters, too.
-        Ok(Secret::new(STANDARD.encode(&derived[..30])))
+        let text = |derived: &[u8]| Some(Secret::new(STANDARD.encode(derived.get(..30)?)));
+        let (vault, record) = (&self.inner.vault, key::record_key(user, id));
+        let secret = match sealed {
+            Some(sealed) => {
+                let sealed = jwt::decode(sealed).unwrap_or_default();
+                text(vault.open_record(&record, &sealed).await?.expose())
+            }
+            None => text(&vault.derive(&key::secret_purpose(user, id)).await?[..]),
+        };
+        secret.ok_or(vault::Error::Altered { record })
     }
 
     /// Reads the API keys of a user, the oldest first.

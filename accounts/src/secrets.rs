@@ -1,6 +1,6 @@
 //! The credentials of users: refresh tokens and API keys. Each names its record and has 256 random bits, of which the store has
 //! only the hash. An access key names its record, too. Its secret is derived from the cluster's data key, so the store has
-//! nothing of it.
+//! nothing of it, unless the key was imported from another cluster.
 
 use std::fmt;
 

@@ -242,7 +242,11 @@ impl Accounts {
             Write::Delete(entry.key.clone()),
             Write::Delete(space::record_key(&id.own_space())),
         ];
-        if let Ok(email) = Email::parse(&record.email) {
+        // An import by an earlier version may have left two accounts with one email; the other one keeps its login.
+        if let Ok(email) = Email::parse(&record.email)
+            && let Some(guard) = self.read(&email.guard_key()).await?
+            && parse::<UserId>(&guard).is_ok_and(|owner| owner == *id)
+        {
             writes.push(Write::Delete(email.guard_key()));
         }
         let transaction = Transaction {

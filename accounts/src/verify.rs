@@ -26,6 +26,12 @@ enum ParsedCredential<'a> {
     Key(ApiKey<'a>),
 }
 
+/// An access key that is valid by the known records.
+struct ValidAccessKey {
+    caller: Caller,
+    sealed_secret: Option<String>,
+}
+
 /// Why a credential is not valid by the known records.
 enum CheckFailure {
     /// A record is missing. The credential may still be valid, if it was just created.
@@ -65,8 +71,15 @@ impl Accounts {
     /// When there is no such key, it is not valid, or the store is needed and does not answer.
     pub async fn access_key(&self, access_key_id: &str) -> Result<(Caller, Secret), Denied> {
         let result = self.find_access_key(access_key_id).await;
-        let (key, caller) = result.map_err(Denied::record_denial)?;
-        match self.secret_access_key(&key.user, &key.id).await {
+        let (
+            key,
+            ValidAccessKey {
+                caller,
+                sealed_secret,
+            },
+        ) = result.map_err(Denied::record_denial)?;
+        let secret = self.secret_access_key(&key.user, &key.id, sealed_secret.as_deref());
+        match secret.await {
             Ok(secret) => Ok((caller, secret)),
             Err(error) => {
                 tracing::warn!(%error, user = %key.user, "access key cannot be checked");
@@ -75,13 +88,16 @@ impl Accounts {
         }
     }
 
-    async fn find_access_key(&self, access_key_id: &str) -> Result<(AccessKeyId, Caller), Denied> {
+    async fn find_access_key(
+        &self,
+        access_key_id: &str,
+    ) -> Result<(AccessKeyId, ValidAccessKey), Denied> {
         let key = AccessKeyId::read(access_key_id).ok_or(Denied::Invalid)?;
         let now = now_ms();
         let result = check_access_key(&key, &self.replica(), now);
         let is_recent = now.abs_diff(key.made_at_ms) < duration_ms(PROPAGATION_WINDOW);
         match result {
-            Ok(caller) => Ok((key, caller)),
+            Ok(valid) => Ok((key, valid)),
             Err(CheckFailure::Denied(denied)) => Err(denied),
             Err(CheckFailure::Missing) if self.is_loaded() && !is_recent => Err(Denied::Ended),
             Err(CheckFailure::Missing) => {
@@ -95,7 +111,7 @@ impl Accounts {
                 self.fetch(&mut fetched, record).await?;
                 self.fetch(&mut fetched, key.user.record_key()).await?;
                 match check_access_key(&key, &fetched, now_ms()) {
-                    Ok(caller) => Ok((key, caller)),
+                    Ok(valid) => Ok((key, valid)),
                     Err(CheckFailure::Missing) => Err(Denied::Ended),
                     Err(CheckFailure::Denied(denied)) => Err(denied),
                 }
@@ -249,7 +265,7 @@ fn check_access_key(
     key: &AccessKeyId,
     replica: &Replica,
     now: Millis,
-) -> Result<Caller, CheckFailure> {
+) -> Result<ValidAccessKey, CheckFailure> {
     let keys = replica.keys.get(&key.user).ok_or(CheckFailure::Missing)?;
     let record = &keys.get(&key.id).ok_or(CheckFailure::Missing)?.record;
     if !record.aws {
@@ -259,7 +275,10 @@ fn check_access_key(
         return Err(CheckFailure::Denied(Denied::Expired));
     }
     let member = member(replica, &key.user)?;
-    Ok(caller(&key.user, member, credential(record)))
+    Ok(ValidAccessKey {
+        caller: caller(&key.user, member, credential(record)),
+        sealed_secret: record.sealed_secret.clone(),
+    })
 }
 
 fn credential(record: &key::Record) -> Credential {

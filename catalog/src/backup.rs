@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use accounts::backup::{EmailConflict, Replacement, index_emails, is_access_key};
 use config::Store;
 use config::store::{self, Entry, Precondition, Transaction, Write};
 use packages::{ArchiveRecord, archives_of};
@@ -20,6 +21,7 @@ pub(crate) mod kinds;
 mod seal;
 #[cfg(test)]
 mod tests;
+mod users;
 
 use kinds::{check, guards_of, is_of_user};
 
@@ -42,6 +44,15 @@ pub struct Backup {
     vault: Vault,
 }
 
+/// The result of an import.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Imported {
+    /// How many records were written, without those that existed before.
+    pub written: usize,
+    /// What the importer has to know or to do.
+    pub warnings: Vec<String>,
+}
+
 /// Why a configuration cannot be exported or imported.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -61,6 +72,9 @@ pub enum Error {
         /// Why.
         source: vault::Error,
     },
+    /// Two accounts would have one email.
+    #[error(transparent)]
+    Email(#[from] EmailConflict),
     /// The cluster has other records than the document.
     #[error(
         "the cluster is not empty: it has {count} records that the document does not have, or has with another value, such as {}; import into an empty cluster", .named.join(", ")
@@ -90,13 +104,15 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let message = error.to_string();
         let (code, component, effect) = match &error {
-            Error::Record { .. } => (
+            Error::Record { .. } | Error::Email(EmailConflict::Twice { .. }) => (
                 ErrorCode::InvalidRequest,
                 Component::Gateway,
                 Effect::Refused,
             ),
             Error::Secret { source, .. } => (source.code(), Component::Store, source.effect()),
-            Error::NotEmpty { .. } => (ErrorCode::Conflict, Component::Gateway, Effect::Refused),
+            Error::NotEmpty { .. } | Error::Email(EmailConflict::NotAdmin { .. }) => {
+                (ErrorCode::Conflict, Component::Gateway, Effect::Refused)
+            }
             Error::Broken { source, .. } => (source.code(), Component::Store, Effect::Interrupted),
             Error::Store(error) => (error.code(), Component::Store, error.effect()),
         };
@@ -117,11 +133,11 @@ impl Backup {
     pub async fn export(&self) -> Result<Records, Error> {
         let mut records = self.read().await?;
         if records
-            .keys()
-            .any(|key| key.starts_with(SecretRecord::PREFIX))
+            .iter()
+            .any(|(key, value)| key.starts_with(SecretRecord::PREFIX) || is_access_key(key, value))
             && let Some(entry) = self.store.get(vault::RECORD).await?
         {
-            // The data key that opens the secrets, sealed with the cluster's secret.
+            // The data key of the secrets and the access keys, sealed with the cluster's secret.
             records.insert(entry.key.clone(), parsed(&entry)?);
         }
         Ok(records)
@@ -172,8 +188,9 @@ impl Backup {
     }
 
     /// Writes a whole configuration into an empty cluster, or into one that has a part of the same configuration, so that an
-    /// interrupted import can be repeated. The account of `importer`, the user who imports, may exist. Secrets are opened with
-    /// the data key of `from`, the exported cluster, and sealed again with this one's.
+    /// interrupted import can be repeated. The account of `importer`, the user who imports, may exist; an account of the document
+    /// with its email replaces it. Secrets are opened with the data key of `from`, the exported cluster, and sealed again with
+    /// this one's.
     ///
     /// # Errors
     /// When a record is invalid, a secret cannot be opened, the cluster has other records, or the store does not answer. Only in
@@ -183,45 +200,76 @@ impl Backup {
         records: &Records,
         from: &str,
         importer: Option<&str>,
-    ) -> Result<usize, Error> {
+    ) -> Result<Imported, Error> {
         let mut records = records.clone();
         let backup_key = records.remove(vault::RECORD);
-        for (key, value) in &records {
+        for (key, value) in &mut records {
             check(key, value)?;
             self.check_archives(key, value).await?;
         }
+        index_emails(&mut records)?;
         let existing = self.read().await?;
         self.reseal(&mut records, backup_key.as_ref(), from, &existing)
             .await?;
-        let records = &records;
-        let is_other = |(key, value): &(&String, &Value)| {
-            let is_same = records.get(*key) == Some(*value);
-            !is_same && !importer.is_some_and(|user| is_of_user(key, value, user))
+        let access_keys = self
+            .reseal_access_keys(&mut records, backup_key.as_ref(), from, &existing)
+            .await?;
+        require_empty(&records, &existing, importer)?;
+        let all = records.len();
+        let replacement = match importer {
+            Some(importer) => Replacement::take(&mut records, &existing, importer)?,
+            None => None,
         };
-        let others: Vec<_> = existing.iter().filter(is_other).collect();
-        if !others.is_empty() {
-            let named = others.iter().take(NAMED_MAX).map(|(key, _)| (*key).clone());
-            return Err(Error::NotEmpty {
-                count: others.len(),
-                named: named.collect(),
-            });
-        }
-        let existing_keys: BTreeSet<&String> = existing.keys().collect();
-        let mut written = 0;
+        let mut imported = Imported {
+            written: 0,
+            warnings: access_keys.warning.into_iter().collect(),
+        };
+        let result = async {
+            self.write(&records, &existing, &mut imported.written)
+                .await?;
+            for (key, value) in &access_keys.repaired {
+                let value = value.to_string().into();
+                self.store
+                    .put(key, value, Some(Precondition::Present))
+                    .await?;
+                imported.written += 1;
+            }
+            // Last, so that the importer's session can repeat an interrupted import.
+            if let Some(replacement) = replacement {
+                imported.warnings.push(format!(
+                    "the imported account of {} has replaced yours: log in again, with the password that you just used",
+                    replacement.email
+                ));
+                self.replace_account(replacement).await?;
+                imported.written += all - records.len();
+            }
+            Ok(())
+        };
+        let result: Result<(), store::Error> = result.await;
+        result.map_err(|source| Error::Broken {
+            source,
+            written: imported.written,
+            all,
+        })?;
+        Ok(imported)
+    }
+
+    /// Writes the records that do not exist yet, counts them in `written`, and writes the guards of all.
+    async fn write(
+        &self,
+        records: &Records,
+        existing: &Records,
+        written: &mut usize,
+    ) -> Result<(), store::Error> {
         for kind in BACKUP_KINDS {
             let new = records
                 .iter()
-                .filter(|(key, _)| key.starts_with(kind.prefix) && !existing_keys.contains(key));
+                .filter(|(key, _)| key.starts_with(kind.prefix) && !existing.contains_key(*key));
             let new = new.map(|(key, value)| (key, value.to_string().into_bytes()));
             let mut new: VecDeque<_> = new.collect();
             while let Some(batch) = next_batch(&mut new) {
-                let committed = self.store.commit(transaction(&batch)).await;
-                committed.map_err(|source| Error::Broken {
-                    source,
-                    written,
-                    all: records.len(),
-                })?;
-                written += batch.len();
+                self.store.commit(transaction(&batch)).await?;
+                *written += batch.len();
             }
         }
         // Guards come last, so that a node that sees a guard also sees the guarded records. Those of an interrupted import are
@@ -234,15 +282,31 @@ impl Backup {
                 writes: keys.map(|key| Write::Put(key, "{}".into())).collect(),
                 ..Transaction::default()
             };
-            let committed = self.store.commit(transaction).await;
-            committed.map_err(|source| Error::Broken {
-                source,
-                written,
-                all: records.len(),
-            })?;
+            self.store.commit(transaction).await?;
         }
-        Ok(written)
+        Ok(())
     }
+}
+
+/// Checks that the cluster has only records of the document, and the account of the importer.
+fn require_empty(
+    records: &Records,
+    existing: &Records,
+    importer: Option<&str>,
+) -> Result<(), Error> {
+    let is_other = |(key, value): &(&String, &Value)| {
+        let is_same = records.get(*key) == Some(*value);
+        !is_same && !importer.is_some_and(|user| is_of_user(key, value, user))
+    };
+    let others: Vec<_> = existing.iter().filter(is_other).collect();
+    if others.is_empty() {
+        return Ok(());
+    }
+    let named = others.iter().take(NAMED_MAX).map(|(key, _)| (*key).clone());
+    Err(Error::NotEmpty {
+        count: others.len(),
+        named: named.collect(),
+    })
 }
 
 fn parsed(entry: &Entry) -> Result<Value, Error> {

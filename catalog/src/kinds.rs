@@ -1,5 +1,6 @@
 //! The kinds of records of a configuration. A new one is listed here, and has its rules here or in a file of `catalog`.
 
+use accounts::backup::{check_key, check_space, check_user};
 use accounts::records::{key, space, user};
 use protocol::package::LayerVersion;
 use protocol::{
@@ -7,7 +8,7 @@ use protocol::{
     PublishedVersion, ScheduleRecord, SecretRecord, Subscription,
 };
 
-use crate::backup::kinds::Kind;
+use crate::backup::kinds::{Kind, check_numbers};
 use crate::guards::NUMBERS_PREFIX;
 use crate::registry::tables::{TableKind, table_of};
 
@@ -24,15 +25,16 @@ pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
 
 /// The kinds that are exported, in the order in which an import writes them: records come after those that they name.
 pub(crate) const BACKUP_KINDS: [Kind; 17] = [
-    Kind::account(user::PREFIX),
-    Kind::account(user::EMAILS_PREFIX),
-    Kind::account(key::PREFIX),
-    Kind::object(space::PREFIX),
+    Kind::account(user::PREFIX, check_user),
+    // An import makes these anew from the users.
+    Kind::account(user::EMAILS_PREFIX, |_, _| Ok(())),
+    Kind::account(key::PREFIX, check_key),
+    Kind::plain(space::PREFIX, check_space),
     Kind::record::<SecretRecord>(),
-    Kind::object(crate::layers::NUMBERS_PREFIX),
+    Kind::plain(crate::layers::NUMBERS_PREFIX, check_numbers),
     Kind::record::<LayerVersion>(),
     Kind::record::<Function>(),
-    Kind::object(NUMBERS_PREFIX),
+    Kind::plain(NUMBERS_PREFIX, check_numbers),
     Kind::record::<PublishedVersion>(),
     Kind::record::<Alias>(),
     Kind::record::<FunctionUrl>(),

@@ -72,6 +72,8 @@ pub(crate) async fn export(
 #[derive(Deserialize)]
 struct Imported {
     imported: usize,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 /// Imports a configuration into a cluster that has none.
@@ -92,9 +94,12 @@ pub(crate) async fn import(
     }
     let call = Call::new(Method::POST, &["v1", "import"], Some(document));
     let answer = api.call(call).await?.accept()?;
+    let Imported { imported, warnings } = answer.json()?;
+    for warning in &warnings {
+        options.warnings.add(warning);
+    }
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
-    let Imported { imported } = answer.json()?;
     Ok(console.text(&format!("imported {imported} records"))?)
 }

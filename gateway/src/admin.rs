@@ -230,7 +230,10 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     };
     let mut unknown = None;
     let mut deserializer = serde_json::Deserializer::from_slice(&body);
-    let parsed = without_unknown(&mut deserializer, &mut unknown);
+    let mut track = serde_path_to_error::Track::new();
+    let tracked = serde_path_to_error::Deserializer::new(&mut deserializer, &mut track);
+    let parsed = without_unknown(tracked, &mut unknown);
+    let field = track.path().to_string();
     let parsed = parsed.and_then(|parsed| deserializer.end().map(|()| parsed));
     let parsed = parsed.or_else(|error| {
         // `Sent` accepts a whole number that is written like `4000.0`. Other errors are final, since a `Value` hides duplicate
@@ -246,6 +249,12 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
         without_unknown(Sent(&value), &mut unknown).map_err(|_| error)
     });
     match (parsed, unknown) {
+        // Other messages name their field by themselves, or concern none.
+        (Err(error), _)
+            if field != "." && error.to_string().starts_with("invalid ") && error.is_data() =>
+        {
+            Err(refused(&format!("{field}: {error}")))
+        }
         (Err(error), _) => Err(refused(&error)),
         (Ok(_), Some(path)) => Err(refused(&format!("unknown field `{path}`"))),
         (Ok(parsed), None) => Ok(parsed),

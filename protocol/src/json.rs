@@ -5,6 +5,10 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Vi
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Value};
 
+mod exported;
+
+pub use exported::read_exported;
+
 /// A JSON value to deserialize into a record. JSON has one kind of number, so integer fields accept `4000.0` as 4000. Fields that
 /// store JSON as it was sent are not affected.
 #[derive(Debug, Clone, Copy)]

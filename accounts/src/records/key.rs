@@ -72,6 +72,9 @@ pub(crate) struct Record {
     /// Whether it is an access key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) aws: bool,
+    /// For an access key that was imported from a cluster with another data key: what that one derived, sealed, in base64url.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sealed_secret: Option<String>,
 }
 
 impl Record {
@@ -97,4 +100,9 @@ pub(crate) fn record_key(user: &UserId, id: &str) -> String {
 /// The prefix of a user's keys.
 pub(crate) fn prefix_of(user: &UserId) -> String {
     format!("{PREFIX}{user}/")
+}
+
+/// The purpose for which the secret of an access key is derived from the data key.
+pub(crate) fn secret_purpose(user: &UserId, id: &str) -> String {
+    format!("access key/{user}/{id}")
 }

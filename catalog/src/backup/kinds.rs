@@ -1,11 +1,16 @@
 //! The kinds of records that a configuration has, how each is checked, and the guards that come with it.
 
+use protocol::json::read_exported;
 use protocol::{Record, SecretRecord};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::Error;
 use crate::Guarded;
 use crate::kinds::BACKUP_KINDS;
+
+/// Checks that a value can be stored at its key, and rewrites its numbers as nodes read them.
+type Check = fn(&str, &mut Value) -> Result<(), String>;
 
 /// One kind of records.
 #[derive(Debug, Clone, Copy)]
@@ -13,8 +18,7 @@ pub(crate) struct Kind {
     pub(super) prefix: &'static str,
     /// Whether the records belong to accounts: the account of the importing admin may exist before an import.
     is_account: bool,
-    /// Checks that a value can be stored at its key.
-    check: fn(&str, &Value) -> Result<(), String>,
+    check: Check,
     /// The guards that move with a record.
     guards: fn(&Value) -> Vec<String>,
 }
@@ -32,20 +36,20 @@ impl Kind {
         }
     }
 
-    pub(crate) const fn object(prefix: &'static str) -> Self {
+    pub(crate) const fn plain(prefix: &'static str, check: Check) -> Self {
         Self {
             prefix,
             is_account: false,
-            check: check_object,
+            check,
             guards: |_| Vec::new(),
         }
     }
 
-    pub(crate) const fn account(prefix: &'static str) -> Self {
+    pub(crate) const fn account(prefix: &'static str, check: Check) -> Self {
         Self {
             prefix,
             is_account: true,
-            check: check_account,
+            check,
             guards: |_| Vec::new(),
         }
     }
@@ -62,7 +66,7 @@ pub(super) fn is_of_user(key: &str, value: &Value, user: &str) -> bool {
     value.as_str() == Some(user) || key.split('/').nth(1) == Some(user)
 }
 
-pub(super) fn check(key: &str, value: &Value) -> Result<(), Error> {
+pub(super) fn check(key: &str, value: &mut Value) -> Result<(), Error> {
     let invalid = |why: String| Error::Record {
         key: key.to_owned(),
         why,
@@ -74,6 +78,11 @@ pub(super) fn check(key: &str, value: &Value) -> Result<(), Error> {
         let known = BACKUP_KINDS.map(|kind| kind.prefix).join(", ");
         invalid(format!("its key begins with none of {known}"))
     })?;
+    if !value.is_object() && kind.prefix != accounts::records::user::EMAILS_PREFIX {
+        return Err(invalid(
+            "it is no object, expected a record as GET /v1/export writes it".to_owned(),
+        ));
+    }
     (kind.check)(key, value).map_err(invalid)
 }
 
@@ -84,30 +93,27 @@ pub(super) fn guards_of((key, value): (&String, &Value)) -> Vec<String> {
     kind.map_or_else(Vec::new, |kind| (kind.guards)(value))
 }
 
-fn check_record<R: Record>(key: &str, value: &Value) -> Result<(), String> {
-    let record =
-        R::deserialize(value).map_err(|error| match key.starts_with(SecretRecord::PREFIX) {
-            // The parser's message could quote the secret.
-            true => "it is not a secret as GET /v1/export writes it".to_owned(),
-            false => error.to_string(),
-        })?;
+fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {
+    let record: R = read_exported(value).map_err(|why| {
+        if !key.starts_with(SecretRecord::PREFIX) || why.starts_with("missing field") {
+            return why;
+        }
+        // The parser's message could quote the secret.
+        let (field, _) = why.split_once(": ").unwrap_or(("a field", ""));
+        format!("{field} is not as GET /v1/export writes it")
+    })?;
     match record.key() {
         expected if expected == key => Ok(()),
         expected => Err(format!("its fields belong to the key {expected:?}")),
     }
 }
 
-fn check_object(_: &str, value: &Value) -> Result<(), String> {
-    match value {
-        Value::Object(_) => Ok(()),
-        other => Err(format!("it is {other}, expected an object")),
+/// Checks the highest number that a version of a function or a layer ever had.
+pub(crate) fn check_numbers(_: &str, value: &mut Value) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Numbers {
+        #[serde(rename = "last")]
+        _last: u32,
     }
-}
-
-/// Users and API keys are objects; the entry that finds a user by email is the user's id.
-fn check_account(_: &str, value: &Value) -> Result<(), String> {
-    match value {
-        Value::Object(_) | Value::String(_) => Ok(()),
-        other => Err(format!("it is {other}, expected an object or a user's id")),
-    }
+    read_exported::<Numbers>(value).map(drop)
 }

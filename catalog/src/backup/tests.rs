@@ -7,16 +7,21 @@ use vault::Plaintext;
 
 use super::*;
 
+mod users;
+
+const USER: &str = "users/11111111111111111111111111111111";
+const EMAIL: &str = "emails/08168cd80dfd534ab0f10af10f1303fe00af2d43ab5c1432360d137f8197e17a";
+
 fn document() -> Records {
     let hook = |id: &str| json!({"space": "default", "functionId": id, "type": "http", "provider": {"url": "http://127.0.0.1:1/"}});
     Records::from([
         ("functions/default/a".to_owned(), hook("a")),
         ("functions/default/b".to_owned(), hook("b")),
         (
-            "users/1".to_owned(),
-            json!({"email": "a@example.com", "password": "$argon2id$.."}),
+            USER.to_owned(),
+            json!({"email": "a@example.com", "password": "$argon2id$..", "createdAtMs": 1}),
         ),
-        ("emails/ff".to_owned(), json!("1")),
+        (EMAIL.to_owned(), json!(USER["users/".len()..])),
         ("spaces/team".to_owned(), json!({"events": "open"})),
     ])
 }
@@ -32,23 +37,35 @@ fn backup() -> Backup {
 async fn exported_configuration_imports_into_empty_cluster_only() {
     let (one, other) = (backup(), backup());
     assert_eq!(one.export().await.unwrap(), Records::new());
-    assert_eq!(one.import(&document(), "test", None).await.unwrap(), 5);
+    assert_eq!(
+        one.import(&document(), "test", None).await.unwrap().written,
+        5
+    );
     // Records that are not configuration are not exported.
     for key in ["sessions/1/2", "signing/1", "uses/default/a"] {
         one.store.put(key, "{}".into(), None).await.unwrap();
     }
     let exported = one.export().await.unwrap();
     assert_eq!(exported, document());
-    assert_eq!(other.import(&exported, "test", None).await.unwrap(), 5);
+    assert_eq!(
+        other.import(&exported, "test", None).await.unwrap().written,
+        5
+    );
     assert_eq!(other.export().await.unwrap(), exported);
     // Importing again writes nothing, and an interrupted import is completed.
-    assert_eq!(other.import(&exported, "test", None).await.unwrap(), 0);
+    assert_eq!(
+        other.import(&exported, "test", None).await.unwrap().written,
+        0
+    );
     other
         .store
         .delete("functions/default/b", None)
         .await
         .unwrap();
-    assert_eq!(other.import(&exported, "test", None).await.unwrap(), 1);
+    assert_eq!(
+        other.import(&exported, "test", None).await.unwrap().written,
+        1
+    );
     other
         .store
         .put("functions/default/c", "{}".into(), None)
@@ -131,7 +148,13 @@ async fn import_reseals_secrets_or_stores_nothing() {
             .unwrap()
             .contains("hunter2")
     );
-    assert_eq!(from.import(&exported, "theirs", None).await.unwrap(), 0);
+    assert_eq!(
+        from.import(&exported, "theirs", None)
+            .await
+            .unwrap()
+            .written,
+        0
+    );
 
     let (into, keyring) = with_secrets(&[NEW]);
     let refused = into.import(&exported, "theirs", None).await.unwrap_err();
@@ -147,12 +170,24 @@ async fn import_reseals_secrets_or_stores_nothing() {
     assert!(refused.to_string().contains("has no vault/key"));
 
     keyring.send_replace(Keyring::with(&[NEW, OLD]));
-    assert_eq!(into.import(&exported, "theirs", None).await.unwrap(), 1);
+    assert_eq!(
+        into.import(&exported, "theirs", None)
+            .await
+            .unwrap()
+            .written,
+        1
+    );
     // This cluster's key opens it now, so the old cluster's secret is no longer needed.
     keyring.send_replace(Keyring::with(&[NEW]));
     assert_eq!(opened(&into).await.expose(), b"hunter2");
     assert_ne!(into.read().await.unwrap(), from.read().await.unwrap());
-    assert_eq!(into.import(&exported, "theirs", None).await.unwrap(), 0);
+    assert_eq!(
+        into.import(&exported, "theirs", None)
+            .await
+            .unwrap()
+            .written,
+        0
+    );
     put_secret(&into, "2", b"other").await;
     keyring.send_replace(Keyring::with(&[NEW, OLD]));
     let refused = into.import(&exported, "theirs", None).await.unwrap_err();
@@ -173,7 +208,11 @@ async fn import_accepts_existing_account_of_importing_admin() {
     assert!(backup.import(&document(), "test", None).await.is_err());
     assert!(backup.import(&document(), "test", Some("8")).await.is_err());
     assert_eq!(
-        backup.import(&document(), "test", Some("9")).await.unwrap(),
+        backup
+            .import(&document(), "test", Some("9"))
+            .await
+            .unwrap()
+            .written,
         5
     );
     assert_eq!(backup.export().await.unwrap().len(), 8);
@@ -194,8 +233,34 @@ async fn invalid_record_is_named_and_nothing_is_imported() {
             document()["functions/default/a"].clone(),
             "its fields belong to the key \"functions/default/a\"",
         ),
-        ("spaces/team", json!(7), "expected an object"),
-        ("users/2", json!(null), "expected an object"),
+        ("spaces/team", json!(7), "it is no object"),
+        (
+            "spaces/team",
+            json!({"limits": {"queued": "9"}}),
+            "limits.queued: invalid type: string \"9\"",
+        ),
+        (
+            "numbers/default/a",
+            json!({"last": 1.5}),
+            "last: invalid type",
+        ),
+        (
+            "secrets/default/a",
+            json!({"createdAtMs": "hunter2"}),
+            "createdAtMs is not as",
+        ),
+        ("users/2", json!({}), "32 lower-case hexadecimal digits"),
+        (
+            USER,
+            json!({"role": "root"}),
+            "role: unknown variant `root`",
+        ),
+        ("keys/1/2", json!({}), "keys/USER/ID"),
+        (
+            "users/22222222222222222222222222222222",
+            document()[USER].clone(),
+            "both have the email",
+        ),
     ] {
         let mut records = document();
         records.insert(key.to_owned(), value);
@@ -206,5 +271,20 @@ async fn invalid_record_is_named_and_nothing_is_imported() {
             .to_string();
         assert!(refused.contains(key) && refused.contains(why), "{refused}");
         assert!(backup.export().await.unwrap().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn whole_number_with_a_fraction_is_stored_as_an_integer() {
+    let with = |memory: Value| {
+        let mut records = document();
+        records.get_mut("functions/default/a").unwrap()["limits"] = json!({"memoryMb": memory});
+        records
+    };
+    let backup = backup();
+    for written in [5, 0] {
+        let imported = backup.import(&with(json!(256.0)), "test", None).await;
+        assert_eq!(imported.unwrap().written, written);
+        assert_eq!(backup.export().await.unwrap(), with(json!(256)));
     }
 }

@@ -52,6 +52,9 @@ struct ExportedArchive {
 pub(super) struct Imported {
     /// How many records were written, without those that existed before.
     imported: usize,
+    /// What the caller has to know or to do, such as logging in again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// Export the whole configuration: functions, subscriptions, event types, CORS, schedules, secrets, users, keys and space settings.
@@ -85,7 +88,7 @@ pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<JsonLine
 
 /// Import a whole configuration into an empty cluster.
 ///
-/// Only the caller's own account may exist before. Repeat an interrupted import with the same document.
+/// Only the caller's own account may exist before; an admin of the document with the same email replaces it. Repeat an interrupted import with the same document.
 #[utoipa::path(
     post,
     path = "/v1/import",
@@ -94,7 +97,7 @@ pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<JsonLine
     request_body = Export,
     responses(
         (status = 200, description = "The configuration is stored, and reaches every node within moments", body = Imported),
-        (status = 409, description = "The cluster is not empty", body = Errors),
+        (status = 409, description = "The cluster is not empty, or a member in the document has the email of the caller", body = Errors),
     ),
 )]
 pub(super) async fn import(
@@ -120,6 +123,9 @@ pub(super) async fn import(
     let backup = shared.node.backup();
     let imported = backup.import(&document.records, source_cluster, caller_id);
     let imported = imported.await.map_err(Failure::from)?;
-    tracing::info!(records = imported, "configuration imported");
-    Ok(JsonLine(Imported { imported }))
+    tracing::info!(records = imported.written, "configuration imported");
+    Ok(JsonLine(Imported {
+        imported: imported.written,
+        warnings: imported.warnings,
+    }))
 }

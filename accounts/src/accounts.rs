@@ -41,7 +41,7 @@ pub struct Args {
     pub cluster_id: Arc<str>,
     /// The node's name.
     pub node: Arc<str>,
-    /// The directory of the snapshot that allows a start without the store.
+    /// The directory of the snapshot that allows a start without the store, and of the token that recovers an admin.
     pub data_dir: PathBuf,
     /// Tracks the background tasks.
     pub tracker: TaskTracker,
@@ -61,6 +61,7 @@ pub(crate) struct Inner {
     pub(crate) settings: AuthSettings,
     pub(crate) cluster_id: Arc<str>,
     pub(crate) node: Arc<str>,
+    pub(crate) data_dir: PathBuf,
     pub(crate) replica: RwLock<Replica>,
     pub(crate) sync_progress: watch::Sender<SyncProgress>,
     pub(crate) cache: Cache,
@@ -120,6 +121,7 @@ impl Accounts {
                 settings,
                 cluster_id,
                 node,
+                data_dir: data_dir.clone(),
                 vault,
             }),
         };

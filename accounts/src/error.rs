@@ -109,6 +109,11 @@ pub enum Error {
     /// The one-time token is wrong, or an admin exists already.
     #[error("the one-time token is wrong or was used already")]
     OneTimeToken,
+    /// The node's data directory does not have this token, or has had it for too long.
+    #[error(
+        "this node's data directory has no such recovery token: run `hearth admin recover` on its machine"
+    )]
+    RecoveryToken,
     /// No such user.
     #[error("there is no user {id:?}")]
     NoUser {
@@ -166,9 +171,11 @@ impl Error {
         match self {
             Self::Field { .. } => ErrorCode::InvalidRequest,
             Self::Taken { .. } | Self::Conflict | Self::Deleting => ErrorCode::Conflict,
-            Self::SignUpClosed | Self::NoSession | Self::NotAdmin { .. } | Self::OneTimeToken => {
-                ErrorCode::Forbidden
-            }
+            Self::SignUpClosed
+            | Self::NoSession
+            | Self::NotAdmin { .. }
+            | Self::OneTimeToken
+            | Self::RecoveryToken => ErrorCode::Forbidden,
             Self::WrongCredentials | Self::SessionEnded => ErrorCode::Unauthorized,
             Self::Throttled { .. } => ErrorCode::RateLimited,
             Self::TooMany { .. } => ErrorCode::Conflict,

@@ -109,7 +109,7 @@ impl Accounts {
         Ok(false)
     }
 
-    async fn find_user(
+    pub(crate) async fn find_user(
         &self,
         email: &Email,
     ) -> Result<Option<(UserId, Entry, user::Record)>, Error> {

@@ -16,7 +16,7 @@ use crate::{Accounts, Error};
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Records that are deleted in one transaction; etcd takes 128.
-const DELETE_BATCH_LEN: usize = 100;
+pub(crate) const DELETE_BATCH_LEN: usize = 100;
 
 /// Runs the maintenance until it is dropped.
 pub(crate) async fn run_maintenance(accounts: Accounts) {

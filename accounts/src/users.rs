@@ -280,7 +280,7 @@ impl Accounts {
     }
 
     /// Changes a user that is not being deleted, and deletes all records under some prefixes with it.
-    async fn change_user(
+    pub(crate) async fn change_user(
         &self,
         id: &UserId,
         deleted_prefixes: &[String],

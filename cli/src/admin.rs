@@ -17,6 +17,8 @@ use crate::space::{LimitArgs, shown};
 use crate::table::table;
 use crate::user::print_message;
 
+mod recover;
+
 /// Users per request.
 const PAGE_LEN: usize = 1000;
 
@@ -25,6 +27,10 @@ const PAGE_LEN: usize = 1000;
 pub enum AdminCommand {
     /// Create the first admin, with the one-time token from a node's log
     Init(InitArgs),
+
+    /// Get an admin back, as root on the machine of a node
+    #[command(after_help = recover::AFTER_HELP)]
+    Recover(recover::RecoverArgs),
 
     /// List all users
     Users,
@@ -135,6 +141,7 @@ pub(crate) async fn run(
     let space = &options.space;
     match command {
         AdminCommand::Init(args) => init(options, args, console).await,
+        AdminCommand::Recover(args) => recover::run(options, args, console).await,
         AdminCommand::Users => list(options, console).await,
         AdminCommand::CreateUser(args) => create(options, args, console).await,
         AdminCommand::SetRole(args) => {

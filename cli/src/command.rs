@@ -263,7 +263,7 @@ async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure
             | Command::Context(_)
             | Command::Simulate(_)
             | Command::User(UserCommand::SignUp(_))
-            | Command::Admin(AdminCommand::Init(_))
+            | Command::Admin(AdminCommand::Init(_) | AdminCommand::Recover(_))
     );
     let login = if needs_none || options.token_file.is_some() {
         None

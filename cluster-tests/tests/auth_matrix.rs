@@ -285,6 +285,7 @@ async fn every_operation_refuses_invalid_credentials() {
                         || name == "login"
                         || name == "refresh"
                         || name == "init_admin"
+                        || name == "recover_admin"
                 }
                 Some(expected) => status == expected,
                 // The operation concerns only the caller.

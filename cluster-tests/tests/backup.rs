@@ -1,10 +1,10 @@
-//! Exports the whole configuration of a cluster, and imports it into another one.
+//! Exports the whole configuration of a cluster, imports it into another one, and recovers an admin.
 
 use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
-use cluster_tests::node::hearth;
+use cluster_tests::node::{NodeOptions, hearth};
 use cluster_tests::{Does, Node, Sandbox, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -170,4 +170,43 @@ async fn configuration_is_exported_and_imported_into_empty_cluster() {
     let refused = run(&into, &first, &["import", text(&broken)]);
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(stderr.contains("functions/default/hook"), "{stderr}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admin_is_recovered_on_a_running_node_with_either_store() {
+    for builder in [Sandbox::builder(), Sandbox::builder().embedded()] {
+        let sandbox = builder.auth_required().start().await;
+        let (data_dir, file) = (sandbox.dir().join("data"), sandbox.dir().join("password"));
+        let node = sandbox.add_node(NodeOptions {
+            data_dir: Some(data_dir.clone()),
+            ..NodeOptions::default()
+        });
+        sandbox.wait_settled().await;
+        for password in ["forgotten", "remembered"] {
+            std::fs::write(&file, password).expect("write a file");
+            let mut command = hearth();
+            command.args(["admin", "recover", "ada@example.com"]);
+            command.args(["--functions-api", &node.functions_url("")]);
+            command.args([
+                "--data-dir",
+                text(&data_dir),
+                "--password-file",
+                text(&file),
+            ]);
+            let output = command.output().expect("run hearth");
+            assert!(output.status.success(), "{output:?}");
+        }
+        let user = json!({"email": "ada@example.com", "password": "remembered"});
+        until("she logs in and lists the users", WAIT_MAX, || async {
+            let login = node.functions_url("/api/v1/users/login");
+            let (_, session) = call(&sandbox, Method::POST, login, "", user.clone()).await;
+            let (token, users) = (session["token"].as_str(), node.config_url("/v1/users"));
+            let token = token.unwrap_or_default();
+            call(&sandbox, Method::GET, users, token, Value::Null)
+                .await
+                .0
+                == 200
+        })
+        .await;
+    }
 }

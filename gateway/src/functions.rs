@@ -22,6 +22,7 @@ mod first_admin;
 mod keys;
 mod owned;
 mod ran;
+mod recovery;
 mod run;
 mod sent;
 mod users;
@@ -33,6 +34,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
         .routes(routes!(about))
         .routes(routes!(first_admin::init))
+        .routes(routes!(recovery::recover))
         .merge(users::routes())
         .merge(keys::routes())
         .merge(owned::routes())

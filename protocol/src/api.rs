@@ -24,6 +24,9 @@ pub use scaling::{
     FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,
 };
 
+/// The file in a node's data directory with the token of `POST /api/v1/admin/recover`.
+pub const RECOVERY_TOKEN_FILE: &str = "recovery-token";
+
 /// An error of the events and config APIs, in Event Gateway's shape. Exactly one element is ever sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Errors {

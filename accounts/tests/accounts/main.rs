@@ -4,6 +4,7 @@
 
 mod keys;
 mod logins;
+mod recovery;
 mod roles;
 
 use std::net::{IpAddr, Ipv4Addr};

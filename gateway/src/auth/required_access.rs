@@ -76,7 +76,9 @@ fn aws_access(method: &Method, path: &str) -> RequiredAccess {
 fn user_api_access(method: &Method, path: &str) -> RequiredAccess {
     let is_run = path.starts_with("/functions/") && *method == Method::POST;
     match path {
-        "/users" | "/users/login" | "/users/refresh" | "/admin/init" if *method == Method::POST => {
+        "/users" | "/users/login" | "/users/refresh" | "/admin/init" | "/admin/recover"
+            if *method == Method::POST =>
+        {
             RequiredAccess::Nothing
         }
         "/users/me" if is_read(method) => RequiredAccess::Account(Scope::Read),
@@ -164,6 +166,7 @@ mod tests {
         requires("POST /api/v1/users/login", RequiredAccess::Nothing);
         requires("POST /api/v1/users/refresh", RequiredAccess::Nothing);
         requires("POST /api/v1/admin/init", RequiredAccess::Nothing);
+        requires("POST /api/v1/admin/recover", RequiredAccess::Nothing);
         requires("GET /api/v1/users", RequiredAccess::Session);
         requires("GET /api/v1/users/me", RequiredAccess::Account(Scope::Read));
         requires("DELETE /api/v1/users/me", RequiredAccess::Session);

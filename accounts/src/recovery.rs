@@ -1,0 +1,122 @@
+//! Gives an admin back to whoever can write to the data directory of a node.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use config::settings::Secret;
+use config::store::{Transaction, Write};
+use protocol::UserLimits;
+use protocol::api::RECOVERY_TOKEN_FILE;
+use subtle::ConstantTimeEq;
+
+use crate::password::check_new_password;
+use crate::records::user::{Email, Role, User, UserState};
+use crate::records::{key, login, session};
+use crate::sweep::DELETE_BATCH_LEN;
+use crate::{Accounts, Error};
+
+/// How long a token is valid, so that a forgotten file is no lasting credential.
+const TOKEN_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The fewest bytes of a token, since guesses are not throttled.
+const TOKEN_BYTES_MIN: usize = 32;
+
+/// What a recovery did to the account with the given email.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Recovery {
+    /// There was none.
+    Created,
+    /// It was a member. Its keys were revoked: a stranger may have signed up with the email.
+    Promoted,
+    /// It was an admin.
+    Reset,
+}
+
+impl Accounts {
+    /// Makes the account with this email an admin who can log in with this password now. Creates it if there is none.
+    ///
+    /// # Errors
+    /// [`Error::RecoveryToken`], [`Error::Field`], [`Error::Busy`], [`Error::Store`].
+    pub async fn recover_admin(
+        &self,
+        token: &Secret,
+        email: &str,
+        password: &Secret,
+    ) -> Result<(User, Recovery), Error> {
+        let (path, token) = (self.inner.data_dir.join(RECOVERY_TOKEN_FILE), token.clone());
+        let taken = tokio::task::spawn_blocking(move || take_token(&path, &token)).await;
+        if !matches!(taken, Ok(Ok(true))) {
+            return Err(Error::RecoveryToken);
+        }
+        let email = Email::parse(email)?;
+        check_new_password(password)?;
+        let (admin, recovery) = self.make_admin(&email, password).await?;
+        self.end_throttling(&email).await?;
+        tracing::warn!(user = %admin.id, ?recovery, "admin recovered with a token in the data directory");
+        Ok((admin, recovery))
+    }
+
+    async fn make_admin(
+        &self,
+        email: &Email,
+        password: &Secret,
+    ) -> Result<(User, Recovery), Error> {
+        let Some((id, _, record)) = self.find_user(email).await? else {
+            let with = Transaction::default();
+            let admin = self.create_user(email.as_str(), password, Role::Admin, with);
+            return Ok((admin.await?.ok_or(Error::Conflict)?, Recovery::Created));
+        };
+        if record.state == UserState::Deleting {
+            return Err(Error::Field {
+                field: "email",
+                value: "that of an account that is being deleted".to_owned(),
+                expected: "another one, until the deletion has ended",
+            });
+        }
+        let (recovery, ended) = match record.role {
+            Role::Admin => (Recovery::Reset, vec![session::prefix_of(&id)]),
+            Role::Member => (
+                Recovery::Promoted,
+                vec![session::prefix_of(&id), key::prefix_of(&id)],
+            ),
+        };
+        let permit = self.inner.passwords.acquire_permit().await?;
+        let hash = permit.hash(password).await?;
+        let admin = self.change_user(&id, &ended, |record| {
+            record.password.clone_from(&hash);
+            record.role = Role::Admin;
+            record.limits = UserLimits::default();
+        });
+        Ok((admin.await?, recovery))
+    }
+
+    /// Forgets the failed logins of the account, and those of all addresses, as the admin's is not known.
+    async fn end_throttling(&self, email: &Email) -> Result<(), Error> {
+        let account = login::account(email);
+        let mut subjects: Vec<_> = self.replica().logins.keys().cloned().collect();
+        subjects.retain(|subject| login::is_address(subject));
+        subjects.push(account);
+        for subjects in subjects.chunks(DELETE_BATCH_LEN) {
+            let keys = subjects.iter().map(|subject| login::record_key(subject));
+            self.commit(Transaction {
+                preconditions: Vec::new(),
+                writes: keys.map(Write::Delete).collect(),
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes the file if it has this token, and tells whether that was valid. Of two callers, only one can remove it.
+fn take_token(path: &Path, sent: &Secret) -> io::Result<bool> {
+    let age = path.metadata()?.modified()?.elapsed().unwrap_or_default();
+    let text = std::fs::read_to_string(path)?;
+    let token = text.trim().as_bytes();
+    if token.len() < TOKEN_BYTES_MIN || !bool::from(token.ct_eq(sent.expose().as_bytes())) {
+        return Ok(false);
+    }
+    std::fs::remove_file(path)?;
+    Ok(age <= TOKEN_AGE_MAX)
+}

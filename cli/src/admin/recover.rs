@@ -1,0 +1,131 @@
+//! `hearth admin recover`: gets an admin back, by a one-time token in the data directory of a running node.
+
+use std::fs;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use files::NewFile;
+use protocol::api::RECOVERY_TOKEN_FILE;
+use reqwest::{Method, StatusCode};
+use serde_json::json;
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+use crate::password::PasswordArgs;
+use crate::user::print_message;
+
+pub(super) const AFTER_HELP: &str = "\
+Run it on the machine of a node while the node runs, as root or as the node's user. --functions-api must name that node, not a load \
+balancer. The account is created if it is missing, and becomes an admin without limits. Its sessions end, and the keys of a member are revoked.";
+
+/// A file that every node has in its data directory.
+const NODE_ID_FILE: &str = "node-id";
+
+/// Arguments of `hearth admin recover`.
+#[derive(Debug, Clone, Args)]
+pub struct RecoverArgs {
+    /// Email address of the admin
+    #[arg(value_name = "EMAIL")]
+    email: String,
+
+    /// Data directory of the node
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "HEARTH_NODE__DATA_DIR",
+        hide_env_values = true,
+        default_value = "/var/lib/hearth"
+    )]
+    data_dir: PathBuf,
+
+    #[command(flatten)]
+    password: PasswordArgs,
+}
+
+/// Sets the password of an account and makes it an admin.
+///
+/// # Errors
+/// When the directory cannot be written, or the node refuses the request.
+pub(super) async fn run(
+    options: &Options,
+    args: &RecoverArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let api = Api::functions(options)?;
+    let dir = &args.data_dir;
+    let node = fs::metadata(dir.join(NODE_ID_FILE)).map_err(|error| unusable(dir, &error))?;
+    let password = args.password.read_new(console)?;
+    let token = format!(
+        "{:032x}{:032x}",
+        rand::random::<u128>(),
+        rand::random::<u128>()
+    );
+    let file = dir.join(RECOVERY_TOKEN_FILE);
+    write_token(&file, &token, &node).map_err(|error| unusable(dir, &error))?;
+    let body = json!({ "token": token, "email": args.email, "password": password });
+    let path = ["api", "v1", "admin", "recover"];
+    let call = Call::new(Method::POST, &path, Some(body.to_string().into_bytes()));
+    let answer = api.call(call).await;
+    // A node that accepted the token has removed it, and one that stays expires.
+    let _ = fs::remove_file(file);
+    let answer = answer?;
+    if answer.status == StatusCode::FORBIDDEN {
+        let (url, dir) = (&options.functions_api, dir.display());
+        let message = format!("the node at {url} did not find the token in {dir}");
+        let hint = "name one node with both --functions-api URL and --data-dir DIR";
+        return Err(Failure::new(Exit::Unauthorised, message).hint(hint));
+    }
+    print_message(options, &answer.accept()?, console)
+}
+
+/// Writes the token for the owner of the node's files: the node could not read a private file of root.
+fn write_token(file: &Path, token: &str, node: &fs::Metadata) -> io::Result<()> {
+    let new = NewFile::begin(file)?;
+    new.file().write_all(token.as_bytes())?;
+    fchown(new.file(), Some(node.uid()), None)?;
+    new.replace()
+}
+
+fn unusable(dir: &Path, error: &io::Error) -> Failure {
+    let dir = dir.display();
+    if error.kind() == ErrorKind::NotFound {
+        return Failure::usage(format!("{dir} is not the data directory of a node"))
+            .hint("select it with --data-dir DIR; the node logs it as data_dir when it starts");
+    }
+    Failure::new(Exit::Failed, format!("cannot write to {dir}: {error}"))
+        .hint("run the command as root, or as the user of the node")
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Server, run_against};
+
+    #[test]
+    fn wrong_directory_or_node_is_named_and_no_token_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Server::new(&[("403 Forbidden", &[], "{}")]);
+        let line = format!(
+            "admin recover ada@example.com --password-file - --data-dir {}",
+            dir.path().display()
+        );
+        let outcome = run_against(&server.url, &line, "password", false);
+        assert!(
+            outcome.err.contains("not the data directory"),
+            "{outcome:?}"
+        );
+        assert_eq!((outcome.code, server.requests().len()), (64, 0));
+
+        std::fs::write(dir.path().join("node-id"), "").unwrap();
+        let outcome = run_against(&server.url, &line, "password", false);
+        assert!(
+            outcome.err.contains("did not find the token"),
+            "{outcome:?}"
+        );
+        assert_eq!(server.request().line, "POST /api/v1/admin/recover");
+        assert_eq!(dir.path().read_dir().unwrap().count(), 1);
+    }
+}

@@ -32,7 +32,7 @@ pub enum AdminCommand {
     #[command(after_help = recover::AFTER_HELP)]
     Recover(recover::RecoverArgs),
 
-    /// List all users
+    /// List all users; with --space, only the members of that space
     Users,
 
     /// Create a user
@@ -237,6 +237,13 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
             Some(next) => query = format!("limit={PAGE_LEN}&after={next}"),
             None => break,
         }
+    }
+    if let Some(space) = options.explicit_space() {
+        users.retain(|user| {
+            let mut spaces = user["spaces"].as_array().into_iter().flatten();
+            let own = format!("u-{}", text(&user["id"]));
+            space.as_str() == own || spaces.any(|joined| joined == space.as_str())
+        });
     }
     if options.json {
         return Ok(console.json(&json!({ "users": users }).to_string())?);

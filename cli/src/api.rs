@@ -11,6 +11,7 @@ use url::Url;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, Warnings};
 
+mod address;
 mod answer;
 mod authority;
 mod token;
@@ -140,8 +141,9 @@ impl Api {
     /// A client for the config API of the options.
     ///
     /// # Errors
-    /// When the token file or the certificates cannot be used, or the system's trust roots cannot be loaded for an `https` URL.
+    /// When the options name another cluster, the token file or the certificates cannot be used, or the system's trust roots cannot be loaded for an `https` URL.
     pub(crate) fn config(options: &Options) -> Result<Self, Failure> {
+        address::check(options, Endpoint::Config)?;
         Self::new(options, Endpoint::Config, &options.api)
     }
 
@@ -150,6 +152,7 @@ impl Api {
     /// # Errors
     /// Like [`Api::config`].
     pub(crate) fn functions(options: &Options) -> Result<Self, Failure> {
+        address::check(options, Endpoint::Functions)?;
         Self::new(options, Endpoint::Functions, &options.functions_api)
     }
 
@@ -158,7 +161,16 @@ impl Api {
     /// # Errors
     /// Like [`Api::config`].
     pub(crate) fn events(options: &Options) -> Result<Self, Failure> {
+        address::check(options, Endpoint::Events)?;
         Self::new(options, Endpoint::Events, &options.events_api)
+    }
+
+    /// A client for the functions API of the stored login, wherever the command's own requests go.
+    ///
+    /// # Errors
+    /// Like [`Api::config`].
+    pub(crate) fn of_login(options: &Options) -> Result<Self, Failure> {
+        Self::new(options, Endpoint::Functions, &options.functions_api)
     }
 
     fn new(options: &Options, endpoint: Endpoint, base: &Url) -> Result<Self, Failure> {

@@ -119,7 +119,7 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
     let body = json!({ "refreshToken": login.refresh_token }).to_string();
     let path = ["api", "v1", "users", "refresh"];
     let call = Call::new(Method::POST, &path, Some(body.into_bytes()));
-    let answer = Api::functions(options)?.call(call).await?;
+    let answer = Api::of_login(options)?.call(call).await?;
     if answer.status == StatusCode::UNAUTHORIZED {
         held.put(options, None)?;
         let message = format!("the session of {} has ended", login.email);

@@ -1,11 +1,11 @@
 //! `hearth dead-letter …`: manages deliveries that failed, on one node.
 
 use clap::{Args, Subcommand};
-use protocol::api;
+use protocol::{Space, api};
 
 use crate::api::{Api, Call};
 use crate::console::Console;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::records;
 use crate::table::table;
@@ -18,8 +18,8 @@ const PAGE_LEN: usize = 500;
 /// Subcommands of `hearth dead-letter`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DeadLetterCommand {
-    /// List the dead letters of the node, oldest first
-    List,
+    /// List the dead letters of the node, oldest first: those of the selected space, or else of all
+    List(SpacesArgs),
 
     /// Print a dead letter and its event as JSON
     Show(DeadLetterArgs),
@@ -33,12 +33,23 @@ pub enum DeadLetterCommand {
     Purge(ChosenArgs),
 }
 
+/// The spaces whose dead letters a command concerns.
+#[derive(Debug, Clone, Args)]
+pub struct SpacesArgs {
+    /// Include all spaces, although HEARTH_SPACE or the context selects one
+    #[arg(long)]
+    all_spaces: bool,
+}
+
 /// Arguments of `hearth dead-letter show`.
 #[derive(Debug, Clone, Args)]
 pub struct DeadLetterArgs {
     /// ID of the dead letter, as `list` prints it
     #[arg(value_name = "ID")]
     id: String,
+
+    #[command(flatten)]
+    spaces: SpacesArgs,
 }
 
 /// Arguments that name several dead letters.
@@ -48,9 +59,22 @@ pub struct ChosenArgs {
     #[arg(value_name = "ID", required_unless_present = "all")]
     ids: Vec<String>,
 
-    /// Select all dead letters that the node has now, from all spaces
+    /// Select all dead letters that the node has now: those of the selected space, or else of all
     #[arg(long, conflicts_with = "ids")]
     all: bool,
+
+    #[command(flatten)]
+    spaces: SpacesArgs,
+}
+
+impl SpacesArgs {
+    /// The only space whose dead letters the command may touch.
+    fn only<'a>(&self, options: &'a Options) -> Result<Option<&'a Space>, Failure> {
+        if self.all_spaces && options.explicit_space().is_some() {
+            return Err(Failure::usage("--all-spaces cannot be used with --space"));
+        }
+        Ok(options.selected_space.as_ref().filter(|_| !self.all_spaces))
+    }
 }
 
 /// Runs one of the subcommands.
@@ -63,8 +87,9 @@ pub(crate) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     match command {
-        DeadLetterCommand::List => list(options, console).await,
+        DeadLetterCommand::List(args) => list(options, args.only(options)?, console).await,
         DeadLetterCommand::Show(args) => {
+            require_space(&Api::config(options)?, &args.id, args.spaces.only(options)?).await?;
             let path = ["v1", "dead-letters", &args.id];
             records::get(options, Call::get(&path), console).await
         }
@@ -77,15 +102,22 @@ pub(crate) async fn run(
     }
 }
 
-async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+async fn list(
+    options: &Options,
+    space: Option<&Space>,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
     let mut letters = Vec::new();
-    let node = pages(&Api::config(options)?, |page| letters.extend(page)).await?;
+    let node = pages(&Api::config(options)?, space, |page| letters.extend(page)).await?;
     if options.json {
         let text = serde_json::to_string(&letters).unwrap_or_default();
         return Ok(console.json(&text)?);
     }
     if letters.is_empty() {
-        writeln!(console.err, "node {node} has no dead letters")?;
+        let of = space
+            .map(|space| format!(" in space {space}"))
+            .unwrap_or_default();
+        writeln!(console.err, "node {node} has no dead letters{of}")?;
         return Ok(());
     }
     let rows = letters.into_iter().map(|letter| {
@@ -106,14 +138,32 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
     Ok(console.text(&table(heading, rows))?)
 }
 
-/// Reads all dead letters of the node, page by page, and returns the node's name.
-async fn pages(api: &Api, mut read: impl FnMut(Vec<api::DeadLetter>)) -> Result<String, Failure> {
+/// Checks that a dead letter belongs to the space, if there is one.
+async fn require_space(api: &Api, id: &str, space: Option<&Space>) -> Result<(), Failure> {
+    let Some(space) = space else { return Ok(()) };
+    let answer = api.call(Call::get(&["v1", "dead-letters", id])).await?;
+    let found = answer.accept()?.json::<api::DeadLetter>()?.space;
+    if found == *space {
+        return Ok(());
+    }
+    let message = format!("dead letter {id} belongs to space {found}, not to {space}");
+    Err(Failure::new(Exit::Failed, message).hint(format!("select its space with --space {found}")))
+}
+
+/// Reads the node's dead letters of one space or of all, page by page, and returns the node's name.
+async fn pages(
+    api: &Api,
+    space: Option<&Space>,
+    mut read: impl FnMut(Vec<api::DeadLetter>),
+) -> Result<String, Failure> {
     let mut after = 0;
     loop {
         let query = format!("limit={PAGE_LEN}&after={after}");
         let call = Call::get(&["v1", "dead-letters"]).query(&query);
         let answer = api.call(call).await?.accept()?;
-        let page: api::DeadLetters = answer.json()?;
+        let mut page: api::DeadLetters = answer.json()?;
+        page.dead_letters
+            .retain(|letter| space.is_none_or(|space| letter.space == *space));
         read(page.dead_letters);
         match page.next {
             Some(next) => after = next,

@@ -22,7 +22,7 @@ pub enum KeyCommand {
     /// Create a key and print it; it cannot be shown again
     Create(CreateArgs),
 
-    /// List your keys
+    /// List your keys; with --space, without those that are limited to other spaces
     List,
 
     /// Revoke a key, on all nodes immediately
@@ -41,7 +41,7 @@ pub struct CreateArgs {
         value_parser = ["invoke", "emit", "read", "write", "admin"])]
     scopes: Vec<String>,
 
-    /// Space to which the key is limited; repeatable [default: all spaces of the user]
+    /// Space to which the key is limited; repeatable [default: that of --space on the command line, or else all spaces of the user]
     #[arg(long = "only-space", value_name = "SPACE")]
     spaces: Vec<Space>,
 
@@ -98,8 +98,16 @@ async fn create(
     let mut body = Map::new();
     body.insert("name".to_owned(), json!(args.name));
     body.insert("scopes".to_owned(), json!(args.scopes));
-    if !args.spaces.is_empty() {
-        body.insert("spaces".to_owned(), json!(args.spaces));
+    let spaces = match options.explicit_space() {
+        Some(space) if args.spaces.iter().any(|other| other != space) => {
+            let message = format!("--only-space names other spaces than --space {space}");
+            return Err(Failure::usage(message).hint("remove --space"));
+        }
+        Some(space) => std::slice::from_ref(space),
+        None => &args.spaces,
+    };
+    if !spaces.is_empty() {
+        body.insert("spaces".to_owned(), json!(spaces));
     }
     if let Some(expires_in) = args.expires_in {
         let seconds = expires_in.as_secs().max(1);
@@ -131,10 +139,21 @@ const PATH: [&str; 3] = ["api", "v1", "keys"];
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let call = Call::get(&PATH);
     let answer = Api::functions(options)?.call(call).await?.accept()?;
-    if options.json {
+    let space = options.explicit_space();
+    if options.json && space.is_none() {
         return Ok(console.json(&answer.text())?);
     }
-    let keys = answer.list("keys")?;
+    let mut keys = answer.list("keys")?;
+    if let Some(space) = space {
+        keys.retain(|key| {
+            key["spaces"]
+                .as_array()
+                .is_none_or(|spaces| spaces.contains(&json!(space)))
+        });
+    }
+    if options.json {
+        return Ok(console.json(&json!({ "keys": keys }).to_string())?);
+    }
     if keys.is_empty() {
         writeln!(console.err, "no keys; `hearth key create` creates one")?;
         return Ok(());

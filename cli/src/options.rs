@@ -13,6 +13,7 @@ use url::Url;
 use crate::context::{Context, SelectedContext};
 use crate::credentials::Login;
 use crate::output::OutputFormat;
+use crate::scope::{self, ExplicitOptions};
 
 /// Set on each option, not on the struct: clap would apply a struct's heading to later options of the binary as well.
 const HEADING: &str = "Options for API requests";
@@ -27,6 +28,10 @@ pub(crate) const EVENTS_PORT: u16 = 4000;
 /// Options of every subcommand that sends API requests.
 #[derive(Debug, Clone, Args)]
 pub struct Options {
+    // First, since clap removes the values of the other fields as it reads them.
+    #[command(flatten)]
+    pub(crate) explicit: ExplicitOptions,
+
     /// Context of `hearth context add`, with the addresses and the space of a cluster; an empty name selects none [default: the one of `hearth context use`]
     #[arg(
         long = "context",
@@ -172,6 +177,13 @@ impl Options {
             connect_account: Some(connect),
             ..self
         }
+    }
+
+    /// The space of `--space`. That of `HEARTH_SPACE` or of a context is only a default for commands that need a space.
+    pub(crate) fn explicit_space(&self) -> Option<&Space> {
+        self.selected_space
+            .as_ref()
+            .filter(|_| self.explicit.has(scope::SPACE))
     }
 
     /// Returns the options with the addresses of the requests: the selected ones, those of the context, or the defaults. The context also

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::api::{Api, Call};
 use crate::console::Console;
@@ -106,10 +106,13 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
     }
     let call = Call::get(&["v1", "spaces"]);
     let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
+    let Listed { mut spaces } = answer.json()?;
+    if let Some(only) = options.explicit_space() {
+        spaces.retain(|space| space == only.as_str());
     }
-    let Listed { spaces } = answer.json()?;
+    if options.json {
+        return Ok(console.json(&json!({ "spaces": spaces }).to_string())?);
+    }
     Ok(console.text(&spaces.join("\n"))?)
 }
 

@@ -22,11 +22,11 @@ struct Dev {
 }
 
 impl Dev {
-    /// Starts it in a directory, on free ports and without a container engine.
+    /// Starts it in a directory for the space `staging`, on free ports and without a container engine.
     fn start(dir: &Path, ports: &Ports, log: &Path) -> Self {
         let functions = format!("127.0.0.1:{}", ports.take());
         let mut command = hearth();
-        command.current_dir(dir).arg("dev");
+        command.current_dir(dir).args(["dev", "--space", "staging"]);
         command.args(["--docker-host", "unix:///nonexistent/docker.sock"]);
         command.args(["--functions-listen", &functions]);
         for flag in ["--events-listen", "--config-listen", "--peer-listen"] {
@@ -43,7 +43,7 @@ impl Dev {
     async fn answers(&self, expected: Value) {
         let client = client();
         let url = format!("http://{}/invoke", self.functions);
-        let body = json!({ "function_name": "greet", "payload": "Ada" });
+        let body = json!({ "function_name": "greet", "payload": "Ada", "space": "staging" });
         eventually(&format!("greet answers {expected}"), WAIT_MAX, || async {
             match send(client.post(&url).json(&body)).await {
                 Ok(answer) if answer.is_ok() && answer.result() == expected => Ok(()),

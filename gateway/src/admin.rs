@@ -44,6 +44,7 @@ mod records;
 mod scaling;
 mod schedules;
 mod secrets;
+mod selectors;
 mod spaceless;
 mod spaces;
 mod subscriptions;
@@ -97,6 +98,10 @@ pub(crate) fn router(routes: OpenApiRouter<Arc<Shared>>) -> Router<Arc<Shared>> 
         router = router.route(&format!("{path}/"), any(without_slash));
     }
     router
+        .layer(middleware::from_fn_with_state(
+            Arc::new(described.paths),
+            selectors::refuse_ignored,
+        ))
         .layer(Extension(RecordRequest))
         .layer(middleware::from_fn(meters::count))
         .method_not_allowed_fallback(async || Error::plain_method_not_allowed())

@@ -115,6 +115,9 @@ pub struct DevArguments {
     /// Do not deploy the function in the current directory. Otherwise its `hearth.toml` is deployed at the start and after each change of its files
     #[arg(long)]
     pub no_watch: bool,
+    /// The space to which the function is deployed: that of the global option
+    #[arg(skip)]
+    pub space: Option<protocol::Space>,
     #[command(flatten)]
     pub node: NodeArguments,
 }
@@ -178,6 +181,15 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn every_command_has_a_decision_about_space() {
+        let undecided = cli::commands_without_scope(&Arguments::command());
+        assert!(
+            undecided.is_empty(),
+            "add {undecided:?} to cli/src/scope.rs"
+        );
+    }
 
     #[test]
     fn help_lists_every_visible_command_in_exactly_one_group() {

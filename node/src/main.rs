@@ -76,10 +76,13 @@ async fn run(arguments: Arguments) -> ExitCode {
             Ok(settings) => Box::pin(run_node(settings)).await,
             Err(error) => fail(&error.to_string(), EXIT_SETTINGS),
         },
-        Command::Dev(dev) => match Box::pin(dev::run(&dev)).await {
-            Ok(code) => code,
-            Err(error) => fail(&format!("{error:#}"), dev::exit_code(&error)),
-        },
+        Command::Dev(mut dev) => {
+            dev.space = arguments.options.selected_space;
+            match Box::pin(dev::run(&dev)).await {
+                Ok(code) => code,
+                Err(error) => fail(&format!("{error:#}"), dev::exit_code(&error)),
+            }
+        }
     }
 }
 

@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use protocol::Space;
 use reqwest::{Method, StatusCode};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
-use super::{ChosenArgs, PAGE_LEN, pages};
+use super::{ChosenArgs, PAGE_LEN, pages, require_space};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -60,7 +61,7 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let ids = chosen(&api, args).await?;
+    let ids = chosen(&api, args, args.spaces.only(options)?).await?;
     let bar = bar(what, ids.len(), console.is_watched);
     // Installed before the first request: an earlier Ctrl-C would end the process without a message.
     let interrupts = signal(SignalKind::interrupt());
@@ -76,13 +77,20 @@ pub(super) async fn run(
     print_summary(what, ids.len(), tally, console)
 }
 
-/// The given IDs, or those of all dead letters of the node. They are listed before the first redrive, because a redriven one may fail again.
-async fn chosen(api: &Api, args: &ChosenArgs) -> Result<Vec<String>, Failure> {
+/// The given IDs, or those of the node's dead letters in the space. They are listed before the first redrive, because a redriven one may fail again.
+async fn chosen(
+    api: &Api,
+    args: &ChosenArgs,
+    space: Option<&Space>,
+) -> Result<Vec<String>, Failure> {
     if !args.all {
+        for id in &args.ids {
+            require_space(api, id, space).await?;
+        }
         return Ok(args.ids.clone());
     }
     let mut ids = Vec::new();
-    pages(api, |page| {
+    pages(api, space, |page| {
         ids.extend(page.into_iter().map(|letter| letter.id));
     })
     .await?;

@@ -124,3 +124,31 @@ async fn ctrl_c_stops_and_reports_the_count() {
         format!("purged: {asked}\n")
     );
 }
+
+#[test]
+fn named_dead_letter_of_another_space_is_refused() {
+    for command in ["show", "redrive", "purge"] {
+        let server = Server::new(&[("200 OK", &[], LETTER)]);
+        let outcome = server.run(&format!("dead-letter {command} d1 --space staging"));
+        assert!(
+            outcome.code == 1 && outcome.err.contains("belongs to space default"),
+            "{outcome:?}"
+        );
+        assert_eq!(server.request().line, "GET /v1/dead-letters/d1");
+        let line = format!("dead-letter {command} d1 --space default");
+        assert_eq!(server.run(&line).code, 0);
+        assert_eq!(server.run(&format!("{line} --all-spaces")).code, 64);
+    }
+}
+
+#[test]
+fn space_of_a_context_narrows_unless_all_spaces_are_asked_for() {
+    let server = Server::new(&[("200 OK", &[], &page(&[LETTER], "null"))]);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("credentials.json");
+    let run = |line: &str| server.run(&format!("--credentials-file {} {line}", file.display()));
+    assert_eq!(run("context add team --space staging").code, 0);
+    let line = "--context team dead-letter purge --all";
+    check_ok(&run(line), "purged: 0\n");
+    check_ok(&run(&format!("{line} --all-spaces")), "purged: 1\n");
+}

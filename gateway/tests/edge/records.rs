@@ -89,3 +89,47 @@ async fn ignored_unknown_fields_are_listed_in_warning_header() {
     let read = sandbox.admin(Call::get(&path)).await;
     assert_eq!(read.header(warning), None);
 }
+
+#[tokio::test]
+async fn selector_that_a_route_would_ignore_is_refused() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    for (method, target, status) in [
+        ("DELETE", "/v1/functions/f?space=staging", 400),
+        (
+            "DELETE",
+            "/v1/spaces/default/functions/f?metadata.team=a",
+            400,
+        ),
+        ("GET", "/v1/dead-letters?space=staging", 400),
+        ("GET", "/v1/export?space=staging", 400),
+        ("GET", "/v1/spaces/default/subscriptions?function=f", 400),
+        (
+            "GET",
+            "/v1/spaces/default/subscriptions?metadata.team=a&_=1",
+            200,
+        ),
+        (
+            "GET",
+            "/v1/spaces/default/functions/f?space=default&function=f",
+            200,
+        ),
+        ("GET", "/v1/functions/f?space=default", 200),
+    ] {
+        let answer = sandbox.admin(Call::new(method, target)).await;
+        assert_eq!(answer.status, status, "{method} {target}");
+    }
+}
+
+#[tokio::test]
+async fn type_error_names_its_field() {
+    let document = r#"{"format":"1","records":{}}"#;
+    let answer = Sandbox::start()
+        .admin(Call::post("/v1/import", document))
+        .await;
+    assert!(
+        answer.text().contains("format: invalid type"),
+        "{}",
+        answer.text()
+    );
+}

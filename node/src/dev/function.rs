@@ -9,6 +9,7 @@ use std::process::Stdio;
 use anyhow::{Context, bail};
 use config::Settings;
 use config::settings::DockerSettings;
+use protocol::Space;
 use tokio::process::Command;
 
 use super::changes::Files;
@@ -28,6 +29,7 @@ const READY_TIMEOUT: &str = "2m";
 pub(super) struct Deployments {
     /// The directory with the function. Without one, nothing is deployed.
     dir: Option<PathBuf>,
+    space: Option<Space>,
     admin_token_file: Option<PathBuf>,
     docker: DockerSettings,
     /// The schemes of the node's functions, events and config APIs.
@@ -45,6 +47,7 @@ impl Deployments {
         };
         Self {
             dir,
+            space: arguments.space.clone(),
             admin_token_file: settings.auth.admin_token_file.clone(),
             docker: settings.docker.clone(),
             schemes: settings.tls.schemes(),
@@ -107,6 +110,9 @@ impl Deployments {
         let mut variables: Vec<(&str, OsString)> = Vec::new();
         if let Some(file) = &self.admin_token_file {
             variables.push(("HEARTH_TOKEN_FILE", file.into()));
+        }
+        if let Some(space) = &self.space {
+            variables.push(("HEARTH_SPACE", space.as_str().into()));
         }
         let mut command = vec![program()?.into(), "up".into(), dir.into()];
         command.extend(self.urls.iter().cloned());

@@ -1,0 +1,94 @@
+//! Refuses to send a request to another cluster than the command line names.
+
+use url::Url;
+
+use super::{Endpoint, is_loopback};
+use crate::failure::Failure;
+use crate::options::Options;
+
+/// Where the address of one API comes from.
+struct Address<'a> {
+    /// The one that requests use.
+    url: &'a Url,
+    /// Whether an option gives it.
+    is_explicit: bool,
+    /// Whether an option or a variable gives it.
+    is_selected: bool,
+    of_context: Option<&'a Url>,
+    option: &'static str,
+    variable: &'static str,
+}
+
+/// Checks that the address of an API agrees with the options on the command line.
+///
+/// # Errors
+/// When a variable overrides `--context`, or only another API has an option, which names another host.
+pub(super) fn check(options: &Options, endpoint: Endpoint) -> Result<(), Failure> {
+    let used = Address::of(options, endpoint);
+    let Address {
+        url,
+        option,
+        variable,
+        ..
+    } = used;
+    if used.is_explicit {
+        return Ok(());
+    }
+    if options.explicit.has("context_name")
+        && let Some(of_context) = used.of_context.filter(|of_context| *of_context != url)
+    {
+        let message = format!("--context has the address {of_context}, but {variable} is {url}");
+        return Err(Failure::usage(message).hint(format!("unset {variable}, or add {option} URL")));
+    }
+    let all = [Endpoint::Config, Endpoint::Functions, Endpoint::Events];
+    let other = all
+        .into_iter()
+        .map(|other| Address::of(options, other))
+        .find(|other| {
+            let is_same_host =
+                other.url.host() == url.host() || (is_loopback(other.url) && is_loopback(url));
+            other.is_explicit && !is_same_host && other.of_context != Some(other.url)
+        });
+    match other.filter(|_| !used.is_selected) {
+        Some(other) => Err(Failure::usage(format!(
+            "{} names {}, but this request would go to the {} at {url}",
+            other.option,
+            other.url,
+            endpoint.name()
+        ))
+        .hint(format!("add {option} URL, or use a context"))),
+        None => Ok(()),
+    }
+}
+
+impl<'a> Address<'a> {
+    fn of(options: &'a Options, endpoint: Endpoint) -> Self {
+        let context = options.context.as_ref().map(|context| &context.record);
+        match endpoint {
+            Endpoint::Config => Self {
+                url: &options.api,
+                is_explicit: options.explicit.has("selected_api"),
+                is_selected: options.selected_api.is_some(),
+                of_context: context.map(|context| &context.api),
+                option: "--api",
+                variable: "HEARTH_API",
+            },
+            Endpoint::Functions => Self {
+                url: &options.functions_api,
+                is_explicit: options.explicit.has("selected_functions_api"),
+                is_selected: options.selected_functions_api.is_some(),
+                of_context: context.map(|context| &context.functions_api),
+                option: "--functions-api",
+                variable: "HEARTH_FUNCTIONS_API",
+            },
+            Endpoint::Events => Self {
+                url: &options.events_api,
+                is_explicit: options.explicit.has("selected_events_api"),
+                is_selected: options.selected_events_api.is_some(),
+                of_context: context.map(|context| &context.events_api),
+                option: "--events-api",
+                variable: "HEARTH_EVENTS_API",
+            },
+        }
+    }
+}

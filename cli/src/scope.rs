@@ -1,0 +1,126 @@
+//! What `--space` means for each command, so that none acts beyond the space that its command line names.
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+
+#[cfg(test)]
+mod tests;
+
+/// The id of `--space`.
+pub(crate) const SPACE: &str = "selected_space";
+
+/// What a command does with `--space`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SpaceUse {
+    /// It acts on that space only.
+    Selects,
+    /// It leaves out what does not concern that space.
+    Narrows,
+    /// It concerns all spaces, so it refuses the option. `HEARTH_SPACE` and contexts only give a default, which it does not need.
+    Refused,
+    /// It reads and changes nothing that a space has.
+    Unrelated,
+}
+
+/// The decision for each command.
+#[rustfmt::skip]
+const COMMANDS: [(SpaceUse, &[&str]); 4] = [
+    (SpaceUse::Selects, &[
+        "dev", "up", "console", "migrate aws", "context add", "invoke", "list", "logs", "delete", "emit", "rollback",
+        "function register", "function list", "function get", "function delete", "function invoke", "function logs",
+        "function scaling", "version publish", "version list", "version delete",
+        "alias set", "alias list", "alias show", "alias delete",
+        "subscription create", "subscription list", "subscription get", "subscription delete",
+        "event-type create", "event-type list", "event-type get", "event-type delete",
+        "execution list", "execution get", "execution wait", "execution cancel",
+        "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
+        "secret set", "secret list", "secret delete", "key create", "admin join", "admin leave", "space get", "space set",
+    ]),
+    (SpaceUse::Narrows, &[
+        "dead-letter list", "dead-letter show", "dead-letter redrive", "dead-letter purge", "key list", "admin users", "space list",
+    ]),
+    (SpaceUse::Refused, &[
+        "node", "cluster", "cluster rotate-secret", "export", "import", "image import", "user delete", "key revoke",
+        "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
+        "admin delete-user",
+    ]),
+    (SpaceUse::Unrelated, &[
+        "settings", "new", "build", "simulate", "completions", "man", "ready", "login", "logout",
+        "user sign-up", "user me", "user password", "context use", "context list", "context show", "context delete",
+    ]),
+];
+
+/// The ids of the global options that stand on the command line, as opposed to those from variables.
+#[derive(Debug, Clone)]
+pub(crate) struct ExplicitOptions(Vec<String>);
+
+impl ExplicitOptions {
+    pub(crate) fn has(&self, id: &str) -> bool {
+        self.0.iter().any(|explicit| explicit == id)
+    }
+}
+
+impl FromArgMatches for ExplicitOptions {
+    /// Refuses `--space` for a command that would ignore it.
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let ids = matches.ids().map(clap::Id::as_str);
+        let ids = ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine));
+        let explicit = Self(ids.map(str::to_owned).collect());
+        let path = std::iter::successors(matches.subcommand(), |(_, below)| below.subcommand());
+        let command = path.map(|(name, _)| name).collect::<Vec<_>>().join(" ");
+        if explicit.has(SPACE) && matches!(space_use(&command), None | Some(SpaceUse::Refused)) {
+            let message =
+                format!("`hearth {command}` cannot be limited to one space: remove --space");
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+        }
+        Ok(explicit)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+/// It adds no option.
+impl Args for ExplicitOptions {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+/// The commands of a program for which nobody has decided what `--space` means.
+pub fn commands_without_scope(program: &Command) -> Vec<String> {
+    let mut commands = runnable(program);
+    commands.retain(|command| space_use(command).is_none());
+    commands
+}
+
+fn space_use(command: &str) -> Option<SpaceUse> {
+    let found = COMMANDS
+        .iter()
+        .find(|(_, commands)| commands.contains(&command));
+    found.map(|(space_use, _)| *space_use)
+}
+
+/// The paths of all commands below this one that can be run.
+fn runnable(parent: &Command) -> Vec<String> {
+    let mut paths = Vec::new();
+    for command in parent.get_subcommands() {
+        let name = command.get_name();
+        if !command.is_subcommand_required_set() {
+            paths.push(name.to_owned());
+        }
+        paths.extend(
+            runnable(command)
+                .iter()
+                .map(|below| format!("{name} {below}")),
+        );
+    }
+    paths
+}

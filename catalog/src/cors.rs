@@ -22,6 +22,9 @@ impl Rules for CorsRecord {
         if let Some(previous) = previous {
             return check_identity(known_record(previous)?, self);
         }
+        catalog
+            .require_subscription_quota::<Self>(&self.space, change)
+            .await?;
         let (space, method) = (self.space.as_str(), self.method);
         let guard_key = guards::cors_paths(space, method);
         let guard = catalog.store.get(&guard_key).await?;

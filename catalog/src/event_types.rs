@@ -22,10 +22,15 @@ impl Rules for EventTypeRecord {
 
     async fn check(
         &self,
-        _previous: Option<&Previous<Self>>,
+        previous: Option<&Previous<Self>>,
         change: &mut Change,
-        _catalog: &Catalog,
+        catalog: &Catalog,
     ) -> Result<(), Error> {
+        if previous.is_none() {
+            catalog
+                .require_subscription_quota::<Self>(&self.space, change)
+                .await?;
+        }
         if let Some(authorizer) = &self.authorizer_id {
             let key = Function::key_of(self.space.as_str(), authorizer.as_str());
             change.require(key, Error::UnknownAuthorizer);

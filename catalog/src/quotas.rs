@@ -7,7 +7,7 @@ use accounts::{Accounts, Caller};
 use config::settings::QuotasSettings;
 use config::store;
 use limits::{Exceeded, ExternalUsage, Limits, Permit, Rate, RateLimitStatus, Subject};
-use protocol::{Function, RateSpec, Space};
+use protocol::{Function, RateSpec, Record, Space};
 
 /// Applies the limits of functions, spaces and users on this node; cheap to clone.
 #[derive(Debug, Clone)]
@@ -104,6 +104,21 @@ impl crate::Catalog {
         let quotas = &self.quotas.as_ref()?.0;
         let set = quotas.accounts.space_limits(space).concurrent;
         set.or_else(|| above_zero(quotas.settings.space_concurrent))
+    }
+
+    /// Requires that a space has room for one more subscription, event type or CORS configuration.
+    pub(crate) async fn require_subscription_quota<R: Record>(
+        &self,
+        space: &Space,
+        change: &mut crate::Change,
+    ) -> Result<(), crate::Error> {
+        let quotas = self.quotas.as_ref();
+        let max = quotas.and_then(|quotas| above_zero(quotas.0.settings.space_subscriptions));
+        let Some(max) = max else {
+            return Ok(());
+        };
+        let limit = (max as usize, "quotas.space_subscriptions");
+        self.require_room::<R>(space, limit, change).await
     }
 }
 

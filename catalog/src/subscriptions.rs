@@ -81,6 +81,9 @@ impl Rules for Subscription {
         match previous {
             Some(previous) => check_identity(known_record(previous)?, self)?,
             None => {
+                catalog
+                    .require_subscription_quota::<Self>(&self.space, change)
+                    .await?;
                 catalog.require_path(self, change).await?;
                 if self.is_typed() {
                     let name = self.event.as_str();

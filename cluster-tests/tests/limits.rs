@@ -263,6 +263,31 @@ async fn concurrency_permits_of_killed_node_are_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn subscription_quota_applies_to_each_kind() {
+    let builder = Sandbox::builder().env("HEARTH_QUOTAS__SPACE_SUBSCRIPTIONS", "1");
+    let sandbox = builder.nodes(1).embedded().start().await;
+    sandbox
+        .register(&Record::command("f", ["cat"]).stdio())
+        .await;
+    for (name, status) in [("one", 201), ("two", 409)] {
+        for (kind, record) in [
+            ("subscriptions", json!({ "event": name, "functionId": "f" })),
+            ("eventtypes", json!({ "name": name })),
+            (
+                "cors",
+                json!({ "method": "GET", "path": format!("/{name}") }),
+            ),
+        ] {
+            let (node, path) = (sandbox.node(0), format!("/v1/spaces/default/{kind}"));
+            let answer = node.config(Method::POST, &path, Some(&record)).await;
+            assert_eq!(answer.status, status, "{answer:?}");
+            let names_setting = answer.body.contains("quotas.space_subscriptions");
+            assert_eq!(names_setting, status == 409, "{answer:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn function_quota_of_space_holds_across_nodes() {
     let sandbox = Sandbox::processes(3).await;
     let all = sandbox.nodes();

@@ -1,20 +1,28 @@
-//! The last steps of events on this node, from their arrival to the end of their deliveries, in a ring of fixed size.
+//! The last steps of events on this node, from their arrival to the end of their deliveries. Their number is fixed: the space that has
+//! most loses its oldest.
 
-use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use config::clock::now_ms;
+use protocol::retention::Retained;
 use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use queue::{Delivery, DeliveryId};
 
-/// The most steps in the ring. A delivery that succeeds at once has three.
+/// The most steps that are kept. A delivery that succeeds at once has three.
 const STEPS_MAX: usize = 8_192;
 /// The most bytes that are kept of each text of a step.
 const TEXT_BYTES_MAX: usize = 256;
 
 /// The last steps of events.
 #[derive(Debug, Default)]
-pub struct EventLog(Mutex<VecDeque<Step>>);
+pub struct EventLog(Mutex<Steps>);
+
+#[derive(Debug, Default)]
+struct Steps {
+    /// By space and number.
+    retained: Retained<Space, u64, Step>,
+    last_number: u64,
+}
 
 /// Something that happened to an event.
 #[derive(Debug, Clone)]
@@ -54,12 +62,11 @@ impl EventLog {
     /// The last steps in a space, newest first: those of one event, or of all.
     pub fn read(&self, space: &Space, event_id: Option<&str>, len_max: usize) -> Vec<Step> {
         let event_id = event_id.map(truncate);
-        let is_wanted = |step: &&Step| {
-            step.space == *space && event_id.as_ref().is_none_or(|id| *id == step.event_id)
-        };
+        let is_wanted = |step: &&Step| event_id.as_ref().is_none_or(|id| *id == step.event_id);
         let steps = self.lock();
         steps
-            .iter()
+            .retained
+            .of(space)
             .rev()
             .filter(is_wanted)
             .take(len_max)
@@ -77,14 +84,14 @@ impl EventLog {
     pub(crate) fn extend(&self, added: impl IntoIterator<Item = Step>) {
         let mut steps = self.lock();
         for step in added {
-            if steps.len() == STEPS_MAX {
-                steps.pop_front();
-            }
-            steps.push_back(step);
+            steps.last_number += 1;
+            let (space, number) = (step.space.clone(), steps.last_number);
+            steps.retained.insert(&space, number, step, 0);
+            steps.retained.pop_excess(STEPS_MAX, u64::MAX);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Step>> {
+    fn lock(&self) -> MutexGuard<'_, Steps> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -129,20 +136,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ring_keeps_the_newest_steps_and_separates_spaces() {
+    fn space_with_most_steps_loses_its_oldest() {
         let (log, space) = (EventLog::default(), Space::default_space());
+        let quiet: Space = "quiet".parse().unwrap();
         let id = |number| format!("{number}{}", "é".repeat(TEXT_BYTES_MAX));
-        log.extend((0..=STEPS_MAX).map(|number| Step {
+        let step = |space: &Space, number: usize| Step {
             at_ms: 0,
             space: space.clone(),
             event_id: truncate(&id(number)),
             event_type: "a".into(),
             delivery: None,
             kind: StepKind::Unmatched,
-        }));
-        assert_eq!(log.read(&space, None, usize::MAX).len(), STEPS_MAX);
+        };
+        log.extend([step(&quiet, 0)]);
+        log.extend((0..STEPS_MAX).map(|number| step(&space, number)));
+        assert_eq!(log.read(&space, None, usize::MAX).len(), STEPS_MAX - 1);
         assert_eq!(log.read(&space, Some(&id(0)), 9).len(), 0);
         assert_eq!(log.read(&space, Some(&id(1)), 9).len(), 1);
-        assert_eq!(log.read(&"other".parse().unwrap(), None, 9).len(), 0);
+        assert_eq!(log.read(&quiet, None, 9).len(), 1);
     }
 }

@@ -68,6 +68,7 @@ impl Queues {
                 len_max,
                 bytes_max: usize::try_from(settings.bytes_max.as_u64()).unwrap(),
                 function_share: settings.function_share,
+                space_share: settings.space_share,
                 lease_timeout: settings.lease_timeout,
             };
             Arc::new(MemoryQueue::new(limits, memory::Meters::none()))

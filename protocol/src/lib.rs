@@ -21,6 +21,7 @@ pub mod path;
 pub mod peer;
 pub mod quota;
 mod record;
+pub mod retention;
 pub mod schedule;
 mod schema;
 pub mod secret;

@@ -102,6 +102,7 @@ fn open(directory: &Path) -> Result<EmbeddedQueue> {
         len_max: 1_000_000,
         bytes_max: 1 << 32,
         function_share: 1.0,
+        space_share: 1.0,
         lease_timeout: Duration::from_secs(10),
     };
     let options = Options {

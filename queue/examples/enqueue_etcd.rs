@@ -81,6 +81,7 @@ async fn open(url: String) -> Result<EtcdQueue> {
         len_max: 1_000_000,
         bytes_max: 1 << 32,
         function_share: 1.0,
+        space_share: 1.0,
         lease_timeout: Duration::from_secs(60),
     };
     let options = Options {

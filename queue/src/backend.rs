@@ -300,6 +300,8 @@ pub enum Bound {
     Bytes(usize),
     /// The share of one function.
     Function(FunctionId),
+    /// The share of one space.
+    Space(Space),
     /// The bytes on disk.
     Disk(u64),
     /// The bytes of all nodes together.
@@ -331,6 +333,12 @@ impl Permits {
             0 => self.free > 0,
             leased => leased + self.total / 2 < self.free,
         }
+    }
+
+    /// Whether a space with `leased` deliveries may have another one. The last twentieth of the permits is reserved for spaces that have
+    /// none, so that a space with many functions that hang cannot take them all.
+    fn allow_another_of_space(self, leased: usize) -> bool {
+        leased == 0 || self.free > self.total / 20
     }
 }
 
@@ -397,6 +405,10 @@ impl fmt::Display for Bound {
             Self::Function(id) => write!(
                 f,
                 "function {id} has used its share of this node's queue (queue.function_share)"
+            ),
+            Self::Space(space) => write!(
+                f,
+                "space {space} has used its share of this node's queue (queue.space_share)"
             ),
             Self::Disk(max) => write!(f, "its files take {max} bytes of disk (queue.disk_max)"),
             Self::Cluster(max) => write!(

@@ -17,7 +17,7 @@ section! {
         /// Maximum size of a stored result, at most 1 MiB. Longer results are truncated.
         #[serde(with = "size")]
         pub result_max: ByteSize = ByteSize::kib(16),
-        /// Maximum number of finished executions that the cluster keeps. Beyond it, the oldest are removed.
+        /// Maximum number of finished executions that the cluster keeps. Beyond it, the space that has most loses its oldest.
         pub keep_len_max: usize = 10_000,
         /// Time for which a finished execution is kept.
         #[serde(with = "humantime_serde")]
@@ -28,7 +28,7 @@ section! {
         /// Time for which an `Idempotency-Key` refers to its first execution.
         #[serde(with = "humantime_serde")]
         pub key_window: Duration = Duration::from_secs(24 * 3600),
-        /// Maximum number of idempotency keys that the cluster keeps. Beyond it, the oldest are removed before `key_window` ends.
+        /// Maximum number of idempotency keys that the cluster keeps. Beyond it, the space that has most loses its oldest before `key_window` ends.
         pub keys_max: usize = 50_000,
         /// Time that a request with a repeated idempotency key waits for the first request to queue the execution, before it queues the execution itself.
         #[serde(with = "humantime_serde")]

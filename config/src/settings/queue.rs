@@ -26,7 +26,9 @@ section! {
         pub bytes_max: ByteSize = ByteSize::mib(128),
         /// Maximum share of `len_max` and `bytes_max` for deliveries to one function, so that a function that hangs cannot fill the queue.
         pub function_share: f64 = 0.5,
-        /// Maximum concurrent deliveries on this node. One function gets at most a quarter of them while other functions have deliveries.
+        /// Maximum share of `len_max` and `bytes_max` for deliveries to all functions of one space. If `function_share` is greater, that applies.
+        pub space_share: f64 = 0.9,
+        /// Maximum concurrent deliveries on this node. One function gets at most a quarter of them while other functions have deliveries. The last twentieth is for spaces that have none.
         pub permits: usize = 100,
         /// Time without a heartbeat of its task after which a delivery counts as lost.
         #[serde(with = "humantime_serde")]
@@ -54,9 +56,9 @@ section! {
         /// `embedded`: maximum size of queued events that are also kept in memory, to avoid reads from disk.
         #[serde(with = "size")]
         pub cache_max: ByteSize = ByteSize::mib(8),
-        /// `embedded`, `etcd`, `jetstream`: maximum number of dead letters on this node, in etcd or in NATS. Beyond it, the oldest are dropped and counted.
+        /// `embedded`, `etcd`, `jetstream`: maximum number of dead letters on this node, in etcd or in NATS. Beyond it, the space that has most loses its oldest, which are counted.
         pub dead_len_max: usize = 10_000,
-        /// `embedded`, `etcd`, `jetstream`: maximum size of all dead letters.
+        /// `embedded`, `etcd`, `jetstream`: maximum size of all dead letters. Beyond it, the space whose dead letters take most loses its oldest.
         #[serde(with = "size")]
         pub dead_bytes_max: ByteSize = ByteSize::mib(64),
         /// `embedded`, `etcd`, `jetstream`: time for which dead letters are kept.
@@ -141,12 +143,17 @@ impl QueueSettings {
         )?;
         above_zero!("queue", self: len_max, bytes_max, permits, lease_timeout, retry_backoff, system_len_max, system_permits);
         above_zero!("queue", self: attempts_max, max_age, disk_max, cluster_bytes_max, storage_max, dead_len_max, dead_bytes_max, dead_age_max, audit_interval);
-        require(
-            self.function_share > 0.0 && self.function_share <= 1.0,
-            "queue.function_share",
-            self.function_share,
-            "a number above 0 and at most 1",
-        )?;
+        for (name, share) in [
+            ("queue.function_share", self.function_share),
+            ("queue.space_share", self.space_share),
+        ] {
+            require(
+                share > 0.0 && share <= 1.0,
+                name,
+                share,
+                "a number above 0 and at most 1",
+            )?;
+        }
         require(
             self.retry_backoff_max >= self.retry_backoff,
             "queue.retry_backoff_max",

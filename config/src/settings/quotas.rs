@@ -23,6 +23,8 @@ section! {
         pub space_concurrent: u32 = 0,
         /// Maximum number of functions in a space.
         pub space_functions: u32 = 0,
+        /// Maximum number of subscriptions in a space. The same maximum applies to its event types, and to its CORS configurations.
+        pub space_subscriptions: u32 = 0,
         /// Maximum number of queued deliveries of a space.
         pub space_queued: u32 = 0,
         /// Interval at which nodes share the use of a limit through the store. A shorter interval enforces limits more precisely and needs more writes.

@@ -1,4 +1,5 @@
 //! Removes expired records: executions by age and number, those that no client knows of, and idempotency keys past their window.
+//! Beyond a limit on their number, the space that has most loses first.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use config::Revision;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::execution::{Status, Trouble};
 use protocol::time::duration_ms;
-use protocol::{Component, ErrorCode, ExecutionId, Space};
+use protocol::{Component, ErrorCode, ExecutionId, Space, retention};
 
 use super::accept::KeyRecord;
 use super::{
@@ -114,13 +115,12 @@ impl Executions {
         let mut candidates = self.collect_candidates(now).await?;
         let keep = self.settings.keep_len_max;
         let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
-        candidates
-            .ended
-            .sort_by_key(|candidate| std::cmp::Reverse(candidate.at_ms));
-        let young = candidates
-            .ended
-            .partition_point(|candidate| candidate.at_ms >= oldest_ms);
-        let expired = candidates.ended.split_off(young.min(keep));
+        candidates.ended.sort_by_key(|candidate| candidate.at_ms);
+        let ended = &candidates.ended;
+        let (old, young) = ended.split_at(ended.partition_point(|ended| ended.at_ms < oldest_ms));
+        let young = young.iter().map(|ended| (&ended.space, ended, 0));
+        let mut expired = retention::excess(young, keep, u64::MAX);
+        expired.extend(old);
         let mut report = SweepReport {
             removed: expired.len(),
             ..SweepReport::default()
@@ -279,20 +279,23 @@ impl Executions {
             }
         }
         report.keys = expired.len();
-        if let Some(surplus) = current
-            .len()
-            .checked_sub(self.settings.keys_max)
-            .filter(|n| *n > 0)
-        {
-            current.sort_unstable();
+        current.sort_unstable();
+        let current = current.iter();
+        let current = current.map(|(_, key, revision)| (space_of_key(key), (key, *revision), 0));
+        let dropped = retention::excess(current, self.settings.keys_max, u64::MAX);
+        if !dropped.is_empty() {
+            let surplus = dropped.len();
             report.keys_dropped = surplus;
             metrics::counter!("hearth_idempotency_keys_dropped_total").increment(surplus as u64);
             tracing::warn!(
                 surplus,
                 "idempotency keys removed within executions.key_window: there are more than executions.keys_max"
             );
-            let surplus = current.drain(..surplus);
-            expired.extend(surplus.map(|(_, key, revision)| (key, revision)));
+            expired.extend(
+                dropped
+                    .into_iter()
+                    .map(|(key, revision)| (key.clone(), revision)),
+            );
         }
         for batch in expired.chunks(DELETIONS_PER_TRANSACTION) {
             let preconditions = batch.iter().map(|(key, revision)| {
@@ -324,6 +327,11 @@ impl Executions {
         }
         Ok(())
     }
+}
+
+/// The space in the store key of an idempotency key.
+fn space_of_key(key: &str) -> Option<&str> {
+    key.strip_prefix(KEYS)?.split('/').next()
 }
 
 fn deletion(writes: Vec<Write>) -> Transaction {

@@ -504,6 +504,32 @@ async fn sweep_removes_only_expired_records() {
 }
 
 #[tokio::test]
+async fn space_with_most_executions_and_keys_loses_first() {
+    let settings = ExecutionsSettings {
+        keep_len_max: 3,
+        keys_max: 3,
+        ..ExecutionsSettings::default()
+    };
+    let mut cluster = Cluster::new(1, settings);
+    for (space, count) in [("quiet", 1), ("noisy", 9)] {
+        cluster.space = space.parse().unwrap();
+        for number in 0..count {
+            let claim = cluster.claim(0, Some((&number.to_string(), ""))).await;
+            let run = cluster.begin(0, claim.id, 1).await.unwrap();
+            assert!(cluster.succeed(0, &run).await);
+        }
+    }
+    let swept = cluster.nodes[0].sweep(now_ms(), &NullNotifier).await;
+    assert_eq!(swept.unwrap().keys_dropped, 7);
+    for kind in [EXECUTIONS, RESULTS, KEYS] {
+        for (space, expected) in [("quiet", 1), ("noisy", 2)] {
+            let kept = cluster.store.list(&format!("{kind}{space}/")).await;
+            assert_eq!(kept.unwrap().entries.len(), expected, "{kind}{space}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn only_one_node_sweeps_per_interval() {
     let cluster = three_nodes();
     let mut swept = 0;

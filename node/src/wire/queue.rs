@@ -55,6 +55,7 @@ pub(crate) fn queue_limits(settings: &QueueSettings) -> Limits {
         len_max: settings.len_max,
         bytes_max: bytes(settings.bytes_max),
         function_share: settings.function_share,
+        space_share: settings.space_share,
         lease_timeout: settings.lease_timeout,
     }
 }

@@ -19,6 +19,7 @@ use super::{
 };
 
 mod dead;
+mod spaces;
 
 /// How long something that must happen may take.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -32,7 +33,7 @@ const MANY: Permits = Permits {
     total: 1_000,
 };
 
-/// Runs the whole suite. `make` opens a new queue with these limits for each test.
+/// Runs the whole suite. `make` opens a new queue with these limits for each test, which keeps 1,000 dead letters of 1 MiB together.
 ///
 /// # Panics
 /// When the queue does not conform.
@@ -68,7 +69,14 @@ where
         dead::dlq_entries_stay_until_purged,
         dead::redriven_delivery_starts_over,
         ready_wakes_when_a_delivery_arrives,
+        spaces::space_that_hangs_leaves_permits,
+        spaces::space_with_most_dead_letters_loses_first,
     );
+    let shared = Limits {
+        space_share: 0.9,
+        ..limits()
+    };
+    spaces::space_share_is_enforced(&make(shared).await).await;
     let queue = Arc::new(make(limits()).await);
     racing_leases_never_share_a_delivery(Arc::clone(&queue)).await;
     books_balance(&*queue).await;
@@ -80,6 +88,7 @@ pub fn limits() -> Limits {
         len_max: 1_000,
         bytes_max: 1_000_000,
         function_share: 0.5,
+        space_share: 1.0,
         lease_timeout: LEASE_TIMEOUT,
     }
 }

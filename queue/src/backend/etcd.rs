@@ -44,6 +44,7 @@ mod session;
 mod shared;
 mod takeover;
 mod transaction;
+mod trim;
 mod writer;
 
 pub use super::FailureDetector;

@@ -19,8 +19,14 @@ pub(super) struct FairQueue<T> {
     lanes: HashMap<LaneKey, Lane<T>>,
     /// The lanes with items, in the order of their turns.
     order: VecDeque<LaneKey>,
-    /// The number of waiting deliveries of each space, including those that wait for another attempt.
-    spaces: HashMap<Space, usize>,
+    /// The sums of the lanes of each space.
+    spaces: HashMap<Space, SpaceUsage>,
+}
+
+#[derive(Debug, Default)]
+struct SpaceUsage {
+    leased: usize,
+    held: Usage,
 }
 
 #[derive(Debug)]
@@ -81,23 +87,26 @@ impl<T> FairQueue<T> {
     /// Counts one more waiting delivery. Its item is pushed now, or when its pause ends.
     pub(super) fn reserve(&mut self, key: &LaneKey, bytes: usize) {
         self.lane(key).held.add(bytes);
-        match self.spaces.get_mut(&key.space) {
-            Some(waiting) => *waiting += 1,
-            None => {
-                self.spaces.insert(key.space.clone(), 1);
-            }
-        }
+        change_space(&mut self.spaces, &key.space, |usage| usage.held.add(bytes));
+    }
+
+    /// The number and the size of a space's waiting deliveries.
+    pub(super) fn usage_of(&self, space: &Space) -> Usage {
+        let usage = self.spaces.get(space);
+        usage.map(|usage| usage.held).unwrap_or_default()
     }
 
     /// The number of waiting deliveries of a space.
     pub(super) fn waiting_of(&self, space: &Space) -> usize {
-        self.spaces.get(space).copied().unwrap_or_default()
+        self.usage_of(space).len
     }
 
     /// Counts one waiting delivery less that has no item in its lane.
     pub(super) fn release(&mut self, key: &LaneKey, bytes: usize) {
         self.lane(key).held.remove(bytes);
-        decrement(&mut self.spaces, &key.space);
+        change_space(&mut self.spaces, &key.space, |usage| {
+            usage.held.remove(bytes)
+        });
         self.forget_if_empty(key);
     }
 
@@ -133,7 +142,8 @@ impl<T> FairQueue<T> {
             let Some(lane) = self.lanes.get_mut(&key) else {
                 continue;
             };
-            if !permits.allow_another(lane.leased) {
+            let of_space = self.spaces.get(&key.space).map_or(0, |usage| usage.leased);
+            if !permits.allow_another(lane.leased) || !permits.allow_another_of_space(of_space) {
                 self.order.push_back(key);
                 continue;
             }
@@ -141,8 +151,12 @@ impl<T> FairQueue<T> {
                 continue;
             };
             lane.leased += 1;
-            lane.held.remove(bytes(&item));
-            decrement(&mut self.spaces, &key.space);
+            let bytes = bytes(&item);
+            lane.held.remove(bytes);
+            change_space(&mut self.spaces, &key.space, |usage| {
+                usage.leased += 1;
+                usage.held.remove(bytes);
+            });
             if !lane.items.is_empty() {
                 self.order.push_back(key);
             }
@@ -155,6 +169,7 @@ impl<T> FairQueue<T> {
     pub(super) fn end_lease(&mut self, key: &LaneKey) {
         let lane = self.lane(key);
         lane.leased -= 1;
+        change_space(&mut self.spaces, &key.space, |usage| usage.leased -= 1);
         self.forget_if_empty(key);
     }
 
@@ -196,12 +211,16 @@ impl<T> FairQueue<T> {
     }
 }
 
-fn decrement(spaces: &mut HashMap<Space, usize>, space: &Space) {
-    if let Some(waiting) = spaces.get_mut(space) {
-        *waiting -= 1;
-        if *waiting == 0 {
-            spaces.remove(space);
-        }
+/// Changes the sums of a space, and forgets a space that has nothing.
+fn change_space(
+    spaces: &mut HashMap<Space, SpaceUsage>,
+    space: &Space,
+    change: impl FnOnce(&mut SpaceUsage),
+) {
+    let usage = spaces.entry(space.clone()).or_default();
+    change(usage);
+    if usage.leased == 0 && usage.held.len == 0 {
+        spaces.remove(space);
     }
 }
 
@@ -299,6 +318,6 @@ mod tests {
         let removed = lanes.remove(|item| *item == 2).map(|(key, _)| key);
         assert_eq!(removed, Some(key("b")));
         lanes.release(&key("b"), 1);
-        assert!(lanes.lanes.is_empty() && lanes.order.is_empty());
+        assert!(lanes.lanes.is_empty() && lanes.order.is_empty() && lanes.spaces.is_empty());
     }
 }

@@ -169,6 +169,8 @@ struct Shared {
     sweep: Notify,
     /// Held during a sweep.
     sweeping: tokio::sync::Mutex<()>,
+    /// Held while dead letters are dropped.
+    dlq_index: tokio::sync::Mutex<trim::DlqIndex>,
     meters: Meters,
     warnings: Warnings,
     tasks: TaskTracker,
@@ -213,6 +215,7 @@ impl JetStreamQueue {
             changed: Notify::new(),
             sweep: Notify::new(),
             sweeping: tokio::sync::Mutex::default(),
+            dlq_index: tokio::sync::Mutex::default(),
             warnings: Warnings::default(),
             tasks: TaskTracker::new(),
             stop: stop.clone(),

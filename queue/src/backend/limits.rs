@@ -1,4 +1,4 @@
-//! The limits of a queue, in total and for each function.
+//! The limits of a queue, in total and for each function and space.
 
 use std::time::Duration;
 
@@ -17,6 +17,8 @@ pub struct Limits {
     pub bytes_max: usize,
     /// The share of both, from 0 to 1, that the deliveries of one function may take.
     pub function_share: f64,
+    /// The same for the deliveries of one space, unless `function_share` is greater.
+    pub space_share: f64,
     /// The time after which a lease expires unless it is extended.
     pub lease_timeout: Duration,
 }
@@ -64,13 +66,19 @@ impl Limits {
         if held.bytes > self.bytes_max {
             return Some(Bound::Bytes(self.bytes_max));
         }
-        let usage = lanes.usage(key);
-        let share = |max: usize| (count(max) * self.function_share).ceil();
-        // The only delivery of a function is accepted whatever its share, as long as the queue has room.
-        let is_over = usage.len > 1
-            && (count(usage.len) > share(self.len_max)
-                || count(usage.bytes) > share(self.bytes_max));
-        is_over.then(|| Bound::Function(key.function_id.clone()))
+        if self.exceeds(lanes.usage(key), self.function_share) {
+            return Some(Bound::Function(key.function_id.clone()));
+        }
+        let space_share = self.space_share.max(self.function_share);
+        self.exceeds(lanes.usage_of(&key.space), space_share)
+            .then(|| Bound::Space(key.space.clone()))
+    }
+
+    /// Whether deliveries take more than a share. A single one is accepted whatever its size, as long as the queue has room.
+    fn exceeds(&self, usage: Usage, share: f64) -> bool {
+        let part = |max: usize| (count(max) * share).ceil();
+        usage.len > 1
+            && (count(usage.len) > part(self.len_max) || count(usage.bytes) > part(self.bytes_max))
     }
 }
 

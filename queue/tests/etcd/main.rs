@@ -80,6 +80,7 @@ fn options(node: &str) -> Options {
             len_max: 100_000,
             bytes_max: 1 << 30,
             function_share: 1.0,
+            space_share: 1.0,
             lease_timeout: Duration::from_secs(3_600),
         },
         node: node.parse().unwrap(),

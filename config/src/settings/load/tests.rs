@@ -391,6 +391,7 @@ fn numbers_out_of_range_are_refused() {
         ),
         ("[queue]\nfunction_share = 0", "queue.function_share"),
         ("[queue]\nfunction_share = 1.1", "queue.function_share"),
+        ("[queue]\nspace_share = 0", "queue.space_share"),
         ("[telemetry]\nsample_ratio = -0.1", "telemetry.sample_ratio"),
         ("[cluster]\nphi_threshold = 0.5", "cluster.phi_threshold"),
         (

@@ -5,6 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use protocol::Space;
+use protocol::retention::Retained;
+
 use super::record::micros as wall_micros;
 use super::segment::Place;
 use crate::backend::books::{Change, Ledger};
@@ -38,7 +41,8 @@ pub(super) struct Index {
     pub(super) dead: BTreeMap<u64, Dead>,
     /// Bytes that are needed of each segment.
     pub(super) needed: BTreeMap<u32, u64>,
-    dead_bytes: u64,
+    /// The dead letters by space and position.
+    retained: Retained<Space, u64, DeliveryId>,
     /// Bytes of records that are not on disk yet.
     pub(super) arriving_bytes: u64,
     /// The statistics that the gauges show.
@@ -76,7 +80,7 @@ impl Index {
             retention,
             dead: BTreeMap::new(),
             needed: BTreeMap::new(),
-            dead_bytes: 0,
+            retained: Retained::default(),
             arriving_bytes: 0,
             reported: Stats::default(),
         }

@@ -15,7 +15,7 @@ use crate::backend::record::{Put, Record, system_time};
 use crate::backend::{DeliveryId, DlqEntry, Error};
 
 /// How many records are in memory at once while dead letters are read.
-const PAGE_LEN: usize = 32;
+pub(super) const PAGE_LEN: usize = 32;
 
 /// A dead letter, and its place in etcd.
 #[derive(Debug)]
@@ -193,7 +193,7 @@ impl Shared {
         read
     }
 
-    fn read(&self, record: &KeyValue) -> Option<StoredDlqEntry> {
+    pub(super) fn read(&self, record: &KeyValue) -> Option<StoredDlqEntry> {
         let key = self.keys.dead_of(record.key())?;
         let Ok(Record::Put(put)) = Record::read(record.value()) else {
             return None;

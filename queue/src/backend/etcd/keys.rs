@@ -30,7 +30,7 @@ pub(super) struct Range {
 }
 
 /// The contents of a dead letter's key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct DeadKey {
     pub(super) position: u64,
     pub(super) id: DeliveryId,

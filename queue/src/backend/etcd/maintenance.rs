@@ -2,21 +2,17 @@
 //! history.
 
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use config::etcd::Member;
 use config::failure_log::{FailureLog, FailureSummary};
-use etcd_client::{Txn, TxnOp};
 use tokio::time::Instant;
 
 use super::cluster_view::View;
-use super::keys::{DeadKey, SessionId};
-use super::shared::{Shared, of_etcd};
-use super::transaction::OPS_MAX;
-use crate::backend::Error;
-use crate::backend::lease_table::micros;
+use super::keys::SessionId;
+use super::shared::Shared;
+use super::trim::DeadSpaces;
 
 /// The pause between two runs.
 const EVERY: Duration = Duration::from_secs(5);
@@ -28,6 +24,7 @@ pub(super) struct Maintenance {
     /// The revisions of etcd and their times, oldest first.
     history: VecDeque<(Instant, i64)>,
     fullness: FailureLog,
+    dead_spaces: DeadSpaces,
 }
 
 impl Maintenance {
@@ -48,7 +45,7 @@ impl Maintenance {
         if !view.is_oldest(session) {
             return;
         }
-        if let Err(error) = shared.trim_dead(view.dead).await {
+        if let Err(error) = shared.trim_dead(view.dead, &mut self.dead_spaces).await {
             tracing::debug!(%error, "dropping old dead letters failed");
         }
         let pause = shared.options.compact_after / 2;
@@ -111,61 +108,5 @@ impl Shared {
                 tracing::debug!(%error, revision, "the history of etcd was not compacted");
             }
         }
-    }
-
-    /// Drops the oldest dead letters beyond the limits.
-    async fn trim_dead(&self, dead: i64) -> Result<(), Error> {
-        if dead == 0 {
-            return Ok(());
-        }
-        let all = self.all_dead().await?;
-        let oldest = self
-            .clock
-            .now()
-            .saturating_sub(micros(self.options.dead_age_max));
-        let mut left = all.len();
-        let mut bytes: u64 = all.iter().map(|dead| dead.bytes).sum();
-        let is_dropped = |dead: &&DeadKey| {
-            let is_kept = left <= self.options.dead_len_max
-                && bytes <= self.options.dead_bytes_max
-                && dead.position >= oldest;
-            left -= 1;
-            bytes -= dead.bytes;
-            !is_kept
-        };
-        let dropped: Vec<DeadKey> = all.iter().take_while(is_dropped).copied().collect();
-        for dropped in dropped.chunks(OPS_MAX / 2) {
-            self.drop_dead(dropped).await?;
-        }
-        if !dropped.is_empty() {
-            self.meters.dropped.increment(dropped.len() as u64);
-            tracing::warn!(
-                dropped = dropped.len(),
-                "the oldest dead letters were dropped: there are too many, or they are too old"
-            );
-        }
-        Ok(())
-    }
-
-    /// All dead letters, oldest first.
-    async fn all_dead(&self) -> Result<Vec<DeadKey>, Error> {
-        let mut all = Vec::new();
-        self.each_key(self.keys.all_dead(), |key| {
-            all.extend(self.keys.dead_of(key));
-            ControlFlow::Continue(())
-        })
-        .await?;
-        Ok(all)
-    }
-
-    async fn drop_dead(&self, dead: &[DeadKey]) -> Result<(), Error> {
-        let ends = dead.iter().flat_map(|dead| {
-            let keys = [self.keys.dead(*dead), self.keys.dead_name(dead.id)];
-            keys.map(|key| TxnOp::delete(key, None))
-        });
-        let request = Txn::new().and_then(ends.collect::<Vec<_>>());
-        let end = async |member: Arc<Member>| member.kv().await?.txn(request.clone()).await;
-        let ended = self.members.read(end).await;
-        ended.map(|_| ()).map_err(of_etcd)
     }
 }

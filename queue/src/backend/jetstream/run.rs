@@ -268,7 +268,8 @@ async fn run_sweep(shared: &Shared) -> bool {
 async fn check_dlq(shared: &Shared, by_age: bool) -> Result<(), Failed> {
     let version = shared.held().dead_version();
     let info = shared.api.stream(&shared.names.dead).await?;
-    let Some(usage) = info.as_ref().and_then(DlqUsage::of) else {
+    let stream = info.unwrap_or_default();
+    let Some(usage) = DlqUsage::of(&stream) else {
         return Ok(());
     };
     if let Some(version) = version {
@@ -276,7 +277,7 @@ async fn check_dlq(shared: &Shared, by_age: bool) -> Result<(), Failed> {
         held.set_dead_count(usage.count(), version);
         shared.meters.update(&mut held);
     }
-    shared.trim(usage, by_age).await
+    shared.trim(&stream, usage, by_age).await
 }
 
 /// Sends a request to another node. If that node is gone, NATS answers at once.

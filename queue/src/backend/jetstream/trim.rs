@@ -1,11 +1,13 @@
-//! Drops the oldest dead letters beyond the limits, and counts them. The stream itself drops none: at twice the limits it refuses more,
-//! and their writers wait.
+//! Drops dead letters that are too old or beyond the limits, and counts them. The stream itself drops none: at twice the limits it
+//! refuses more, and their writers wait.
 
+use std::collections::{BTreeMap, HashSet};
 use std::time::SystemTime;
 
+use protocol::{Space, retention};
 use serde_json::Value;
 
-use super::api::{Failed, Fenced, Stored};
+use super::api::{Failed, Fenced, Head, Stored};
 use super::{Shared, dead};
 
 /// What NATS stores besides the body, the subject and the owner of a letter, in bytes.
@@ -16,6 +18,30 @@ const HEAD_BYTES: u64 = 102;
 pub(super) struct DlqUsage {
     letters: u64,
     bytes: u64,
+    last_sequence: u64,
+}
+
+/// The dead letters that this node has read, so that it reads each once: a subject does not name the space.
+#[derive(Debug, Default)]
+pub(super) struct DlqIndex {
+    /// By sequence, the space and the size. A letter that cannot be read has no space.
+    letters: BTreeMap<u64, (Option<Space>, u64)>,
+    /// The stream's creation time: another stream has other letters at the same sequences.
+    created: Value,
+    /// No letter up to this sequence is missing.
+    read_until: u64,
+}
+
+impl DlqIndex {
+    /// Forgets all letters if they are of an earlier stream, or of one that was restored.
+    fn follow(&mut self, stream: &Value, usage: DlqUsage) {
+        if self.created != stream["created"] || usage.last_sequence < self.read_until {
+            *self = Self {
+                created: stream["created"].clone(),
+                ..Self::default()
+            };
+        }
+    }
 }
 
 impl DlqUsage {
@@ -25,6 +51,7 @@ impl DlqUsage {
         Some(Self {
             letters: state["messages"].as_u64()?,
             bytes: state["bytes"].as_u64()?,
+            last_sequence: state["last_seq"].as_u64()?,
         })
     }
 
@@ -34,38 +61,95 @@ impl DlqUsage {
 }
 
 impl Shared {
-    /// Drops the oldest dead letters while there are too many, and with `by_age` those that are too old. One node does this. If two do,
-    /// each deletes the oldest letter by its sequence, and the one that succeeds counts it.
-    pub(super) async fn trim(&self, mut usage: DlqUsage, by_age: bool) -> Result<(), Failed> {
-        if !(by_age || self.are_too_many(usage)) || !self.sessions.is_lowest_alive() {
+    /// Drops the dead letters beyond the limits, and with `by_age` those that are too old. One node does this. If two
+    /// do, both choose the same letters, and the one that deletes a letter counts it.
+    pub(super) async fn trim(
+        &self,
+        stream: &Value,
+        usage: DlqUsage,
+        by_age: bool,
+    ) -> Result<(), Failed> {
+        if !self.sessions.is_lowest_alive() {
             return Ok(());
         }
-        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
-        let (mut from, mut dropped) = (1, 0);
-        let trimmed = loop {
-            let oldest = match self.api.next(stream, &subjects, from).await {
-                Ok(Some(oldest)) => oldest,
-                Ok(None) => break Ok(()),
-                Err(failed) => break Err(failed),
-            };
-            from = oldest.sequence + 1;
-            let is_dropped = self.are_too_many(usage) || (by_age && self.is_too_old(&oldest));
-            if !is_dropped {
-                break Ok(());
+        let mut index = self.dlq_index.lock().await;
+        index.follow(stream, usage);
+        let mut dropped = 0;
+        let trimmed = async {
+            if self.are_too_many(usage) {
+                self.update_index(&mut index, usage).await?;
+                self.drop_excess(&mut index, &mut dropped).await?;
             }
-            usage.letters = usage.letters.saturating_sub(1);
-            usage.bytes = usage.bytes.saturating_sub(bytes(&oldest));
-            match self.api.delete(stream, oldest.sequence).await {
-                Ok(Fenced::Done(())) => dropped += 1,
-                // It was redriven or purged meanwhile.
-                Ok(Fenced::Moved) => {}
-                Err(failed) => break Err(failed),
+            if by_age {
+                self.drop_old(&mut dropped).await?;
             }
+            Ok(())
         };
+        let trimmed = trimmed.await;
         if dropped > 0 {
             self.report_dropped(dropped);
         }
         trimmed
+    }
+
+    /// Reads the new letters, and forgets those that are gone.
+    async fn update_index(&self, index: &mut DlqIndex, usage: DlqUsage) -> Result<(), Failed> {
+        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        while index.read_until < usage.last_sequence {
+            let next = self
+                .api
+                .next(stream, &subjects, index.read_until + 1)
+                .await?;
+            let Some(letter) = next.filter(|letter| letter.sequence <= usage.last_sequence) else {
+                break;
+            };
+            let space = dead::read(&letter).map(|letter| letter.delivery.space);
+            index
+                .letters
+                .insert(letter.sequence, (space, bytes(&letter)));
+            index.read_until = letter.sequence;
+        }
+        if index.letters.len() != usage.count() {
+            let mut stored = HashSet::new();
+            let visit = |head: Head| {
+                stored.insert(head.sequence);
+            };
+            self.api.heads(stream, &subjects, visit).await?;
+            index
+                .letters
+                .retain(|sequence, _| stored.contains(sequence));
+        }
+        Ok(())
+    }
+
+    async fn drop_excess(&self, index: &mut DlqIndex, dropped: &mut u32) -> Result<(), Failed> {
+        let letters = index.letters.iter();
+        let letters = letters.map(|(sequence, (space, bytes))| (space, *sequence, *bytes));
+        let (len_max, bytes_max) = (self.options.dead_len_max, self.options.dead_bytes_max);
+        let excess = retention::excess(letters, len_max, bytes_max);
+        for sequence in excess {
+            *dropped += self.drop_letter(sequence).await?;
+            index.letters.remove(&sequence);
+        }
+        Ok(())
+    }
+
+    async fn drop_old(&self, dropped: &mut u32) -> Result<(), Failed> {
+        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        let mut from = 1;
+        while let Some(oldest) = self.api.next(stream, &subjects, from).await?
+            && self.is_too_old(&oldest)
+        {
+            *dropped += self.drop_letter(oldest.sequence).await?;
+            from = oldest.sequence + 1;
+        }
+        Ok(())
+    }
+
+    /// Returns 1, or 0 if the letter was redriven or purged meanwhile.
+    async fn drop_letter(&self, sequence: u64) -> Result<u32, Failed> {
+        let deleted = self.api.delete(&self.names.dead, sequence).await?;
+        Ok(u32::from(deleted == Fenced::Done(())))
     }
 
     fn are_too_many(&self, usage: DlqUsage) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::Failure;
+use protocol::{Failure, Space};
 
 use super::{Index, JournalLocation, Status, release};
 use crate::backend::embedded::record::Death;
@@ -15,8 +15,7 @@ use crate::backend::{Bound, DeliveryId, Lease};
 pub(in super::super) struct Dead {
     pub(in super::super) id: DeliveryId,
     pub(in super::super) at: u64,
-    /// The bytes it takes on disk.
-    pub(in super::super) bytes: u64,
+    space: Space,
     pub(in super::super) text: Text,
 }
 
@@ -28,7 +27,7 @@ pub(in super::super) enum Text {
     Disk(Place),
 }
 
-/// The limits of dead letters. Beyond them the oldest are dropped.
+/// The limits of dead letters. Beyond them the space that has most loses its oldest.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) struct Retention {
     pub(in super::super) len_max: usize,
@@ -75,10 +74,10 @@ impl Index {
         let dead = Dead {
             id,
             at: death.at,
-            bytes,
+            space: entry.lane.space.clone(),
             text,
         };
-        self.dead_bytes += bytes;
+        self.retained.insert(&dead.space, death.position, id, bytes);
         self.need_text(&dead.text);
         self.dead.insert(death.position, dead);
     }
@@ -136,25 +135,29 @@ impl Index {
         }
     }
 
-    /// Drops the oldest dead letters beyond the limits, and returns their ids.
+    /// Drops the dead letters that are too old or beyond the limits, and returns their ids.
     pub(in super::super) fn trim_dead(&mut self, now: u64) -> Vec<DeliveryId> {
         let mut dropped = Vec::new();
-        while let Some((_, oldest)) = self.dead.first_key_value() {
-            let is_kept = self.dead.len() <= self.retention.len_max
-                && self.dead_bytes <= self.retention.bytes_max
-                && now.saturating_sub(oldest.at) <= self.retention.age_max;
-            let id = oldest.id;
-            if is_kept || !self.purge(id) {
-                break;
-            }
+        while let Some(id) = self.next_to_drop(now)
+            && self.purge(id)
+        {
             dropped.push(id);
         }
         dropped
     }
 
+    fn next_to_drop(&mut self, now: u64) -> Option<DeliveryId> {
+        let (_, oldest) = self.dead.first_key_value()?;
+        if now.saturating_sub(oldest.at) > self.retention.age_max {
+            return Some(oldest.id);
+        }
+        self.retained
+            .pop_excess(self.retention.len_max, self.retention.bytes_max)
+    }
+
     pub(super) fn forget_dead(&mut self, position: u64) {
         if let Some(dead) = self.dead.remove(&position) {
-            self.dead_bytes -= dead.bytes;
+            self.retained.remove(&dead.space, position);
             self.release_text(&dead.text);
         }
     }

@@ -25,6 +25,7 @@ mod attempt;
 mod choose;
 mod explain;
 mod forward;
+mod nested;
 mod run;
 mod serve;
 
@@ -209,7 +210,9 @@ impl Invoker {
                 break Err(failure);
             }
             let (invocation, attempt) = (&mut invocation, &mut attempt);
-            let outcome = if registered.function.contract().is_none() {
+            let outcome = if let Some(caller) = nested::caller(invocation) {
+                Box::pin(self.attempt_nested(&*caller, &registered, invocation, attempt)).await
+            } else if registered.function.contract().is_none() {
                 self.call_remote(&registered, invocation, attempt).await
             } else if let Some(checkout) = self.free_slot(&registered) {
                 attempt.routed();
@@ -542,7 +545,10 @@ impl Invoker {
             Some(propagate) => {
                 let span = make();
                 propagate.set_parent(&span, trace);
-                let context = propagate.context(&span);
+                let context = TraceContext {
+                    chain: trace.chain.clone(),
+                    ..propagate.context(&span)
+                };
                 (span, context)
             }
             None => (tracing::Span::none(), trace.clone()),

@@ -13,8 +13,6 @@ pub enum Attached {
     Policy,
     /// [`Provisioned`], in JSON.
     Provisioned,
-    /// The value of `RecursiveLoop`.
-    Recursion,
     /// The value of `UpdateRuntimeOn`.
     RuntimeUpdates,
     /// The `scaling.max` that reserved concurrency has replaced; empty if there was none.
@@ -63,7 +61,6 @@ impl Attached {
         let name = match self {
             Self::Policy => "policy",
             Self::Provisioned => "provisioned",
-            Self::Recursion => "recursion",
             Self::RuntimeUpdates => "runtimeUpdates",
             Self::ReplacedMax => "replacedMax",
         };

@@ -35,7 +35,9 @@ impl Rules for Function {
     }
 
     fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
-        match previous.and_then(Previous::record) {
+        let previous = previous.and_then(Previous::record);
+        self.fill_hops_max(previous);
+        match previous {
             Some(previous) => self.inherit_freeze(previous),
             None => self.default_freeze(),
         }

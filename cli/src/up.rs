@@ -149,6 +149,7 @@ impl Existing {
             .zip(parse(record))
             .is_some_and(|(existing, mut record)| {
                 record.inherit_freeze(&existing);
+                record.fill_hops_max(Some(&existing));
                 existing == record
             })
     }

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use cluster_tests::record::example;
 use cluster_tests::{Answer, Node, Record, Sandbox, api, until};
 use futures_util::future::join_all;
 use reqwest::Method;
@@ -294,4 +295,99 @@ async fn running_function_can_call_while_node_drains() {
     assert!(node.exited(WAIT_MAX).await.success());
     let noted = std::fs::read_to_string(&events).unwrap();
     assert!(noted.contains(r#""slept_ms":3000"#), "{noted}");
+}
+
+/// Two nodes with `hello`, and a `chain` on each of them; returns their names.
+async fn chains_on_two_nodes(sandbox: &Sandbox, record: impl Fn(&str) -> Record) -> [String; 2] {
+    sandbox.register(&Record::process("hello", "hello")).await;
+    let (_, home) = sandbox.register_warm(&record("first"), call_hello()).await;
+    let (second, other) = register_chain_on_other_node(sandbox, &home, record).await;
+    sandbox.wait_warm(&second, &other).await;
+    ["first".to_owned(), second]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_of_a_timed_out_call_end_on_every_node() {
+    // Instances outlive their calls, so their end cancels nothing.
+    let builder = Sandbox::builder().env("HEARTH_EXECUTOR__STOP_GRACE", "1m");
+    let sandbox = builder.nodes(2).start().await;
+    let script = format!("trap '' TERM; exec {}", example("chain"));
+    let record = |name: &str| Record::command(name, ["sh", "-c", &script]).concurrency(8);
+    let [first, second] =
+        chains_on_two_nodes(&sandbox, |name| record(name).timeout_ms(90_000)).await;
+    sandbox.register(&record("outer").timeout_ms(3_000)).await;
+    let reached = sandbox.dir().join("reached");
+    let script = format!("touch {}; sleep 90", reached.display());
+    let hangs = Record::command("hangs", ["sh", "-c", &script]).stdio();
+    sandbox.register(&hangs.timeout_ms(90_000)).await;
+    let calls = ["hangs", &second, &first].into_iter();
+    let payload = calls.fold(
+        json!({}),
+        |payload, name| json!({ "function_name": name, "payload": payload }),
+    );
+
+    let answer = sandbox.node(0).invoke("outer", payload).await;
+    assert_eq!(answer.status, 504, "{answer:?}");
+    assert!(reached.exists(), "the innermost call was made");
+    for node in sandbox.nodes() {
+        until("the nested calls have ended", WAIT_MAX, || async {
+            node.in_flight().await == 0
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loop_of_events_across_nodes_ends_as_dead_letters() {
+    let builder = Sandbox::builder().env("HEARTH_QUEUE__BACKEND", "etcd");
+    let sandbox = builder.nodes(2).start().await;
+    let record = |name: &str| Record::process(name, "chain").concurrency(16);
+    let [first, second] = chains_on_two_nodes(&sandbox, record).await;
+    assert_eq!(sandbox.stored(&first).await["delivery"]["hopsMax"], 1_000);
+    // Each run calls `first`, which calls `second` on the other node, and both emit the event again.
+    let call = json!({ "function_name": first, "payload": { "function_name": second, "payload": call_hello() } });
+    let runs = sandbox.dir().join("runs");
+    let script = format!(
+        r#"echo >> {}; curl -sSf "$HEARTH_URL/invoke" -H "authorization: Bearer $HEARTH_TOKEN" -d '{call}'"#,
+        runs.display()
+    );
+    let again = Record::command("again", ["sh", "-c", &script]).stdio();
+    sandbox.register(&again.delivery("hopsMax", json!(3))).await;
+    sandbox
+        .subscribe(&json!({ "event": "chain.called", "functionId": "again" }))
+        .await;
+
+    let node = sandbox.node(0);
+    assert_eq!(node.emit("chain.called", &json!({})).await.status, 202);
+    until("the loop has ended", 3 * WAIT_MAX, || async {
+        node.dead_letters().await.len() == 8
+    })
+    .await;
+    assert_eq!(std::fs::read(&runs).unwrap().len(), 1 + 2 + 4);
+    let letters = json!(node.dead_letters().await).to_string();
+    let path = format!("again -> first -> {second} -> again; function again allows 3");
+    assert!(letters.contains(&path), "{letters}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recursion_config_of_lambda_is_the_hop_limit() {
+    let sandbox = Sandbox::builder().nodes(1).embedded().start().await;
+    sandbox.register(&Record::process("hello", "hello")).await;
+    let url = sandbox
+        .node(0)
+        .functions_url("/2024-08-31/functions/hello/recursion-config");
+    let read = async || api::send(sandbox.client().get(&url)).await.unwrap().json();
+    assert_eq!(read().await["RecursiveLoop"], "Terminate");
+    for (value, hops_max) in [("Allow", 0), ("Terminate", 16)] {
+        let put = sandbox
+            .client()
+            .put(&url)
+            .json(&json!({ "RecursiveLoop": value }));
+        assert_eq!(api::send(put).await.unwrap().status, 200);
+        assert_eq!(read().await["RecursiveLoop"], value);
+        assert_eq!(
+            sandbox.stored("hello").await["delivery"]["hopsMax"],
+            hops_max
+        );
+    }
 }

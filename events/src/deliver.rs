@@ -10,7 +10,7 @@ use config::clock::now_ms;
 use protocol::destination::{EventName, InvocationEnded};
 use protocol::execution::{Status, Trouble};
 use protocol::function::DeliverySpec;
-use protocol::invocation::{AnswerRule, RedirectRule, TraceContext};
+use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
 use protocol::{
     Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, FunctionId,
     InvocationId, Space, subscription,
@@ -18,11 +18,11 @@ use protocol::{
 use queue::delivery::RetryOverride;
 use queue::{Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased, Origin, Outcome};
 
-use crate::content;
 use crate::destinations::{self, CompletionEvent, CompletionNotice};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
 use crate::executions::deliver as executions;
+use crate::{content, loops};
 
 /// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
 const NOTIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -64,9 +64,28 @@ impl Invocations {
         }
     }
 
-    async fn call(&self, delivery: &Delivery, event: &mut Event) -> Result<Completed, Failure> {
+    /// The chain of an event's delivery. Notifications may exceed the limit, so that `onFailure` learns of a stopped loop.
+    fn next_hop(
+        &self,
+        leased: &Leased,
+        event: &Event,
+        function: &Function,
+    ) -> Result<Arc<Chain>, Failure> {
+        let extra_hops = match destinations::depth_of(event) {
+            0 => 0,
+            _ => self.emitter.destinations().settings.depth_max,
+        };
+        match loops::next_hop(event.attributes.chain.as_deref(), function, extra_hops) {
+            Err(_) if loops::is_redriven(leased) => loops::next_hop(None, function, 0),
+            chain => chain,
+        }
+    }
+
+    async fn call(&self, leased: &Leased, event: &mut Event) -> Result<Completed, Failure> {
+        let delivery = &leased.delivery;
         let (space, function_id) = (&delivery.space, &delivery.function_id);
         let function = self.function(space, function_id)?;
+        event.attributes.chain = Some(self.next_hop(leased, event, &function)?);
         let permitted = self
             .emitter
             .run_invoking_plugins(space, function_id, event)
@@ -159,7 +178,7 @@ impl Invocations {
     /// call.
     async fn call_and_notify(&self, leased: &Leased, mut event: Event) -> Result<(), Failure> {
         let delivery = &leased.delivery;
-        let completed = self.call(delivery, &mut event).await?;
+        let completed = self.call(leased, &mut event).await?;
         if !self.has_destination(delivery, &event, |spec| spec.on_success.is_some()) {
             return Ok(());
         }
@@ -337,8 +356,8 @@ impl Deliver for Invocations {
         match delivery.origin {
             Origin::Execution(id) => {
                 // Fails before the execution begins while the functions are not loaded, so that this counts as no attempt.
-                self.function(&delivery.space, &delivery.function_id)?;
-                executions::run(&self.emitter, delivery, id).await
+                let function = self.function(&delivery.space, &delivery.function_id)?;
+                executions::run(&self.emitter, delivery, id, &function).await
             }
             Origin::End(_) => self.deliver_end(leased).await.map(|()| Settled::Delivered),
             Origin::Subscription(_) => {
@@ -398,6 +417,7 @@ fn trace_of(event: &Event) -> TraceContext {
     TraceContext {
         parent: extension("traceparent"),
         state: extension("tracestate"),
+        chain: event.attributes.chain.clone(),
     }
 }
 

@@ -271,7 +271,12 @@ impl CompletionEvent<'_> {
         attributes.subject = Some(self.id.to_string());
         let extensions = &mut attributes.extensions;
         extensions.insert(DEPTH_EXTENSION.to_owned(), (self.depth + 1).to_string());
-        let TraceContext { parent, state } = &self.trace;
+        let TraceContext {
+            parent,
+            state,
+            chain,
+        } = &self.trace;
+        attributes.chain.clone_from(chain);
         for (name, value) in [("traceparent", parent), ("tracestate", state)] {
             if let Some(value) = value {
                 extensions.insert(name.to_owned(), value.clone());

@@ -8,6 +8,7 @@ pub mod event_log;
 pub mod executions;
 #[cfg(test)]
 mod fixtures;
+mod loops;
 mod node;
 pub mod plugins;
 pub mod scheduler;

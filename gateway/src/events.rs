@@ -12,6 +12,7 @@ use http::{HeaderMap, Method, Request, Response, header};
 use http1::server::Incoming;
 use protocol::InvocationId;
 use protocol::event::cloudevents::Mode;
+use protocol::invocation::Chain;
 
 mod call;
 mod compressed;
@@ -190,6 +191,11 @@ fn check_head(parts: &Parts, kind: &Kind) -> Result<Target, Error> {
 }
 
 impl Arrival {
+    /// What led to the request, if a function sent it.
+    fn chain(&self) -> Option<Arc<Chain>> {
+        self.parts.extensions.get().cloned()
+    }
+
     /// The media type of the body, if the client named one.
     fn content_type(&self) -> Option<&str> {
         let value = self.parts.headers.get(header::CONTENT_TYPE)?;

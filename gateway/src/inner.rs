@@ -10,6 +10,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http1::server::Incoming;
+use protocol::invocation::Chain;
 use protocol::{InvocationId, Space};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -29,11 +30,25 @@ const WAITING_MAX: usize = 8;
 /// Authenticates the instances of this node.
 #[async_trait]
 pub trait Callers: Send + Sync + fmt::Debug + 'static {
-    /// The space of the instance that has this token and this address.
+    /// Finds the instance that has this token and this address, and attributes a request with this `traceparent` to its calls.
     ///
     /// # Errors
     /// When there is none.
-    async fn space_of(&self, token: &[u8], from: IpAddr) -> Result<Space, UnknownCaller>;
+    async fn identify(
+        &self,
+        token: &[u8],
+        from: IpAddr,
+        traceparent: Option<&str>,
+    ) -> Result<CallingInstance, UnknownCaller>;
+}
+
+/// The instance that sent a request.
+#[derive(Debug)]
+pub struct CallingInstance {
+    /// The space of its function.
+    pub space: Space,
+    /// What led to the request; `None` if the instance runs no invocation.
+    pub chain: Option<Chain>,
 }
 
 /// A caller that is no instance of this node.
@@ -134,7 +149,15 @@ pub(crate) async fn answer(
     let shared = &surface.shared;
     let api = Api::of(request.method(), request.uri().path(), request.headers());
     let target = space_of_executions(request.uri().path()).map(str::to_owned);
-    let checked = match space_of(callers, request.headers(), from).await {
+    let identified = identify(callers, request.headers(), from).await;
+    let identified = identified.map(|CallingInstance { space, chain }| {
+        // Handlers find the chain in the request's extensions.
+        if let Some(chain) = chain {
+            request.extensions_mut().insert(Arc::new(chain));
+        }
+        space
+    });
+    let checked = match identified {
         Ok(space)
             if shared.guard.requires_token()
                 && target.as_ref().is_some_and(|name| name != space.as_str()) =>
@@ -161,7 +184,9 @@ pub(crate) async fn answer(
             events::answer(shared, id, request, true).await
         }
         Api::Functions if request.uri().path() == invoke::PATH => {
-            invoke::answer(shared, id, request, invoke::CallerIdentity::Function(space)).await
+            let chain = request.extensions_mut().remove::<Arc<Chain>>();
+            let caller = invoke::CallerIdentity::Function(space, chain);
+            invoke::answer(shared, id, request, caller).await
         }
         Api::Functions => {
             request
@@ -180,12 +205,19 @@ fn space_of_executions(path: &str) -> Option<&str> {
     is_match.then_some(space)
 }
 
-async fn space_of(callers: &dyn Callers, fields: &HeaderMap, from: IpAddr) -> Result<Space, Error> {
+async fn identify(
+    callers: &dyn Callers,
+    fields: &HeaderMap,
+    from: IpAddr,
+) -> Result<CallingInstance, Error> {
     let Some(token) = auth::token(fields) else {
         return Err(Error::unknown_instance());
     };
-    let space = callers.space_of(token, from).await;
-    space.map_err(|unknown| match unknown {
+    let traceparent = fields
+        .get("traceparent")
+        .and_then(|value| value.to_str().ok());
+    let instance = callers.identify(token, from, traceparent).await;
+    instance.map_err(|unknown| match unknown {
         UnknownCaller::UnknownToken => Error::unknown_instance(),
         UnknownCaller::OtherAddress => Error::wrong_instance_address(),
     })

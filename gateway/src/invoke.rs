@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http1::server::Incoming;
 use protocol::api::InvokeRequest;
 use protocol::event::is_json;
-use protocol::invocation::TraceContext;
+use protocol::invocation::{Chain, TraceContext};
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId, Qualifier, Space};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -43,8 +43,8 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 pub(crate) enum CallerIdentity {
     /// A client; `None` if its access was not checked.
     Client(Option<Caller>),
-    /// A function of this space.
-    Function(Space),
+    /// A function of this space, and what led to its call.
+    Function(Space, Option<Arc<Chain>>),
 }
 
 /// The parsed body of `POST /invoke`.
@@ -112,6 +112,9 @@ fn prepare(
     let mut parsed = read_request(id, &body, caller.function_space())?;
     let request = &mut parsed.request;
     caller.check(shared, &request.space)?;
+    if let CallerIdentity::Function(_, chain) = caller {
+        request.trace.chain.clone_from(chain);
+    }
     let wanted = Wanted::read(fields, &body, parsed.is_async)?;
     if let Some(qualifier) = &parsed.qualifier {
         let (space, id) = (&request.space, &request.function_id);
@@ -126,7 +129,7 @@ impl CallerIdentity {
     fn function_space(&self) -> Option<&Space> {
         match self {
             Self::Client(_) => None,
-            Self::Function(function_space) => Some(function_space),
+            Self::Function(function_space, _) => Some(function_space),
         }
     }
 
@@ -134,12 +137,12 @@ impl CallerIdentity {
     fn check(&self, shared: &Shared, space: &Space) -> Result<(), Error> {
         match self {
             Self::Client(Some(caller)) => auth::may(caller, space, Scope::Invoke),
-            Self::Function(function_space)
+            Self::Function(function_space, _)
                 if shared.guard.requires_token() && space != function_space =>
             {
                 Err(Error::other_space(space.as_str(), function_space))
             }
-            Self::Client(None) | Self::Function(_) => Ok(()),
+            Self::Client(None) | Self::Function(..) => Ok(()),
         }
     }
 }
@@ -186,8 +189,9 @@ pub(crate) fn open_span(
     request: &mut invoker::Request,
     fields: &HeaderMap,
 ) -> Span {
+    let chain = request.trace.chain.take();
     let Some(propagate) = &shared.propagate else {
-        request.trace = incoming_trace(fields);
+        request.trace = incoming_trace(fields, chain);
         return Span::none();
     };
     let span = tracing::info_span!(
@@ -199,7 +203,10 @@ pub(crate) fn open_span(
         invocation = %request.id,
         error = tracing::field::Empty,
     );
-    request.trace = propagate(fields, &span);
+    request.trace = TraceContext {
+        chain,
+        ..propagate(fields, &span)
+    };
     span
 }
 
@@ -297,7 +304,7 @@ fn explain(body: &[u8]) -> Error {
 }
 
 /// The unchanged trace context of a request, for a node that records no traces.
-fn incoming_trace(fields: &HeaderMap) -> TraceContext {
+fn incoming_trace(fields: &HeaderMap, chain: Option<Arc<Chain>>) -> TraceContext {
     let text = |value: &HeaderValue| value.to_str().ok().map(str::to_owned);
     let parent = fields
         .get(const { HeaderName::from_static("traceparent") })
@@ -310,7 +317,11 @@ fn incoming_trace(fields: &HeaderMap) -> TraceContext {
             .collect();
         (!states.is_empty()).then(|| states.join(","))
     });
-    TraceContext { parent, state }
+    TraceContext {
+        parent,
+        state,
+        chain,
+    }
 }
 
 fn fail(shared: &Shared, id: &InvocationId, failed: &Failed, span: &Span) -> Response<AnswerBody> {

@@ -29,7 +29,7 @@ mod webhook;
 
 pub use auth::Access;
 pub use edge::{Addresses, BindError, CertificateError, Edge, ListenError, Listeners, Serving};
-pub use inner::{Callers, InnerListener, UnknownCaller};
+pub use inner::{Callers, CallingInstance, InnerListener, UnknownCaller};
 pub use invoke::Propagate;
 pub use node::Node;
 pub use surface::RenderMetrics;

@@ -204,6 +204,7 @@ impl Metrics {
                 let trace = TraceContext {
                     parent: text("traceparent"),
                     state: text("tracestate"),
+                    chain: None,
                 };
                 OtelPropagate.set_parent(span, &trace);
                 OtelPropagate.context(span)

@@ -17,7 +17,6 @@ use config::{Settings, Store};
 use gateway::UnknownCaller;
 use limits::Limits;
 use plugins::Hooks;
-use protocol::Space;
 use protocol::peer::PROTOCOL_VERSION;
 use providers::http::OutboundPolicy;
 use providers::process::{self, Process};
@@ -72,10 +71,18 @@ pub(crate) struct Instances(pub(crate) Callers);
 
 #[async_trait]
 impl gateway::Callers for Instances {
-    async fn space_of(&self, token: &[u8], from: IpAddr) -> Result<Space, UnknownCaller> {
+    async fn identify(
+        &self,
+        token: &[u8],
+        from: IpAddr,
+        traceparent: Option<&str>,
+    ) -> Result<gateway::CallingInstance, UnknownCaller> {
         let instance = self.0.find(token).ok_or(UnknownCaller::UnknownToken)?;
         match instance.has_address(from).await {
-            true => Ok(instance.space.clone()),
+            true => Ok(gateway::CallingInstance {
+                space: instance.space.clone(),
+                chain: instance.chain_of_request(traceparent).await,
+            }),
             false => Err(UnknownCaller::OtherAddress),
         }
     }

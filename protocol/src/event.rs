@@ -5,8 +5,11 @@
 //! and back, so numbers stay exact.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+
+use crate::invocation::Chain;
 
 mod aws;
 pub mod cloudevents;
@@ -75,6 +78,9 @@ pub struct Attributes {
     /// How its data is compressed, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<Compression>,
+    /// What led to it, unless a client emitted it. Functions do not get it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<Arc<Chain>>,
 }
 
 /// The prefix of the gateway's own event types. Clients can subscribe to them but not emit them.

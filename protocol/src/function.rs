@@ -18,6 +18,7 @@ mod aws;
 mod cloud;
 mod event_format;
 mod freeze;
+mod hops;
 mod parse;
 mod schema;
 
@@ -28,6 +29,7 @@ pub use cloud::{
     AzureFunctionProvider, GcloudFunctionProvider, OpenWhiskProvider, ServiceAccountKey,
 };
 pub use event_format::EventFormat;
+pub use hops::LAMBDA_HOPS_MAX;
 pub use parse::Invalid;
 pub(crate) use parse::check_delivery;
 
@@ -227,6 +229,11 @@ pub struct DeliverySpec {
     /// The destination that is notified when one failed and is not tried again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<Destination>,
+    /// How long a chain of events and asynchronous invocations without delays may be when it reaches the function; 0 or absent allows
+    /// loops. A new container or process function gets 1000, or 16 through the Lambda API. An update without the field keeps the
+    /// stored value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hops_max: Option<u32>,
 }
 
 impl DeliverySpec {

@@ -9,11 +9,13 @@ use crate::id::{FunctionId, InvocationId, NodeId, Space};
 
 mod body;
 mod call;
+mod chain;
 mod deadline;
 mod run_exit;
 
 pub use body::{Body, BodyStream};
 pub use call::{AnswerRule, Call, RedirectRule, is_hop_by_hop};
+pub use chain::{Chain, WaitingCall};
 pub use deadline::Deadline;
 pub use run_exit::{Outcome, RunExit};
 
@@ -40,7 +42,7 @@ pub struct Invocation {
     pub trace: TraceContext,
 }
 
-/// W3C trace context headers, verbatim.
+/// What an invocation belongs to: the W3C trace context headers, verbatim, and its chain.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceContext {
     /// The `traceparent` header.
@@ -49,6 +51,9 @@ pub struct TraceContext {
     /// The `tracestate` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
+    /// What led to the invocation, unless a client made it. Functions do not get it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<Arc<Chain>>,
 }
 
 /// Where an invocation came from. There is one hop at most: a forwarded one is never forwarded again.

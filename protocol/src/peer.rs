@@ -53,6 +53,9 @@ pub struct InvokeHead {
     /// W3C trace context.
     #[serde(default)]
     pub trace: TraceContext,
+    /// Milliseconds until the deadline of the call whose function made this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caller_remaining_ms: Option<u64>,
 }
 
 /// The head of the answer to a forwarded invocation; the function's body follows it.
@@ -204,7 +207,12 @@ mod tests {
                     content_type,
                     call: call.map(Arc::new),
                     may_start,
-                    trace: TraceContext { parent, state },
+                    trace: TraceContext {
+                        parent,
+                        state,
+                        chain: None,
+                    },
+                    caller_remaining_ms: may_start.then_some(remaining_ms),
                 }
             },
         )
@@ -365,6 +373,7 @@ mod tests {
                 call: None,
                 may_start: false,
                 trace: TraceContext::default(),
+                caller_remaining_ms: None,
                 ..invoke.clone()
             };
             prop_assert_eq!(decode::<InvokeHead>(encode(&earlier, b"")).unwrap().0, expected);

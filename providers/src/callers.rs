@@ -11,12 +11,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use protocol::function::{TOKEN_VARIABLE, URL_VARIABLE};
+use protocol::invocation::Chain;
 use protocol::{Function, FunctionId, Space};
 use sha2::{Digest, Sha256};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{SetOnce, mpsc};
 
-/// How long a call waits until its instance's address is known, which the engine reports right after the start.
+use crate::output::RunningInvocations;
+
+/// How long a call waits until its instance's address and invocations are known, which is right after the start.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connections that the kernel queues until the listener accepts them.
 const BACKLOG: u32 = 1024;
@@ -46,6 +49,7 @@ pub struct Instance {
     /// Its function.
     pub function_id: FunctionId,
     address: SetOnce<IpAddr>,
+    running: SetOnce<Arc<RunningInvocations>>,
 }
 
 /// The URL and the token with which one instance calls its node. Dropping this revokes the token.
@@ -183,6 +187,7 @@ impl Callers {
             space: function.space.clone(),
             function_id: function.function_id.clone(),
             address: SetOnce::new(),
+            running: SetOnce::new(),
         });
         self.instances().insert(digest, Arc::clone(&instance));
         InstanceToken {
@@ -211,9 +216,25 @@ impl Instance {
         let known = tokio::time::timeout(ADDRESS_TIMEOUT, self.address.wait()).await;
         known.is_ok_and(|known| *known == address)
     }
+
+    /// The chain of a request that the instance sends now, with this `traceparent`; `None` if it runs no invocation.
+    ///
+    /// # Cancel safety
+    /// Dropping the future changes nothing.
+    pub async fn chain_of_request(&self, traceparent: Option<&str>) -> Option<Chain> {
+        let running = tokio::time::timeout(ADDRESS_TIMEOUT, self.running.wait()).await;
+        running
+            .ok()?
+            .chain_of_request(&self.function_id, traceparent)
+    }
 }
 
 impl InstanceToken {
+    /// Records where the instance's invocations are tracked. Its requests wait for this.
+    pub(crate) fn set_running(&self, running: &Arc<RunningInvocations>) {
+        let _ = self.instance.running.set(Arc::clone(running));
+    }
+
     /// Records the instance's address; only the first one counts.
     pub(crate) fn set_address(&self, address: IpAddr) {
         let _ = self.instance.address.set(address);

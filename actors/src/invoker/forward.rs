@@ -37,6 +37,8 @@ impl Invoker {
         );
         let begun = Instant::now();
         let remaining = invocation.deadline.remaining(begun.into_std());
+        let caller_deadline = trace.chain.as_ref().and_then(|chain| chain.caller_deadline);
+        let caller_remaining = caller_deadline.map(|deadline| deadline.remaining(begun.into_std()));
         let head = InvokeHead {
             invocation: invocation.id.clone(),
             space: invocation.space.clone(),
@@ -49,6 +51,7 @@ impl Invoker {
             call: invocation.call.clone(),
             may_start,
             trace,
+            caller_remaining_ms: caller_remaining.map(duration_ms),
         };
         let call = self.parts.client.invoke(
             &route.peer,

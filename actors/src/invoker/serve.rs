@@ -28,12 +28,19 @@ impl Invoker {
     pub async fn serve(&self, head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
         let in_flight = self.parts.in_flight.track();
         let mut attempt = Attempt::new();
-        let (span, trace) = self.span(
+        let (span, mut trace) = self.span(
             || tracing::info_span!("serve", otel.kind = "server", invocation = %head.invocation),
             &head.trace,
         );
         let (version, key) = (head.version, head.instance_key);
-        let deadline = attempt.begun + Duration::from_millis(head.remaining_ms).min(REMAINING_MAX);
+        let begun = attempt.begun;
+        let after = |remaining_ms| {
+            let remaining = Duration::from_millis(remaining_ms).min(REMAINING_MAX);
+            Deadline::at((begun + remaining).into_std())
+        };
+        if let Some(chain) = &mut trace.chain {
+            Arc::make_mut(chain).caller_deadline = head.caller_remaining_ms.map(after);
+        }
         let invocation = Invocation {
             id: head.invocation,
             space: head.space,
@@ -41,7 +48,7 @@ impl Invoker {
             payload,
             content_type: head.content_type,
             call: head.call,
-            deadline: Deadline::at(deadline.into_std()),
+            deadline: after(head.remaining_ms),
             hop: Hop::Forwarded(head.from),
             trace,
         };

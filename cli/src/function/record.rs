@@ -73,6 +73,7 @@ fn from_options(
             max_age_seconds: args.max_age_seconds,
             on_success: args.on_success.clone(),
             on_failure: args.on_failure.clone(),
+            hops_max: args.hops_max,
         }),
         sandbox: unless_default(SandboxSpec {
             read_only_root: args.read_only_root.then_some(true),

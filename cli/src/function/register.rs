@@ -67,7 +67,7 @@ pub struct RegisterArgs {
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "timeout_ms", "concurrency",
-        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "idempotent", "attempts", "max_age_seconds", "on_success", "on_failure", "read_only_root", "capability", "no_network", "event_format",
+        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "idempotent", "attempts", "max_age_seconds", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format",
     ])]
     pub(super) file: Option<PathBuf>,
 
@@ -170,6 +170,10 @@ pub struct RegisterArgs {
     /// Destination for reports of queued events and invocations that failed and are not retried: `function:ID`, `event:TYPE` or a URL
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]
     pub(super) on_failure: Option<Destination>,
+
+    /// Stop a loop of events after this many hops; 0 allows loops [default: 1000; with --update: unchanged]
+    #[arg(long, value_name = "N", help_heading = SCALING)]
+    pub(super) hops_max: Option<u32>,
 
     /// Mount the root file system read-only
     #[arg(long, help_heading = SANDBOX)]

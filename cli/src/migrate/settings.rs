@@ -1,4 +1,4 @@
-//! Copies the settings that have operations of their own: tags, concurrency, retries and URLs.
+//! Copies the settings that have operations of their own: tags, concurrency, retries, loops and URLs.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -19,6 +19,7 @@ impl Migration<'_> {
                 self.copy_reserved(name, &source["Concurrency"]).await,
             ),
             ("retries", self.copy_retries(name).await),
+            ("loops", self.copy_loops(name).await),
             ("url", self.copy_url(name).await),
         ];
         for (kind, outcome) in outcomes {
@@ -89,6 +90,25 @@ impl Migration<'_> {
             &format!("provisioned {name}:{qualifier}"),
             config[member].to_string(),
         );
+        Ok(())
+    }
+
+    /// Allows loops for a function that may have them; others keep the default, which is that of AWS.
+    async fn copy_loops(&mut self, name: &str) -> Result<(), Failure> {
+        let path = qualified_path("2024-08-31", name, "recursion-config");
+        let wanted = json!({"RecursiveLoop": "Allow"});
+        let setting = |config: Value| pick(&config, &["RecursiveLoop"]);
+        // Emulators and older policies lack the operation.
+        let source = self.source.get(&path).await.ok().flatten();
+        if source.map(setting).as_ref() != Some(&wanted) {
+            return Ok(());
+        }
+        let present = self.target.get(&path).await?.map(setting);
+        let action = Action::to_reach(&wanted, present.as_ref());
+        if action != Action::Keep {
+            self.target.write(Method::PUT, &path, &wanted).await?;
+        }
+        self.plan.add(action, &format!("loops {name}"), "Allow");
         Ok(())
     }
 

@@ -142,12 +142,12 @@ impl Emitter {
             return;
         }
         let named = subscriptions.subscribers(None, stage.name(), PATH);
-        self.notify_subscribers(stage.name(), stage, named, space, || {
+        self.notify_subscribers(stage.name(), stage, named, space, event, || {
             about().write(&event.to_envelope())
         });
         let name = typed_name(stage);
         let typed = subscriptions.async_subscribers(None, name, "POST", PATH);
-        self.notify_subscribers(name, stage, typed, space, || {
+        self.notify_subscribers(name, stage, typed, space, event, || {
             about().write(&event.to_version_01())
         });
     }
@@ -159,6 +159,7 @@ impl Emitter {
         stage: Stage,
         subscribers: impl Iterator<Item = &'a Arc<Subscription>>,
         space: Option<&Space>,
+        cause: &Event,
         data: impl FnOnce() -> Bytes,
     ) {
         let mut subscribers = subscribers.peekable();
@@ -171,7 +172,8 @@ impl Emitter {
                 .increment(1);
         }
         let now = SystemTime::now();
-        let event = system_event(name, data(), now);
+        let mut event = system_event(name, data(), now);
+        event.attributes.chain.clone_from(&cause.attributes.chain);
         let encoded = write(&event);
         let deliveries = (0..)
             .zip(

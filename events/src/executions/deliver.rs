@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use actors::invoker::{Completed, Failed, Request};
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Phases, api};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Function, Phases, api};
 use queue::{Completion, Delivery, Outcome};
 
 use super::submit::Submitted;
 use super::{BeginOutcome, PendingNotification, Run};
 use crate::emit::Emitter;
 use crate::node::loaded;
-use crate::{content, destinations};
+use crate::{content, destinations, loops};
 
 /// The pause before a retry of an execution whose end could not be recorded.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -26,9 +26,10 @@ pub(crate) async fn run(
     emitter: &Emitter,
     delivery: &Delivery,
     id: ExecutionId,
+    function: &Function,
 ) -> Result<Completion, Failure> {
     let node = emitter.node();
-    let submitted = read(delivery)?;
+    let mut submitted = read(delivery)?;
     let executions = emitter.executions();
     let begun = executions.begin(&delivery.space, id, submitted.claim).await;
     let mut run = match begun.map_err(|error| record_failure(&error))? {
@@ -40,6 +41,10 @@ pub(crate) async fn run(
         }
         BeginOutcome::Obsolete => return Ok(Completion::Void),
     };
+    match loops::next_hop(submitted.trace.chain.as_deref(), function, 0) {
+        Ok(chain) => submitted.trace.chain = Some(chain),
+        Err(failure) => return fail(emitter, &run, failed_before_call(failure)).await,
+    }
     let resolved = match &submitted.qualifier {
         Some(qualifier) => {
             let (space, id) = (&delivery.space, &delivery.function_id);

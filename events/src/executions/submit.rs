@@ -148,7 +148,11 @@ async fn enqueue(
         claim: claim.number,
         payload: request.payload,
         content_type: request.content_type,
-        trace: request.trace,
+        trace: TraceContext {
+            // A delay begins a new chain: a function may schedule its own next run for ever.
+            chain: request.trace.chain.filter(|_| not_before.is_none()),
+            ..request.trace
+        },
         qualifier,
     };
     let event = rmp_serde::to_vec_named(&submitted).expect("an invocation can be serialized");

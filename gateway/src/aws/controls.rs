@@ -1,4 +1,4 @@
-//! Controls of AWS that Hearth does not have and deploy tools ask for: code signing, loop detection and runtime updates.
+//! Controls of AWS that deploy tools ask for: loop detection, and code signing and runtime updates, which Hearth does not have.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use axum::body::Bytes;
 use axum::extract::State;
 use catalog::attached::Attached;
 use http::StatusCode;
-use protocol::Function;
+use protocol::function::LAMBDA_HOPS_MAX;
+use protocol::{Function, Qualifier};
 use serde_json::{Value, json};
 
 use super::invoke::Qualified;
@@ -21,24 +22,29 @@ use crate::surface::Shared;
 
 /// A setting with two values.
 struct Choice {
-    kind: Attached,
     member: &'static str,
     default: &'static str,
     other: &'static str,
+    /// Whether a function has the other value.
+    is_other: fn(&Function, Option<&Qualifier>) -> bool,
+    /// Stores the other value, or with `None` the default.
+    set: fn(&mut Function, Option<&Qualifier>, Option<String>),
 }
 
 const RECURSION: Choice = Choice {
-    kind: Attached::Recursion,
     member: "RecursiveLoop",
     default: "Terminate",
     other: "Allow",
+    is_other: |function, _| function.hops_max().is_none(),
+    set: |function, _, other| function.set_hops_max(other.map_or(LAMBDA_HOPS_MAX, |_| 0)),
 };
 /// AWS also has `Manual`, which names one of its own runtime versions.
 const RUNTIME_UPDATES: Choice = Choice {
-    kind: Attached::RuntimeUpdates,
     member: "UpdateRuntimeOn",
     default: "Auto",
     other: "FunctionUpdate",
+    is_other: |function, qualifier| Attached::RuntimeUpdates.get(function, qualifier).is_some(),
+    set: |function, qualifier, other| Attached::RuntimeUpdates.set(function, qualifier, other),
 };
 
 /// Read the code signing configuration of a function (AWS Lambda's `GetFunctionCodeSigningConfig`).
@@ -132,7 +138,7 @@ pub(super) async fn get_recursion(
 
 /// Change the setting for recursive loops (AWS Lambda's `PutFunctionRecursionConfig`).
 ///
-/// It is stored and has no effect.
+/// `Terminate` sets `delivery.hopsMax` to 16, and `Allow` to 0.
 #[utoipa::path(
     put,
     path = "/2024-08-31/functions/{name}/recursion-config",
@@ -224,8 +230,9 @@ impl Choice {
         named: &Named,
     ) -> Result<Json<Value>, Error> {
         let stored = attached::read(shared, context, named).await?;
-        let value = self.kind.get(&stored.record, named.qualifier.as_ref());
-        Ok(self.answer(context, named, value.unwrap_or(self.default)))
+        let is_other = (self.is_other)(&stored.record, named.qualifier.as_ref());
+        let value = if is_other { self.other } else { self.default };
+        Ok(self.answer(context, named, value))
     }
 
     async fn write(
@@ -248,7 +255,7 @@ impl Choice {
         };
         sent.finish("")?;
         let edit = |function: &mut Function| {
-            self.kind.set(
+            (self.set)(
                 function,
                 named.qualifier.as_ref(),
                 (value != self.default).then(|| value.clone()),

@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use protocol::function::Contract;
-use protocol::invocation::{AnswerRule, Call, TraceContext};
+use protocol::invocation::{AnswerRule, Call, Chain, TraceContext};
 use protocol::version::LATEST;
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Qualifier, Reply, Version};
 use serde::Deserialize;
@@ -293,6 +293,7 @@ pub(super) fn request(
             ..Call::default()
         })
     });
+    let x_ray = fields.get(TRACE_ID).and_then(|value| value.to_str().ok());
     Ok(invoker::Request {
         version: called.version,
         id: context.id.clone(),
@@ -301,7 +302,10 @@ pub(super) fn request(
         payload,
         content_type: "application/json".to_owned(),
         call,
-        trace: TraceContext::default(),
+        trace: TraceContext {
+            chain: x_ray.and_then(Chain::from_x_ray).map(Arc::new),
+            ..TraceContext::default()
+        },
         begun: None,
     })
 }

@@ -81,7 +81,10 @@ impl FunctionCall<'_> {
             payload: encoded.payload,
             content_type: encoded.content_type,
             call: Some(Arc::new(encoded.call)),
-            trace: TraceContext::default(),
+            trace: TraceContext {
+                chain: self.event.attributes.chain.clone(),
+                ..TraceContext::default()
+            },
             begun: self.begun,
         };
         let span = invoke::open_span(self.shared, &mut request, self.fields);

@@ -89,7 +89,8 @@ async fn answer_batch(
 ) -> Result<Response<AnswerBody>, Error> {
     let registry = shared.node.registry();
     let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, space);
-    for event in &*events {
+    for event in &mut *events {
+        event.attributes.chain = arrival.chain();
         if event.event_type == event::INVOKE || typed_request.is_answered(event) {
             let name = &event.event_type;
             let why = format!(
@@ -134,6 +135,7 @@ pub(super) async fn take(
     mut event: Event,
 ) -> Result<Response<AnswerBody>, Error> {
     check_name(&event)?;
+    event.attributes.chain = arrival.chain();
     arrival
         .run_received_plugins(shared, std::slice::from_mut(&mut event))
         .await?;

@@ -338,6 +338,7 @@ impl Arrival {
             attributes: event::Attributes {
                 source: self.target.escaped_path.clone(),
                 is_transformed: true,
+                chain: self.chain(),
                 ..event::Attributes::default()
             },
         }

@@ -43,6 +43,17 @@ async fn aws_invoke_returns_bare_payload() {
 }
 
 #[tokio::test]
+async fn asynchronous_invoke_continues_the_chain_in_its_trace_header() {
+    let sandbox = sandbox();
+    let call = Call::post(INVOKE, "{}").header("x-amz-invocation-type", "Event");
+    let call = call.header("x-amzn-trace-id", "Root=1-a-b;Lineage=68656172:4");
+    assert_eq!(send(&sandbox, call).await.status, 202);
+    crate::support::eventually("it was called", || sandbox.node.calls() == 1).await;
+    let requests = sandbox.node.requests.lock().unwrap();
+    assert_eq!(requests[0].trace.chain.as_ref().unwrap().hops, 5);
+}
+
+#[tokio::test]
 async fn without_auth_aws_paths_require_loopback_host() {
     let sandbox = sandbox();
     for (name, value) in [("host", "evil.example"), ("origin", "https://evil.example")] {

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use async_trait::async_trait;
 use config::settings::AuthMode;
-use gateway::{Callers, UnknownCaller};
-use protocol::Space;
+use gateway::{Callers, CallingInstance, UnknownCaller};
+use protocol::invocation::Chain;
 use serde_json::json;
 
 use crate::events::{http, subscribe};
@@ -18,9 +18,17 @@ pub(crate) struct ScriptedCallers;
 
 #[async_trait]
 impl Callers for ScriptedCallers {
-    async fn space_of(&self, token: &[u8], from: IpAddr) -> Result<Space, UnknownCaller> {
+    async fn identify(
+        &self,
+        token: &[u8],
+        from: IpAddr,
+        _traceparent: Option<&str>,
+    ) -> Result<CallingInstance, UnknownCaller> {
         match token {
-            b"mine" if from.is_loopback() => Ok("other".parse().unwrap()),
+            b"mine" if from.is_loopback() => Ok(CallingInstance {
+                space: "other".parse().unwrap(),
+                chain: Some(Chain::next_hop(None, &"mine".parse().unwrap())),
+            }),
             b"elsewhere" => Err(UnknownCaller::OtherAddress),
             _ => Err(UnknownCaller::UnknownToken),
         }
@@ -177,6 +185,34 @@ async fn call_defaults_to_space_of_instance() {
         crate::support::eventually("it was delivered", || delivered() == 1).await;
         let request = sandbox.node.requests.lock().unwrap()[before].clone();
         assert_eq!(request.space.as_str(), "other");
+    }
+}
+
+#[tokio::test]
+async fn every_kind_of_request_continues_the_chain_of_its_instance() {
+    let sandbox = with_auth(AuthMode::Off);
+    let event = |name| Call::post("/", "{}").header("event", name);
+    let batch = r#"[{"specversion":"1.0","id":"1","source":"/","type":"user.created"}]"#;
+    let batch = Call::post("/", batch).header("content-type", "application/cloudevents-batch+json");
+    let calls = [
+        (invoke(r#"{"function_name":"f"}"#), 1),
+        (Call::get("/where"), 1),
+        (event("invoke").header("function-id", "f"), 1),
+        (invoke(r#"{"function_name":"f","async":true}"#), 2),
+        (event("user.created"), 2),
+        (batch, 2),
+    ];
+    for (index, (call, hops)) in calls.into_iter().enumerate() {
+        let answer = send(&sandbox, mine(call)).await;
+        assert!(matches!(answer.status, 200 | 202), "{answer:?}");
+        crate::support::eventually("it was called", || sandbox.node.calls() > index).await;
+        let chain = sandbox.node.requests.lock().unwrap()[index]
+            .trace
+            .chain
+            .clone()
+            .unwrap();
+        assert_eq!(chain.hops, hops, "{index}");
+        assert!(chain.path().starts_with("mine"), "{index}: {chain:?}");
     }
 }
 

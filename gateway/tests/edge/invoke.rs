@@ -429,7 +429,7 @@ async fn telemetry_context_replaces_incoming_trace_context() {
         parent: headers
             .get("traceparent")
             .map(|parent| format!("child of {}", parent.to_str().unwrap())),
-        state: None,
+        ..TraceContext::default()
     });
     let sandbox = Sandbox::with_propagate(|_| {}, Some(propagate));
     Call::post("/invoke", CALL)

@@ -193,6 +193,7 @@ impl Function {
         }
         if let Some(delivery) = &self.delivery {
             check_delivery(delivery.attempts, delivery.max_age_seconds)?;
+            check_range("delivery.hopsMax", delivery.hops_max, 0, 1_000_000)?;
             for (field, destination) in delivery.destinations() {
                 destination.check(field).map_err(Invalid)?;
             }

@@ -242,6 +242,7 @@ mod tests {
                 trace: TraceContext {
                     parent: parent.map(str::to_owned),
                     state: state.map(str::to_owned),
+                    chain: None,
                 },
             };
             let mut written = Vec::new();

@@ -150,7 +150,9 @@ impl Invoke for HttpInstance {
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         let shared = &self.shared;
         let bounds = Bounds::new(function.limits().timeout, invocation.deadline);
-        let run = shared.running.enter(&invocation.id);
+        let mut run = shared
+            .running
+            .enter_call(&invocation.id, &invocation.trace, bounds.until);
         let call = invocation.call.as_deref();
         let rule = call.map_or(AnswerRule::Success, |call| call.answer);
         let is_whole = rule == AnswerRule::Whole;
@@ -180,6 +182,7 @@ impl Invoke for HttpInstance {
             }
         };
         if !rule.accepts(answer.status) {
+            run.mark_answered();
             if is_reusable {
                 shared.pool.put(connection);
             }
@@ -188,6 +191,7 @@ impl Invoke for HttpInstance {
         }
         let body = match answer.rest {
             None => {
+                run.mark_answered();
                 if is_reusable {
                     shared.pool.put(connection);
                 }

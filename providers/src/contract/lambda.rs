@@ -234,7 +234,9 @@ impl Instance {
         invocation: &Invocation,
         bounds: Bounds,
     ) -> Result<Reply, Error> {
-        let run = self.running.enter(&invocation.id);
+        let mut run = self
+            .running
+            .enter_call(&invocation.id, &invocation.trace, bounds.until);
         let call = invocation.call.as_deref();
         let rule = call.map_or(AnswerRule::Success, |call| call.answer);
         let may_stream = rule == AnswerRule::Whole && call.is_some_and(|call| call.may_stream);
@@ -268,6 +270,7 @@ impl Instance {
         };
         match answer {
             Answer::Whole { content_type, body } => {
+                run.mark_answered();
                 let content_type = content_type.unwrap_or_else(|| WHOLE_TYPE.to_owned());
                 Ok(reply(content_type, Body::Whole(body)))
             }
@@ -278,7 +281,10 @@ impl Instance {
                 let body = streaming.into_body(self, bounds, run, report);
                 Ok(reply(content_type, Body::Stream(body)))
             }
-            Answer::Failed(error) => error.into_reply(rule),
+            Answer::Failed(error) => {
+                run.mark_answered();
+                error.into_reply(rule)
+            }
             Answer::TooLarge => Err(Error::AnswerTooLarge {
                 bytes_max: self.shared.limits.whole as u64,
             }),

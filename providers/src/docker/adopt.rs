@@ -40,6 +40,7 @@ pub(super) async fn adopt(
         }
     };
     let running = Arc::new(RunningInvocations::default());
+    instances.set_running(&found.id, &running);
     logs::capture_from_now(docker, function, &found.id, &running);
     let limits = docker.shared.setup.answer_limits;
     let instance = HttpInstance::new(address, None, function, limits, running, end);

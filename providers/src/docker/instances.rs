@@ -13,7 +13,7 @@ use crate::Error;
 use crate::callers::InstanceToken;
 use crate::containers::firewall::FirewallRule;
 use crate::contract::InstanceExit;
-use crate::output::InstanceLog;
+use crate::output::{InstanceLog, RunningInvocations};
 use crate::secrets::SecretDir;
 
 /// The containers that this process is responsible for.
@@ -95,6 +95,13 @@ impl Instances {
     pub(super) fn set_log(&self, id: &InstanceId, log: InstanceLog) {
         if let Some(up) = self.up().get_mut(id) {
             up.log = Some(log);
+        }
+    }
+
+    /// Records where the invocations of a container are tracked.
+    pub(super) fn set_running(&self, id: &InstanceId, running: &Arc<RunningInvocations>) {
+        if let Some(instance_token) = self.up().get(id).and_then(|up| up.instance_token.as_ref()) {
+            instance_token.set_running(running);
         }
     }
 

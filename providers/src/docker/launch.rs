@@ -66,6 +66,7 @@ async fn start_until(
     let mut attempt = 1;
     let mut created = loop {
         let created = create(docker, spec, contract, attempt, phases).await?;
+        docker.shared.instances.set_running(&created.id, &running);
         let began = Instant::now();
         logs::capture_from_start(docker, &spec.function, &created.id, &running).await?;
         if let (Some(api), Some(log)) = (&created.api, docker.shared.instances.log(&created.id)) {

@@ -43,7 +43,8 @@ async fn run_container(
     let until = (began + spec.function.limits().timeout)
         .min(Instant::from_std(invocation.deadline.instant()));
     let running = Arc::new(RunningInvocations::default());
-    let _run = running.enter(&invocation.id);
+    let _run = running.enter_call(&invocation.id, &invocation.trace, until);
+    docker.shared.instances.set_running(&created.id, &running);
     let setup = &docker.shared.setup;
     let short: String = created.id.as_str().chars().take(12).collect();
     let writer = Writer::new(&setup.outputs, &spec.function, &short, Arc::clone(&running));

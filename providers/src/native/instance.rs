@@ -80,6 +80,9 @@ impl Instance {
         token: Option<InstanceToken>,
     ) {
         *lock(&self.writer) = Some(writer(native, function, self.id.as_str(), &self.running));
+        if let Some(token) = &token {
+            token.set_running(&self.running);
+        }
         *lock(&self.token) = token;
     }
 

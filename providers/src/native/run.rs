@@ -31,7 +31,10 @@ pub(super) async fn run(
     let began = Instant::now();
     let until = (began + limits.timeout).min(Instant::from_std(invocation.deadline.instant()));
     let running = Arc::new(RunningInvocations::default());
-    let _run = running.enter(&invocation.id);
+    let _run = running.enter_call(&invocation.id, &invocation.trace, until);
+    if let Some(token) = &program.token {
+        token.set_running(&running);
+    }
     let writer = instance::writer(native, &spec.function, container.id(), &running);
     let mut run = stdio::Run::new(invocation, setup.answer_limits.whole, writer);
     let write = async move {

@@ -1,15 +1,22 @@
-//! Tracks which invocations run on an instance, to assign its output to them.
+//! Tracks which invocations run on an instance, to assign its output and its requests to them.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use protocol::InvocationId;
+use protocol::invocation::TraceContext;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+mod nested;
 
 /// The invocations of one instance: those that run, and the last few that ran.
 #[derive(Debug, Default)]
 pub(crate) struct RunningInvocations {
     runs: Mutex<Runs>,
+    /// Notified when one ends without an answer.
+    abandoned: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -17,6 +24,7 @@ struct Runs {
     /// Oldest first, which is mostly the order in which they end.
     current: VecDeque<(InvocationId, u64)>,
     ended: VecDeque<Ended>,
+    calls: nested::Calls,
 }
 
 #[derive(Debug)]
@@ -32,10 +40,26 @@ const ENDED_MAX: usize = 16;
 const LATE_US_MAX: u64 = 1_000_000;
 
 impl RunningInvocations {
-    /// Records that an invocation begins; it ends when the guard is dropped.
+    /// Records that an invocation begins, which may run until this time; it ends when the guard is dropped.
+    pub(crate) fn enter_call<'a>(
+        &'a self,
+        id: &'a InvocationId,
+        trace: &TraceContext,
+        until: Instant,
+    ) -> Run<'a> {
+        let mut runs = self.lock();
+        runs.current.push_back((id.clone(), now_us()));
+        Run {
+            running: self,
+            id,
+            number: runs.calls.begin(trace, until),
+            is_answered: false,
+        }
+    }
+
+    #[cfg(test)]
     pub(crate) fn enter<'a>(&'a self, id: &'a InvocationId) -> Run<'a> {
-        self.lock().current.push_back((id.clone(), now_us()));
-        Run { running: self, id }
+        self.enter_call(id, &TraceContext::default(), Instant::now())
     }
 
     /// The invocations that a line written at that time (microseconds since 1970) belongs to: all that ran then, else the one
@@ -68,8 +92,12 @@ impl RunningInvocations {
         self.lock().current.is_empty()
     }
 
-    fn leave(&self, id: &InvocationId) {
+    fn leave(&self, id: &InvocationId, number: u64, is_answered: bool) {
         let mut runs = self.lock();
+        runs.calls.end(number, is_answered);
+        if !is_answered {
+            self.abandoned.notify_waiters();
+        }
         let index = runs.current.iter().position(|(current, _)| current == id);
         let Some((id, began_us)) = index.and_then(|index| runs.current.remove(index)) else {
             return;
@@ -94,6 +122,8 @@ impl RunningInvocations {
 pub(crate) struct Run<'a> {
     running: &'a RunningInvocations,
     id: &'a InvocationId,
+    number: u64,
+    is_answered: bool,
 }
 
 /// One invocation that outlasts the call that began it.
@@ -101,30 +131,46 @@ pub(crate) struct Run<'a> {
 pub(crate) struct OwnedRun {
     running: Arc<RunningInvocations>,
     id: InvocationId,
+    number: u64,
+    is_answered: bool,
 }
 
 impl Run<'_> {
+    /// Notes that the function has answered, also with an error of its own. Otherwise the calls that it made end at its deadline.
+    pub(crate) fn mark_answered(&mut self) {
+        self.is_answered = true;
+    }
+
     /// Extends the run until the returned guard is dropped.
     pub(crate) fn into_owned(self, running: &Arc<RunningInvocations>) -> OwnedRun {
-        let id = self.id.clone();
+        let (id, number) = (self.id.clone(), self.number);
         // Dropping it would end the run.
         std::mem::forget(self);
         OwnedRun {
             running: Arc::clone(running),
             id,
+            number,
+            is_answered: false,
         }
+    }
+}
+
+impl OwnedRun {
+    /// Ends a run whose answer is complete.
+    pub(crate) fn finish(mut self) {
+        self.is_answered = true;
     }
 }
 
 impl Drop for Run<'_> {
     fn drop(&mut self) {
-        self.running.leave(self.id);
+        self.running.leave(self.id, self.number, self.is_answered);
     }
 }
 
 impl Drop for OwnedRun {
     fn drop(&mut self) {
-        self.running.leave(&self.id);
+        self.running.leave(&self.id, self.number, self.is_answered);
     }
 }
 

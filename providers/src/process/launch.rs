@@ -158,6 +158,7 @@ impl StartingInstance {
             None,
         )?;
         let running = Arc::new(RunningInvocations::default());
+        instance_token.set_running(&running);
         let writer = Writer::new(
             &setup.outputs,
             &spec.function,

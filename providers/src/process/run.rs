@@ -50,7 +50,8 @@ pub(super) async fn run(
     let until = (began + spec.function.limits().timeout)
         .min(Instant::from_std(invocation.deadline.instant()));
     let running = Arc::new(RunningInvocations::default());
-    let _run = running.enter(&invocation.id);
+    let _run = running.enter_call(&invocation.id, &invocation.trace, until);
+    instance_token.set_running(&running);
     let writer = Writer::new(
         &setup.outputs,
         &spec.function,

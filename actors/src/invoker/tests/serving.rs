@@ -18,6 +18,7 @@ pub(super) fn head(node: &TestNode, key: InstanceKey, may_start: bool) -> Invoke
         call: None,
         may_start,
         trace: TraceContext::default(),
+        caller_remaining_ms: None,
     }
 }
 

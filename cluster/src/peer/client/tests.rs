@@ -297,6 +297,7 @@ fn head() -> InvokeHead {
         call: None,
         may_start: true,
         trace: protocol::invocation::TraceContext::default(),
+        caller_remaining_ms: None,
     }
 }
 

@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use protocol::Function;
+use protocol::function::LAMBDA_HOPS_MAX;
 use serde_json::{Value, json};
 
 use super::{check_architectures, parse, publish_stored, validate};
@@ -108,6 +109,7 @@ async fn new_function(
     });
     let mut function = parse(context, &record)?;
     changes.apply(&mut function)?;
+    function.set_hops_max(LAMBDA_HOPS_MAX);
     configuration::note_change(&mut function);
     Ok((validate(context, function)?, code))
 }

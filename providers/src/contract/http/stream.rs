@@ -57,7 +57,7 @@ impl Streaming {
     }
 
     fn finish(mut self) {
-        drop(self.run);
+        self.run.finish();
         if self.connection.is_reusable(self.kept_for) && self.is_reusable {
             self.shared.pool.put(self.connection);
         }

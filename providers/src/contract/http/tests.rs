@@ -39,6 +39,7 @@ pub(super) fn invocation(payload: &'static str) -> Invocation {
         trace: TraceContext {
             parent: Some("00-a-b-01".into()),
             state: Some("bad\nvalue".into()),
+            chain: None,
         },
     }
 }

@@ -132,11 +132,15 @@ fn trace_id(invocation: &Invocation) -> String {
     let known = sent
         .map(str::to_owned)
         .or_else(|| x_ray(invocation.trace.parent.as_deref()?));
-    known.unwrap_or_else(|| {
+    let mut trace_id = known.unwrap_or_else(|| {
         let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let (root, parent) = (rand::random::<u128>() >> 32, rand::random::<u64>());
         format!("Root=1-{seconds:08x}-{root:024x};Parent={parent:016x};Sampled=0")
-    })
+    });
+    if let Some(chain) = &invocation.trace.chain {
+        chain.add_to_x_ray(&mut trace_id);
+    }
+    trace_id
 }
 
 fn start(arn: &str) -> String {
@@ -192,7 +196,7 @@ mod tests {
             hop: Hop::Direct,
             trace: TraceContext {
                 parent: parent.map(str::to_owned),
-                state: None,
+                ..TraceContext::default()
             },
         };
         let mut head = Vec::new();

@@ -131,7 +131,7 @@ impl Reading {
             mut report,
             ..
         } = self;
-        drop(run);
+        run.finish();
         let rest = streaming.rest;
         let error = FunctionError::from_trailers(|name| rest.trailer(name));
         report.status = if error.is_some() {

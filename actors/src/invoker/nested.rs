@@ -1,0 +1,46 @@
+//! Calls that a function makes end when its own call has timed out: see docs/adr/0058.
+
+use std::sync::Arc;
+
+use catalog::registry::Registered;
+use protocol::invocation::WaitingCall;
+use protocol::{Component, Effect, ErrorCode, Failure, Invocation};
+
+use super::{Attempt, AttemptOutcome, Invoker};
+
+/// The call on this node whose function made this one.
+pub(super) fn caller(invocation: &Invocation) -> Option<Arc<dyn WaitingCall>> {
+    invocation.trace.chain.as_ref()?.caller.clone()
+}
+
+impl Invoker {
+    /// Makes one attempt, and cancels it when the caller has timed out.
+    pub(super) async fn attempt_nested(
+        &self,
+        caller: &dyn WaitingCall,
+        registered: &Arc<Registered>,
+        invocation: &mut Invocation,
+        attempt: &mut Attempt,
+    ) -> AttemptOutcome {
+        let attempted = async {
+            if registered.function.contract().is_none() {
+                self.call_remote(registered, invocation, attempt).await
+            } else if let Some(checkout) = self.free_slot(registered) {
+                attempt.routed();
+                self.run(checkout, registered, invocation, attempt).await
+            } else {
+                Box::pin(self.route(registered, invocation, attempt)).await
+            }
+        };
+        tokio::select! {
+            biased;
+            () = caller.timed_out() => AttemptOutcome::Failed(Failure::new(
+                ErrorCode::DeadlineExceeded,
+                Component::Gateway,
+                Effect::Interrupted,
+                "the call that made this one has timed out",
+            )),
+            outcome = attempted => outcome,
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Attributes a request that an instance sends to its node to the calls that the instance runs: see docs/adr/0058.
+
+#![cfg_attr(
+    not(any(feature = "docker", feature = "process")),
+    allow(dead_code, reason = "only instances send such requests")
+)]
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+
+use protocol::invocation::{Chain, TraceContext, WaitingCall};
+use protocol::{Deadline, FunctionId};
+use tokio::time::{Instant, sleep_until};
+
+use super::RunningInvocations;
+
+/// The calls that an instance runs, and those that ended without an answer. These stay: the instance may still work on them, and
+/// is about to be stopped.
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    /// Oldest first.
+    calls: VecDeque<Call>,
+    next_number: u64,
+}
+
+#[derive(Debug)]
+struct Call {
+    number: u64,
+    trace: Option<TraceParent>,
+    chain: Option<Arc<Chain>>,
+    /// Its own deadline, or that of its caller if that is earlier.
+    deadline: Instant,
+    is_abandoned: bool,
+}
+
+/// The ids in a `traceparent`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct TraceParent {
+    trace_id: u128,
+    span_id: u64,
+}
+
+/// The calls of which one made a request.
+#[derive(Debug)]
+struct Candidates {
+    /// Weak, since a function that calls itself would keep its own calls alive.
+    running: Weak<RunningInvocations>,
+    /// Ascending.
+    numbers: Vec<u64>,
+    deadline: Instant,
+}
+
+impl Calls {
+    /// Adds a call that may run until this time, and returns its number.
+    pub(super) fn begin(&mut self, trace: &TraceContext, until: Instant) -> u64 {
+        let inherited = trace.chain.as_ref().and_then(|chain| chain.caller_deadline);
+        let inherited = inherited.map(|deadline| Instant::from_std(deadline.instant()));
+        self.next_number += 1;
+        self.calls.push_back(Call {
+            number: self.next_number,
+            trace: trace.parent.as_deref().and_then(TraceParent::parse),
+            chain: trace.chain.clone(),
+            deadline: inherited.map_or(until, |inherited| inherited.min(until)),
+            is_abandoned: false,
+        });
+        self.next_number
+    }
+
+    pub(super) fn end(&mut self, number: u64, is_answered: bool) {
+        let Some(index) = self.index(number) else {
+            return;
+        };
+        if is_answered {
+            self.calls.remove(index);
+        } else {
+            self.calls[index].is_abandoned = true;
+        }
+    }
+
+    /// The calls that a request may belong to: those with its `traceparent`, else those of its trace, else all.
+    fn candidates(&self, sent: Option<TraceParent>) -> Vec<&Call> {
+        let closeness = |call: &Call| match call.trace.zip(sent) {
+            Some((own, sent)) if own == sent => 2,
+            Some((own, sent)) if own.trace_id == sent.trace_id => 1,
+            _ => 0,
+        };
+        let closest = self.calls.iter().map(closeness).max();
+        let calls = self.calls.iter();
+        calls
+            .filter(|call| Some(closeness(call)) == closest)
+            .collect()
+    }
+
+    fn is_abandoned(&self, number: u64) -> bool {
+        self.index(number)
+            .is_some_and(|index| self.calls[index].is_abandoned)
+    }
+
+    fn index(&self, number: u64) -> Option<usize> {
+        self.calls
+            .binary_search_by_key(&number, |call| call.number)
+            .ok()
+    }
+}
+
+impl RunningInvocations {
+    /// The chain of a request that the instance sends now; `None` if it runs no call. Where several calls may have made it, the
+    /// fewest hops and the latest deadline count, so that no call is stopped for another.
+    pub(crate) fn chain_of_request(
+        self: &Arc<Self>,
+        function: &FunctionId,
+        traceparent: Option<&str>,
+    ) -> Option<Chain> {
+        let runs = self.lock();
+        let calls = runs
+            .calls
+            .candidates(traceparent.and_then(TraceParent::parse));
+        let deadline = calls.iter().map(|call| call.deadline).max()?;
+        let chains = calls.iter().map(|call| call.chain.as_deref());
+        let shortest = chains.min_by_key(|chain| chain.map_or(0, |chain| chain.hops))?;
+        let mut chain = Chain::made_by(shortest, function);
+        chain.caller_deadline = Some(Deadline::at(deadline.into_std()));
+        chain.caller = Some(Arc::new(Candidates {
+            running: Arc::downgrade(self),
+            numbers: calls.iter().map(|call| call.number).collect(),
+            deadline,
+        }));
+        Some(chain)
+    }
+
+    async fn wait_until_abandoned(&self, numbers: &[u64]) {
+        loop {
+            let abandoned = self.abandoned.notified();
+            let are_abandoned = {
+                let runs = self.lock();
+                numbers
+                    .iter()
+                    .all(|number| runs.calls.is_abandoned(*number))
+            };
+            if are_abandoned {
+                return;
+            }
+            abandoned.await;
+        }
+    }
+}
+
+impl WaitingCall for Candidates {
+    fn timed_out(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        let running = self.running.upgrade();
+        Box::pin(async move {
+            if Instant::now() < self.deadline {
+                sleep_until(self.deadline).await;
+            }
+            if let Some(running) = running {
+                running.wait_until_abandoned(&self.numbers).await;
+            }
+        })
+    }
+}
+
+impl TraceParent {
+    fn parse(header: &str) -> Option<Self> {
+        let mut ids = header.split('-').skip(1);
+        Some(Self {
+            trace_id: u128::from_str_radix(ids.next()?, 16).ok()?,
+            span_id: u64::from_str_radix(ids.next()?, 16).ok()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -3,8 +3,9 @@
 mod mounts;
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,12 +26,17 @@ pub enum Cgroup {
 
 /// The parent of all containers. It is beside the node's own cgroup, so that a service manager does not kill them with the node.
 const PARENT: &str = "hearth";
+/// Takes the processes of the root cgroup when the node itself runs in a container. Docker in Docker uses the same name.
+const LEAF: &str = "init";
+const CONTROLLERS: &str = "+cpu +memory +pids";
 /// The kernel's default period of a CPU quota, and its smallest quota, in microseconds.
 const CPU_PERIOD_US: f64 = 100_000.0;
 const CPU_QUOTA_US_MIN: f64 = 1_000.0;
 /// A process that waits for a disk freezes and dies only afterwards.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(1);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Processes that start while others are moved to [`LEAF`] need another round.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cgroup {
     /// The cgroup of a process.
@@ -124,9 +130,8 @@ impl Cgroup {
         parent.create()?;
         match &parent {
             Self::V2(_) => {
-                for cgroup in [&root, &parent] {
-                    cgroup.write("cgroup.subtree_control", "+cpu +memory +pids")?;
-                }
+                root.enable_controllers()?;
+                parent.write("cgroup.subtree_control", CONTROLLERS)?;
             }
             Self::V1(dirs) => {
                 // A new cpuset has no processors, unless it copies those of its parent.
@@ -141,6 +146,30 @@ impl Cgroup {
         Ok(parent)
     }
 
+    /// Passes the controllers of a version 2 root on to its children. Only the machine's own root can do that while it has
+    /// processes, so those of a container's root move to a child first.
+    fn enable_controllers(&self) -> io::Result<()> {
+        let enable = || self.write("cgroup.subtree_control", CONTROLLERS);
+        let is_busy = |error: &io::Error| error.kind() == ErrorKind::ResourceBusy;
+        let leaf = self.child(LEAF);
+        let outcome = wait::until(MOVE_TIMEOUT, || match enable() {
+            Err(error) if is_busy(&error) => {
+                leaf.create()?;
+                for pid in self.dirs().into_iter().flat_map(|dir| processes(dir)) {
+                    // The process may have exited. If it stays, the next round fails again.
+                    let _ = leaf.write("cgroup.procs", pid.as_raw_pid());
+                }
+                Ok(false)
+            }
+            outcome => outcome.map(|()| true),
+        });
+        match outcome {
+            // The kernel's error says more than that time ran out.
+            Err(error) if error.kind() == ErrorKind::TimedOut => enable(),
+            outcome => outcome,
+        }
+    }
+
     pub(crate) fn child(&self, name: &str) -> Self {
         let mut child = self.clone();
         match &mut child {
@@ -151,7 +180,11 @@ impl Cgroup {
     }
 
     pub(crate) fn create(&self) -> io::Result<()> {
-        self.dirs().into_iter().try_for_each(fs::create_dir_all)
+        self.dirs().into_iter().try_for_each(|dir| {
+            fs::create_dir_all(dir)?;
+            // Programs of any user read their limits there, whatever the node's umask is.
+            fs::set_permissions(dir, Permissions::from_mode(0o755))
+        })
     }
 
     /// Moves the calling process, which has one thread, into the cgroup.

@@ -56,6 +56,10 @@ pub(crate) async fn image_sets_user_directory_and_command(host: &Host) {
         ),
         ("echo $A $B", "image record"),
         ("echo reopened >/dev/stdout", "reopened"),
+        (
+            "cat /etc/hosts /etc/hostname /etc/resolv.conf >/dev/null",
+            "",
+        ),
         ("touch /tmp/a /etc/a", "touch: /etc/a: Permission denied"),
     ];
     host.check(

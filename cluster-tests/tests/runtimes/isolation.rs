@@ -64,7 +64,8 @@ pub(crate) async fn kernel_and_devices_are_out_of_reach(host: &Host) {
 }
 
 pub(crate) async fn limits_hold(host: &Host) {
-    let record = json!({"provider": {"image": host.image(&[]).await}, "limits": {"memoryMb": 64, "cpus": 0.5}});
+    let image = host.image(&["USER app"]).await;
+    let record = json!({"provider": {"image": image}, "limits": {"memoryMb": 64, "cpus": 0.5}});
     let cases = [
         (
             "cd /sys/fs/cgroup; cat memory.max memory/memory.limit_in_bytes 2>/dev/null",

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::api::Answer;
-use cluster_tests::{Builder, Node, Sandbox, eventually};
+use cluster_tests::{Builder, Node, NodeOptions, Sandbox, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -18,8 +18,11 @@ pub(crate) struct Host {
 }
 
 pub(crate) fn builder(runtime: &str) -> Builder {
+    builder_with_etcd(runtime).embedded()
+}
+
+pub(crate) fn builder_with_etcd(runtime: &str) -> Builder {
     Sandbox::builder()
-        .embedded()
         .containers()
         .env("HEARTH_CONTAINERS__RUNTIME", runtime)
         .env("HEARTH_CONTAINERS__SPARE_SANDBOXES", "1")
@@ -30,7 +33,14 @@ pub(crate) fn builder(runtime: &str) -> Builder {
 
 impl Host {
     pub(crate) async fn start(runtime: &str) -> Self {
-        Self::start_with(builder(runtime).nodes(1)).await
+        let options = NodeOptions {
+            // The umask of hearth.service, which must change nothing in a container.
+            wrapper: ["sh", "-c", r#"umask 077; exec "$0" "$@""#]
+                .map(String::from)
+                .into(),
+            ..NodeOptions::default()
+        };
+        Self::start_with(builder(runtime).node(options)).await
     }
 
     pub(crate) async fn start_with(builder: Builder) -> Self {

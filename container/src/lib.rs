@@ -18,6 +18,7 @@ mod wait;
 pub use cgroup::Cgroup;
 pub use container::{Container, Exit, Output};
 pub use error::Error;
+pub use network::mtu::reduced_mtu;
 pub use network::resolver::resolv_conf;
 pub use network::{Bridge, Subnet};
 pub use runtime::Runtime;

@@ -1,5 +1,6 @@
 //! The bridges of containers, and the network namespace of each.
 
+pub(crate) mod mtu;
 mod netlink;
 pub(crate) mod resolver;
 mod subnet;
@@ -23,6 +24,8 @@ use crate::{Error, wait};
 pub struct Bridge {
     name: String,
     subnet: Subnet,
+    /// The MTU of new ports. The bridge itself takes the smallest of its ports.
+    mtu: u32,
     /// Addresses are taken in turn, so that one is used again as late as possible.
     next: AtomicU32,
 }
@@ -49,6 +52,7 @@ impl Bridge {
         let bridge = Self {
             name: name.to_owned(),
             subnet: Self::choose_subnet(name, pool)?,
+            mtu: mtu::reduced_mtu().unwrap_or(mtu::ETHERNET_MTU),
             next: AtomicU32::new(rand::random()),
         };
         if existing.is_none() {
@@ -111,7 +115,7 @@ impl Bridge {
                 .nth(2 + self.next.fetch_add(1, Ordering::Relaxed) % ADDRESSES);
             // Network managers leave interfaces alone whose names begin with `veth`.
             let port = format!("vethh{:08x}", address.to_bits());
-            match machine.add_veth(&port, &self.name, INTERFACE, namespace.as_fd()) {
+            match machine.add_veth(&port, &self.name, INTERFACE, namespace.as_fd(), self.mtu) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
                 outcome => outcome?,
             }

@@ -6,9 +6,9 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
 use nix::libc::{
     IFA_LOCAL, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_INFO_SLAVE_DATA,
-    IFLA_LINKINFO, IFLA_MASTER, IFLA_NET_NS_FD, IFLA_NUM_RX_QUEUES, IFLA_NUM_TX_QUEUES, NDA_DST,
-    NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RT_SCOPE_UNIVERSE, RT_TABLE_MAIN, RTA_GATEWAY,
-    RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTN_UNICAST, RTPROT_BOOT,
+    IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU, IFLA_NET_NS_FD, IFLA_NUM_RX_QUEUES, IFLA_NUM_TX_QUEUES,
+    NDA_DST, NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RT_SCOPE_UNIVERSE, RT_TABLE_MAIN, RTA_GATEWAY,
+    RTM_GETLINK, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTN_UNICAST, RTPROT_BOOT,
 };
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netdevice, socket_with};
 
@@ -20,7 +20,12 @@ pub(crate) struct Netlink(OwnedFd);
 const CHANGE: u16 = 0x5;
 const CREATE: u16 = CHANGE | 0x600;
 const REPLACE: u16 = CHANGE | 0x500;
+/// `NLM_F_REQUEST`.
+const QUERY: u16 = 0x1;
 const HEADER_BYTES: usize = 16;
+/// The size of `struct ifinfomsg`, and enough of an interface's description to hold its MTU, which is among the first attributes.
+const LINK_HEADER_BYTES: usize = 16;
+const LINK_BYTES_MAX: usize = 1024;
 const AF_INET: u8 = 2;
 const AF_BRIDGE: u8 = 7;
 const NTF_MASTER: u8 = 4;
@@ -54,20 +59,20 @@ impl Netlink {
         bridge: &str,
         peer: &str,
         namespace: BorrowedFd<'_>,
+        mtu: u32,
     ) -> io::Result<()> {
         // The default is a queue for each processor, which takes time to set up.
         let queues = [IFLA_NUM_RX_QUEUES, IFLA_NUM_TX_QUEUES];
-        let queues = queues
-            .map(|kind| attribute(kind, &1_u32.to_ne_bytes()))
-            .concat();
+        let queues = queues.map(|kind| attribute(kind, &1_u32.to_ne_bytes()));
+        let options = [queues.concat(), attribute(IFLA_MTU, &mtu.to_ne_bytes())].concat();
         let namespace = attribute(IFLA_NET_NS_FD, &namespace.as_raw_fd().to_ne_bytes());
-        let peer = [link(peer, false), namespace, queues.clone()].concat();
+        let peer = [link(peer, false), namespace, options.clone()].concat();
         let kind = link_kind("veth", &attribute(VETH_INFO_PEER, &peer));
         let master = attribute(IFLA_MASTER, &self.index(bridge)?);
         self.request(
             RTM_NEWLINK,
             CREATE,
-            &[&link(name, false), &master, &queues, &kind],
+            &[&link(name, false), &master, &options, &kind],
         )
     }
 
@@ -137,6 +142,18 @@ impl Netlink {
         )
     }
 
+    pub(super) fn mtu(&self, name: &str) -> io::Result<u32> {
+        self.send(RTM_GETLINK, QUERY, &[&link(name, false)])?;
+        let mut answer = [0; LINK_BYTES_MAX];
+        let length = rustix::io::read(&self.0, &mut answer)?;
+        let attributes = answer[..length].get(HEADER_BYTES + LINK_HEADER_BYTES..);
+        attributes
+            .filter(|_| answer[4..6] == RTM_NEWLINK.to_ne_bytes())
+            .and_then(|attributes| find_attribute(attributes, IFLA_MTU)?.try_into().ok())
+            .map(u32::from_ne_bytes)
+            .ok_or_else(|| io::Error::other(format!("the kernel reports no MTU of {name}")))
+    }
+
     /// `struct ndmsg`.
     fn neighbor(&self, name: &str, family: u8, state: u16, flags: u8) -> io::Result<Vec<u8>> {
         let index = self.index(name)?;
@@ -153,12 +170,17 @@ impl Netlink {
         Ok(netdevice::name_to_index(&self.0, name)?.to_ne_bytes())
     }
 
-    fn request(&self, kind: u16, flags: u16, parts: &[&[u8]]) -> io::Result<()> {
+    fn send(&self, kind: u16, flags: u16, parts: &[&[u8]]) -> io::Result<()> {
         let body = parts.concat();
         let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
         let (kind, flags) = (kind.to_ne_bytes(), flags.to_ne_bytes());
         let message = [&length.to_ne_bytes()[..], &kind, &flags, &[0; 8], &body];
         rustix::io::write(&self.0, &message.concat())?;
+        Ok(())
+    }
+
+    fn request(&self, kind: u16, flags: u16, parts: &[&[u8]]) -> io::Result<()> {
+        self.send(kind, flags, parts)?;
         let mut answer = [0; HEADER_BYTES + 4];
         rustix::io::read(&self.0, &mut answer)?;
         let [.., a, b, c, d] = answer;
@@ -189,6 +211,18 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut bytes = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
     bytes.resize(bytes.len().next_multiple_of(4), 0);
     bytes
+}
+
+fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+    loop {
+        let &[a, b, c, d] = attributes.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let value = attributes.get(4..length)?;
+        if u16::from_ne_bytes([c, d]) == kind {
+            return Some(value);
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
 }
 
 /// A locally administered hardware address that follows from the IP address.

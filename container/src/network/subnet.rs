@@ -50,14 +50,24 @@ pub(super) fn first_free(routes: &str, pool: Subnet) -> Option<Subnet> {
     subnets.find(|subnet| !used.iter().any(|(_, to)| to.overlaps(*subnet)))
 }
 
+/// The interfaces of the default routes.
+pub(super) fn uplinks(routes: &str) -> impl Iterator<Item = &str> {
+    let routes = routes.lines().filter_map(parse_any_route);
+    routes.filter_map(|(interface, to)| (to.prefix_len < ROUTE_PREFIX_LEN_MIN).then_some(interface))
+}
+
 fn parse_route(line: &str) -> Option<(&str, Subnet)> {
+    parse_any_route(line).filter(|(_, to)| to.prefix_len >= ROUTE_PREFIX_LEN_MIN)
+}
+
+fn parse_any_route(line: &str) -> Option<(&str, Subnet)> {
     let fields: Vec<_> = line.split_whitespace().collect();
     let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok();
     let to = Subnet {
         first: number(1)?.to_ne_bytes().into(),
         prefix_len: number(7)?.count_ones().try_into().ok()?,
     };
-    (to.prefix_len >= ROUTE_PREFIX_LEN_MIN).then_some((fields[0], to))
+    Some((fields[0], to))
 }
 
 #[cfg(test)]
@@ -86,6 +96,13 @@ tun0 000010AC 00000000 0001 0 0 0 0000F0FF";
             let free = first_free(ROUTES, pool).map(|subnet| subnet.to_string());
             assert_eq!(free.as_deref(), expected, "{pool}");
         }
+    }
+
+    #[test]
+    fn only_default_routes_are_uplinks() {
+        let half = "tun1 00000080 00000000 0001 0 0 0 00000080";
+        let routes = format!("{ROUTES}\n{half}");
+        assert_eq!(uplinks(&routes).collect::<Vec<_>>(), ["eth0", "tun1"]);
     }
 
     #[test]

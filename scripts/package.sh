@@ -50,7 +50,7 @@ name=hearth-$version-linux-$(uname -m)
 top=$work/$name
 install -d "$top"/{bin,man,completions}
 install "$binary" "$top/bin/hearth"
-install -m 644 LICENSE README.md CHANGELOG.md packaging/node.toml packaging/hearth.service packaging/native.conf "$top"
+install -m 644 LICENSE README.md CHANGELOG.md packaging/node.toml packaging/hearth.service packaging/{native,firewall}.conf "$top"
 scripts/licenses.sh >"$top/third-party-licenses.txt"
 "$binary" man "$top/man"
 "$binary" completions bash >"$top/completions/hearth.bash"
@@ -64,7 +64,7 @@ tar --create --directory "$work" --format gnu --sort name --mtime "@$SOURCE_DATE
 root=$work/root
 install -D "$top/bin/hearth" "$root/usr/bin/hearth"
 install -D -m 644 packaging/hearth.service "$root/usr/lib/systemd/system/hearth.service"
-install -D -m 644 packaging/native.conf "$root/usr/share/hearth/native.conf"
+install -D -m 644 --target-directory "$root/usr/share/hearth" packaging/{native,firewall}.conf
 install -D -m 644 packaging/node.toml "$root/etc/hearth/node.toml"
 install -D -m 644 "$top/completions/hearth.bash" "$root/usr/share/bash-completion/completions/hearth"
 install -D -m 644 "$top/completions/_hearth" "$root/usr/share/zsh/vendor-completions/_hearth"

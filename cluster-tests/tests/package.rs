@@ -20,7 +20,8 @@ const COMPANIONS: [(&str, &str); 4] = [
 ];
 
 /// Files of the Debian package, with their modes.
-const INSTALLED: [(&str, u32); 12] = [
+const INSTALLED: [(&str, u32); 13] = [
+    ("usr/share/hearth/firewall.conf", 0o644),
     ("usr/share/hearth/native.conf", 0o644),
     ("usr/bin/hearth", 0o755),
     ("usr/lib/systemd/system/hearth.service", 0o644),
@@ -36,7 +37,7 @@ const INSTALLED: [(&str, u32); 12] = [
 ];
 
 /// Files of the tarball.
-const PACKED: [&str; 12] = [
+const PACKED: [&str; 13] = [
     "bin/hearth",
     "LICENSE",
     "README.md",
@@ -45,6 +46,7 @@ const PACKED: [&str; 12] = [
     "node.toml",
     "hearth.service",
     "native.conf",
+    "firewall.conf",
     "man/hearth.1",
     "completions/hearth.bash",
     "completions/_hearth",

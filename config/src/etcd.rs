@@ -21,6 +21,7 @@ mod listing;
 mod member;
 #[cfg(feature = "test-util")]
 pub mod server;
+mod urls;
 
 pub use attempts::{Attempt, Attempts};
 pub use fault::{Fault, FaultKind};

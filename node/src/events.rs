@@ -57,6 +57,11 @@ impl Queues {
         })
     }
 
+    /// The queue of custom events.
+    pub(crate) fn custom(&self) -> &Arc<dyn Queue> {
+        &self.custom
+    }
+
     /// The task that audits the books of the queue.
     pub(crate) fn audit(&self, settings: &Settings) -> impl Future<Output = ()> + use<> {
         audit::run(audit::Args {

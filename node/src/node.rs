@@ -217,6 +217,7 @@ impl Node {
         ));
         let queues = Queues::open(&settings, &identity, &membership).await?;
         let outbound = wire::outbound(&settings, &membership);
+        let blocked = wire::blocked_destinations(&settings, &membership, queues.custom()).await?;
         let destinations = wire::destinations(&settings, outbound.clone())?;
         let body_bytes_max = wire::bytes(settings.limits.body_max) + HEAD_BYTES;
         let client: Arc<dyn PeerClient> = Arc::new(HttpPeerClient::new(client::Args {
@@ -250,6 +251,7 @@ impl Node {
             callers: callers.clone(),
             quotas,
             outbound,
+            blocked,
             aws: aws.clone(),
             default_engine,
         };

@@ -33,12 +33,14 @@ mod archives;
 mod aws;
 mod containers;
 mod destinations;
+mod firewall;
 mod outbound;
 mod queue;
 mod remotes;
 
 pub(crate) use aws::{Sqs, aws_client};
 pub(crate) use destinations::destinations;
+pub(crate) use firewall::blocked_destinations;
 pub(crate) use outbound::outbound;
 pub(crate) use queue::{QueueParts, queue, queue_limits};
 
@@ -59,6 +61,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) quotas: Quotas,
     /// Which addresses webhooks may call; `None` if any.
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
+    /// What containers must not reach on other machines.
+    pub(crate) blocked: providers::docker::BlockedDestinations,
     /// Calls AWS with the node's credentials.
     pub(crate) aws: providers::aws::AwsClient,
     /// The URL of the engine if `docker.host` is not set.
@@ -262,6 +266,7 @@ impl Backends<'_> {
             packages: Some(packages.clone()),
             settings: settings.docker.clone(),
             containers: settings.containers.clone(),
+            blocked: self.blocked.clone(),
             stop_grace: settings.executor.stop_grace,
             answer_limits,
             cluster: settings.cluster.id.clone(),

@@ -13,6 +13,7 @@ use protocol::{Function, Generation, NodeId, Phases};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::firewall::BlockedDestinations;
 use crate::callers::{Callers, InstanceToken};
 use crate::{AnswerLimits, Error, Lambda, LaunchSpec, Outputs, SecretDirs};
 
@@ -25,6 +26,8 @@ pub struct Setup {
     pub settings: DockerSettings,
     /// The settings of the section `containers`.
     pub containers: ContainersSettings,
+    /// What containers must not reach on other machines.
+    pub blocked: BlockedDestinations,
     /// How long an instance gets between the signal to stop and the kill.
     pub stop_grace: Duration,
     /// The size limits and the idle timeout of answers.

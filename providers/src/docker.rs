@@ -54,6 +54,7 @@ pub use self::engine::find_engine;
 pub use self::leftovers::remove_leftovers;
 pub use self::network::is_bridge;
 pub use crate::containers::Setup;
+pub use crate::containers::firewall::{BlockedDestinations, ClusterEndpoints};
 
 /// Functions of type `container`. Clones share everything.
 #[derive(Debug, Clone)]
@@ -77,8 +78,7 @@ struct Shared {
 impl Docker {
     /// Creates the provider. It never fails: a monitor keeps probing for a missing engine.
     pub fn connect(setup: Setup) -> Self {
-        let (port, node) = (setup.callers.port(), setup.node.as_str());
-        let firewall = Firewall::new(&setup.settings, port, node, &setup.tasks);
+        let firewall = Firewall::new(&setup);
         let shared = Shared {
             engine: Engine::new(&setup.settings),
             images: Images::load(&setup.settings, &setup.data_dir),
@@ -96,6 +96,7 @@ impl Docker {
         docker.spawn(watch::monitor(docker.clone()));
         docker.spawn(watch::follow_events(docker.clone()));
         docker.spawn(image::maintain_images(docker.clone()));
+        docker.spawn(network::maintain_firewall(docker.clone()));
         let spares = sandbox::maintain_spares(docker.clone());
         docker.shared.setup.tasks.spawn(spares);
         docker

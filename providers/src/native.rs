@@ -97,7 +97,10 @@ impl Native {
         if native.0.networks.was_used() {
             native.0.spares.request(Network::Open);
         }
-        native.0.setup.tasks.spawn(spares::maintain(native.clone()));
+        let Setup { tasks, stop, .. } = &native.0.setup;
+        tasks.spawn(spares::maintain(native.clone()));
+        let rules = networks::maintain(native.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(rules));
         metrics::gauge!("hearth_engine_up").set(1.0);
         Ok(native)
     }

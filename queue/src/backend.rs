@@ -182,6 +182,11 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// What it guarantees for each delivery.
     fn guarantee(&self) -> DeliveryGuarantee;
 
+    /// The servers that its backend has told it about, as `HOST:PORT`. They may be more than the settings name.
+    fn announced_servers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Accepts all of these or none. When it returns, they are as durable as the backend makes them. An at-least-once queue ignores a
     /// delivery whose id already waits or runs on this node, so a caller that does not know whether `enqueue` succeeded may repeat it.
     ///

@@ -2,6 +2,7 @@
 
 mod contracts;
 mod environment;
+mod firewall;
 mod images;
 mod isolation;
 mod leftovers;

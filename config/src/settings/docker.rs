@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 
 use super::error::{above_zero, is_name, require};
 use super::field::{section, size};
-use super::{Error, Secret};
+use super::{Error, FirewallException, Secret};
 
 section! {
     /// Functions of type `container`.
@@ -28,8 +28,13 @@ section! {
         pub resolve_timeout: Duration = Duration::from_secs(10),
         /// Network of function containers, created if missing. The cluster's ID is appended to its name.
         pub network: String = "hearth".into(),
-        /// Whether `iptables` rules block connections from function containers to services on this machine, except the node itself. The node logs a warning if it may not set rules.
+        /// Whether `iptables` rules block connections from function containers to services on this machine except the node itself, to the store, the queue and the peer ports of the cluster, and with `auth.mode = "required"` to link-local addresses. The node logs a warning if it may not set rules.
         pub firewall: bool = true,
+        /// Destinations on other machines that function containers may reach despite the firewall, as IPv4 `ADDRESS[/BITS][:PORT]`, such as `["10.0.0.5:4222"]`. `169.254.0.0/16` opens all link-local addresses.
+        pub firewall_allow: Vec<String> = Vec::new(),
+        /// Interval at which the node looks up the addresses of the store, the queue and its peers for the firewall, and restores rules that another program removed.
+        #[serde(with = "humantime_serde")]
+        pub firewall_interval: Duration = Duration::from_secs(10),
         /// TCP ports of this machine that function containers may reach despite the firewall, such as `["5432"]`.
         pub host_ports: Vec<String> = Vec::new(),
         /// Maximum processes and threads per instance.
@@ -66,7 +71,15 @@ impl DockerSettings {
     }
 
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("docker", self: call_timeout, calls_max, pull_timeout, resolve_timeout, pids_max, image_disk_max, retry_interval);
+        above_zero!("docker", self: call_timeout, calls_max, pull_timeout, resolve_timeout, pids_max, image_disk_max, retry_interval, firewall_interval);
+        for entry in &self.firewall_allow {
+            require(
+                FirewallException::parse(entry).is_some(),
+                "docker.firewall_allow",
+                format!("{entry:?}"),
+                "an IPv4 address or network with an optional port, such as 10.0.0.0/24:4222",
+            )?;
+        }
         for port in &self.host_ports {
             require(
                 port.parse::<u16>().is_ok_and(|port| port > 0),

@@ -9,6 +9,7 @@ use bollard::query_parameters::ListNetworksOptionsBuilder;
 use protocol::InstanceKey;
 use tokio::sync::Mutex;
 
+use super::Docker;
 use super::engine::{CallError, Engine};
 use super::name::labels;
 use crate::containers::BRIDGE_PREFIX;
@@ -79,7 +80,7 @@ impl Networks {
         }
         let network = self.find_or_create(engine, cached).await?;
         self.firewall
-            .block_host_access(&network.bridge, network.gateway)
+            .add_bridge(&network.bridge, network.gateway)
             .await;
         Ok(known.insert(network).clone())
     }
@@ -138,10 +139,12 @@ impl Networks {
     }
 
     fn request(&self, name: &str, is_internal: bool, bridge: &str) -> NetworkCreateRequest {
+        let mtu = container::reduced_mtu().map(|mtu| mtu.to_string());
         let options = [
             ("com.docker.network.bridge.enable_icc", "false"),
             (BRIDGE_NAME, bridge),
         ];
+        let mtu = mtu.as_deref().map(|mtu| (MTU, mtu));
         let labels = [
             (labels::CLUSTER, self.cluster.as_str()),
             (labels::BRIDGE, bridge),
@@ -152,8 +155,10 @@ impl Networks {
             internal: Some(is_internal),
             options: Some(
                 options
+                    .into_iter()
+                    .chain(mtu)
                     .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                    .into(),
+                    .collect(),
             ),
             labels: Some(
                 labels
@@ -162,6 +167,14 @@ impl Networks {
             ),
             ..NetworkCreateRequest::default()
         }
+    }
+}
+
+/// Keeps the firewall rules of the networks up to date.
+pub(super) async fn maintain_firewall(docker: Docker) {
+    loop {
+        tokio::time::sleep(docker.shared.setup.settings.firewall_interval).await;
+        docker.shared.networks.firewall.refresh().await;
     }
 }
 
@@ -189,6 +202,8 @@ async fn remove(engine: &Engine, network: &str) {
 
 /// The option that names the bridge.
 const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
+/// The option for the MTU of containers. An engine does not follow the machine's by itself.
+const MTU: &str = "com.docker.network.driver.mtu";
 /// How many times to look for a network that another node is creating.
 const LISTINGS_MAX: u32 = 20;
 const LISTING_PAUSE: Duration = Duration::from_millis(50);

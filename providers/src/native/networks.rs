@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 
 use super::background::blocking;
-use super::start_error;
+use super::{Native, start_error};
 use crate::Error;
 use crate::containers::firewall::{Firewall, forwarding};
 use crate::containers::{BRIDGE_PREFIX, Setup};
@@ -64,12 +64,11 @@ impl Networks {
         };
         let pool = setup.containers.parse_address_pool();
         let (first, prefix_len) = pool.ok_or("containers.address_pool is invalid")?;
-        let (port, node) = (setup.callers.port(), setup.node.as_str());
         let networks = Self {
             open: cached("open"),
             internal: cached("internal"),
             pool: Subnet { first, prefix_len },
-            firewall: Firewall::new(&setup.settings, port, node, &setup.tasks),
+            firewall: Firewall::new(setup),
             tasks: setup.tasks.clone(),
         };
         Bridge::choose_subnet(&networks.open.name, networks.pool)
@@ -95,15 +94,36 @@ impl Networks {
             let (name, pool) = (cached.name.clone(), self.pool);
             let bridge = blocking(&self.tasks, move || Bridge::open(&name, pool));
             let bridge = bridge.await.map_err(start_error)?;
-            let reaches_outside = network == Network::Open;
-            forwarding::set_up(&bridge, reaches_outside)
+            self.firewall
+                .add_bridge(bridge.name(), Some(bridge.gateway().into()))
+                .await;
+            forwarding::set_up(&bridge, network == Network::Open)
                 .await
                 .map_err(start_error)?;
-            self.firewall
-                .block_host_access(bridge.name(), Some(bridge.gateway().into()))
-                .await;
             *known = Some(Arc::new(bridge));
         }
         Ok(known.clone())
+    }
+
+    /// Restores the rules that another program removed. Those that block come first.
+    async fn restore_rules(&self) {
+        self.firewall.refresh().await;
+        for (cached, reaches_outside) in [(&self.open, true), (&self.internal, false)] {
+            let known = cached.bridge.lock().await.clone();
+            if let Some(bridge) = known
+                && !forwarding::is_set_up(&bridge, reaches_outside).await
+                && let Err(error) = forwarding::set_up(&bridge, reaches_outside).await
+            {
+                tracing::warn!(%error, "rules of a container network not restored");
+            }
+        }
+    }
+}
+
+/// Keeps the rules of the networks up to date.
+pub(super) async fn maintain(native: Native) {
+    loop {
+        tokio::time::sleep(native.0.setup.settings.firewall_interval).await;
+        native.0.networks.restore_rules().await;
     }
 }

@@ -49,6 +49,7 @@ fn node(engine: &MockEngine, settings: DockerSettings) -> Node {
             ..ContainersSettings::default()
         },
         packages: None,
+        blocked: providers::docker::BlockedDestinations::default(),
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits::new(&LimitsSettings::default()),
         cluster: "mock".into(),

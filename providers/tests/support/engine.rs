@@ -149,6 +149,7 @@ pub(crate) fn setup(
             spare_sandboxes: 0,
             ..ContainersSettings::default()
         },
+        blocked: providers::docker::BlockedDestinations::default(),
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits {
             whole: 1 << 20,

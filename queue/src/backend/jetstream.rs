@@ -240,6 +240,10 @@ impl Queue for JetStreamQueue {
         DeliveryGuarantee::AtLeastOnce
     }
 
+    fn announced_servers(&self) -> Vec<String> {
+        self.shared.api.announced_servers()
+    }
+
     async fn enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Error> {
         if deliveries.is_empty() {
             return Ok(());

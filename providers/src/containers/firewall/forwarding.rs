@@ -1,14 +1,14 @@
 //! Routes the packets of the native runtime's bridges, as an engine does for its own: containers reach other machines under this
 //! machine's address, and nothing but this machine opens a connection to them.
 //!
-//! Rules that drop are in the table `mangle`, which no rule of an engine precedes. Rules that accept are the last of `FORWARD`, so
-//! that the operator's rules come first.
+//! Rules that drop are in the table `mangle`, which no rule of an engine precedes. Rules that accept follow the operator's
+//! rules in `FORWARD`, and precede only what happens to all other packets.
 
 use std::fs;
 
 use container::Bridge;
 
-use super::{Error, Position, ensure, iptables};
+use super::iptables::{Error, Position, ensure, has, iptables};
 use crate::containers::BRIDGE_PREFIX;
 
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
@@ -32,6 +32,17 @@ pub(crate) async fn set_up(bridge: &Bridge, reaches_outside: bool) -> Result<(),
     outcome.map_err(|error| format!("setting the rules of the bridge {}: {error}", bridge.name()))
 }
 
+/// Whether each table still has a rule of the bridge. Programs that remove rules empty a whole chain or table.
+pub(crate) async fn is_set_up(bridge: &Bridge, reaches_outside: bool) -> bool {
+    let (name, subnet) = (bridge.name(), bridge.subnet().to_string());
+    if !reaches_outside {
+        return has("FORWARD", &drop_rule(&["-i", name])).await;
+    }
+    has("FORWARD", &drop_rule(&incoming(name))).await
+        && has("FORWARD", &["-i", name, "-j", "ACCEPT"]).await
+        && has("POSTROUTING", &masquerade(name, &subnet)).await
+}
+
 async fn isolate(name: &str) -> Result<(), Error> {
     drop_packets(&["-i", name]).await?;
     drop_packets(&["-o", name]).await
@@ -39,16 +50,7 @@ async fn isolate(name: &str) -> Result<(), Error> {
 
 async fn connect(bridge: &Bridge) -> Result<(), Error> {
     let (name, subnet) = (bridge.name(), bridge.subnet().to_string());
-    drop_packets(&[
-        "-o",
-        name,
-        "-m",
-        "conntrack",
-        "!",
-        "--ctstate",
-        "ESTABLISHED,RELATED",
-    ])
-    .await?;
+    drop_packets(&incoming(name)).await?;
     let routes = fs::read_to_string("/proc/net/route")?;
     for prefix in CONTAINER_BRIDGES
         .iter()
@@ -60,25 +62,9 @@ async fn connect(bridge: &Bridge) -> Result<(), Error> {
             .await?;
     }
     for direction in ["-i", "-o"] {
-        ensure(
-            Position::Last,
-            "FORWARD",
-            &[direction, name, "-j", "ACCEPT"],
-        )
-        .await?;
+        accept_packets(&[direction, name]).await?;
     }
-    let masquerade = [
-        "-t",
-        "nat",
-        "-s",
-        &subnet,
-        "!",
-        "-o",
-        name,
-        "-j",
-        "MASQUERADE",
-    ];
-    ensure(Position::Last, "POSTROUTING", &masquerade).await?;
+    ensure(Position::Last, "POSTROUTING", &masquerade(name, &subnet)).await?;
     if fs::read_to_string(IP_FORWARD)?.trim() == "0" {
         // The machine routed nothing so far, and must not begin to route for others.
         iptables(&["-P", "FORWARD", "DROP"]).await?;
@@ -88,12 +74,73 @@ async fn connect(bridge: &Bridge) -> Result<(), Error> {
 }
 
 async fn drop_packets(condition: &[&str]) -> Result<(), Error> {
-    let rule = [&["-t", "mangle"], condition, &["-j", "DROP"]].concat();
-    ensure(Position::First, "FORWARD", &rule).await
+    ensure(Position::First, "FORWARD", &drop_rule(condition)).await
+}
+
+async fn accept_packets(condition: &[&str]) -> Result<(), Error> {
+    let rule = [condition, &["-j", "ACCEPT"]].concat();
+    if has("FORWARD", &rule).await {
+        return Ok(());
+    }
+    let number = number_before_defaults(&iptables(&["-S", "FORWARD"]).await?).to_string();
+    let arguments = [&["-I", "FORWARD", &number][..], &rule].concat();
+    iptables(&arguments).await.map(drop)
+}
+
+fn drop_rule<'a>(condition: &[&'a str]) -> Vec<&'a str> {
+    [&["-t", "mangle"], condition, &["-j", "DROP"]].concat()
+}
+
+/// Connections that others open to containers.
+fn incoming(name: &str) -> Vec<&str> {
+    let is_new = ["-m", "conntrack", "!", "--ctstate", "ESTABLISHED,RELATED"];
+    [&["-o", name][..], &is_new].concat()
+}
+
+fn masquerade<'a>(name: &'a str, subnet: &'a str) -> Vec<&'a str> {
+    let leaves = ["-s", subnet, "!", "-o", name];
+    [&["-t", "nat"][..], &leaves, &["-j", "MASQUERADE"]].concat()
+}
+
+/// The number of the first rule that logs or refuses all remaining packets, as the last ones of ufw and others do. Without such a
+/// rule, the number after the last.
+fn number_before_defaults(listed: &str) -> usize {
+    const DEFAULTS: [&str; 3] = ["-j ufw-after-logging-forward", "-j REJECT", "-j DROP"];
+    let is_default = |rule: &str| DEFAULTS.iter().any(|start| rule.starts_with(start));
+    let rules = listed.lines();
+    let rules = rules.filter_map(|line| line.strip_prefix("-A FORWARD "));
+    rules.take_while(|rule| !is_default(rule)).count() + 1
 }
 
 /// Whether the machine's uplink has such a name, as `br-lan` has.
 fn has_default_route(routes: &str, prefix: &str) -> bool {
     let mut lines = routes.lines().filter(|line| line.starts_with(prefix));
     lines.any(|line| line.split_whitespace().nth(1) == Some("00000000"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepting_rule_follows_the_operators_and_precedes_the_defaults() {
+        for (rules, expected) in [
+            ("", 1),
+            ("-d 192.0.2.0/24 -j DROP", 2),
+            (
+                "-j DOCKER-USER;-j REJECT --reject-with icmp-host-prohibited",
+                2,
+            ),
+            (
+                "-j ufw-before-forward;-j ufw-after-forward;-j ufw-after-logging-forward;-j ufw-reject-forward",
+                3,
+            ),
+        ] {
+            let mut listed = String::from("-P FORWARD DROP\n");
+            for rule in rules.split_terminator(';') {
+                listed.extend(["-A FORWARD ", rule, "\n"]);
+            }
+            assert_eq!(number_before_defaults(&listed), expected, "{rules}");
+        }
+    }
 }

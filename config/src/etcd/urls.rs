@@ -1,0 +1,35 @@
+//! Asks etcd for the URLs of its members, which may be more than the settings name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+
+use super::{Member, Members, refused};
+use crate::store::Error;
+
+impl Members {
+    /// The client and peer URLs of each member of etcd, from the first endpoint that answers. Each is asked once.
+    ///
+    /// # Errors
+    /// When none answers in time.
+    pub async fn announced_urls(&self, timeout: Duration) -> Result<Vec<Vec<String>>, Error> {
+        let requests = self.all.iter().map(|member| Box::pin(ask(member)));
+        match tokio::time::timeout(timeout, select_ok(requests)).await {
+            Ok(Ok((urls, _))) => Ok(urls),
+            Ok(Err(error)) => Err(refused(error.to_string())),
+            Err(_) => Err(refused(format!("no member answered within {timeout:?}"))),
+        }
+    }
+}
+
+async fn ask(member: &Arc<Member>) -> Result<Vec<Vec<String>>, etcd_client::Error> {
+    // Newer versions of etcd list their members only for a client with a token.
+    member.kv().await?;
+    let listed = member.client.cluster_client().member_list().await;
+    if listed.is_err() {
+        member.forget_token().await;
+    }
+    let urls = |member: &etcd_client::Member| [member.client_urls(), member.peer_urls()].concat();
+    Ok(listed?.members().iter().map(urls).collect())
+}

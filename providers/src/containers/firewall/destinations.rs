@@ -1,0 +1,195 @@
+//! The rules about what containers reach on other machines: everything but the cluster's own endpoints and link-local addresses.
+//!
+//! They are in one chain per bridge in the table `mangle`, which no rule of an engine or of ufw precedes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use config::settings::FirewallException;
+use tokio::time::Instant;
+
+use super::iptables::{Error, Position, chain, ensure, has, iptables, option, replace};
+
+/// What containers must not reach on other machines.
+#[derive(Debug, Clone, Default)]
+pub struct BlockedDestinations {
+    /// Finds the endpoints of the store, the queue and the peers.
+    pub cluster: Option<Arc<dyn ClusterEndpoints>>,
+    /// Whether link-local addresses are blocked, where clouds hand out the credentials of the machine.
+    pub link_local: bool,
+}
+
+/// Finds the addresses and ports that only nodes may use.
+#[async_trait]
+pub trait ClusterEndpoints: fmt::Debug + Send + Sync {
+    /// Returns those that can be found within a few seconds.
+    async fn look_up(&self) -> Vec<SocketAddr>;
+}
+
+/// How long an endpoint stays blocked after it was last found. A lookup misses a server that is down or a name server that fails,
+/// and a name may resolve to only some of its addresses at a time.
+const RETENTION: Duration = Duration::from_secs(3600);
+const LINK_LOCAL: &str = "169.254.0.0/16";
+const PROTOCOLS: [&str; 2] = ["tcp", "udp"];
+
+/// The blocked destinations, as far as they are known.
+#[derive(Debug)]
+pub(super) struct Destinations {
+    exceptions: Vec<FirewallException>,
+    blocks_link_local: bool,
+    /// When each endpoint was last found.
+    endpoints: BTreeMap<SocketAddrV4, Instant>,
+}
+
+impl Destinations {
+    pub(super) fn new(exceptions: &[String], blocks_link_local: bool) -> Self {
+        let exceptions = exceptions.iter().map(String::as_str);
+        Self {
+            exceptions: exceptions.filter_map(FirewallException::parse).collect(),
+            blocks_link_local,
+            endpoints: BTreeMap::new(),
+        }
+    }
+
+    /// Records the result of a lookup. Containers have no IPv6, and a loopback interface of their own.
+    pub(super) fn update(&mut self, found: Vec<SocketAddr>, now: Instant) {
+        for endpoint in found {
+            if let IpAddr::V4(address) = endpoint.ip().to_canonical()
+                && !address.is_loopback()
+                && !address.is_unspecified()
+            {
+                let endpoint = SocketAddrV4::new(address, endpoint.port());
+                self.endpoints.insert(endpoint, now);
+            }
+        }
+        self.endpoints
+            .retain(|_, found_at| now.duration_since(*found_at) < RETENTION);
+    }
+
+    /// Takes over the endpoints that an earlier run of the node blocked, which may be more than this run has found so far.
+    pub(super) async fn adopt(&mut self, bridge: &str) {
+        let listed = iptables(&["-t", "mangle", "-S", &chain(bridge)]).await;
+        for endpoint in listed.unwrap_or_default().lines().filter_map(endpoint_of) {
+            self.endpoints.entry(endpoint).or_insert_with(Instant::now);
+        }
+    }
+
+    /// The rules of a bridge's chain, in their order.
+    pub(super) fn rules(&self) -> Vec<String> {
+        let mut rules = Vec::new();
+        for exception in &self.exceptions {
+            let network = format!("{}/{}", exception.address, exception.prefix_len);
+            match exception.port {
+                Some(port) => rules.extend(port_rules(&network, port.get(), "RETURN")),
+                None => rules.push(format!("-d {network} -j RETURN")),
+            }
+        }
+        for endpoint in self.endpoints.keys() {
+            let network = format!("{}/32", endpoint.ip());
+            rules.extend(port_rules(&network, endpoint.port(), "DROP"));
+        }
+        if self.blocks_link_local {
+            // Several clouds have their name servers there. An engine may be configured with others than the machine.
+            rules.extend(port_rules(LINK_LOCAL, 53, "RETURN"));
+            rules.push(format!("-d {LINK_LOCAL} -j DROP"));
+        }
+        rules
+    }
+}
+
+/// Replaces the rules of a bridge.
+pub(super) async fn block(bridge: &str, rules: &[String]) -> Result<(), Error> {
+    let chain = chain(bridge);
+    replace("mangle", &chain, rules).await?;
+    ensure(Position::First, "FORWARD", &jump(bridge, &chain)).await?;
+    clamp_segment_size(bridge).await;
+    Ok(())
+}
+
+/// Whether `FORWARD` still jumps to the chain of the bridge, and nothing has emptied that.
+pub(super) async fn is_intact(bridge: &str, rules: &[String]) -> bool {
+    let chain = chain(bridge);
+    if let Some(last) = rules.last() {
+        let rule: Vec<_> = ["-t", "mangle"]
+            .into_iter()
+            .chain(last.split(' '))
+            .collect();
+        if !has(&chain, &rule).await {
+            return false;
+        }
+    }
+    has("FORWARD", &jump(bridge, &chain)).await
+}
+
+/// Makes servers send segments that fit the route to them. A container's interface has the MTU of the default route at the time
+/// its network was created, which is too large for a tunnel, and for a network that an earlier version created.
+async fn clamp_segment_size(bridge: &str) {
+    let handshake = ["-p", "tcp", "--tcp-flags", "SYN,RST", "SYN"];
+    let clamp = ["-j", "TCPMSS", "--clamp-mss-to-pmtu"];
+    let rule = [&["-t", "mangle", "-i", bridge][..], &handshake, &clamp].concat();
+    // Small kernels lack this target.
+    if let Err(error) = ensure(Position::Last, "FORWARD", &rule).await {
+        tracing::debug!(bridge, %error, "TCP segment size not clamped");
+    }
+}
+
+fn jump<'a>(bridge: &'a str, chain: &'a str) -> [&'a str; 6] {
+    ["-t", "mangle", "-i", bridge, "-j", chain]
+}
+
+fn port_rules(network: &str, port: u16, target: &str) -> [String; 2] {
+    PROTOCOLS.map(|protocol| format!("-d {network} -p {protocol} --dport {port} -j {target}"))
+}
+
+/// The endpoint that a rule blocks.
+fn endpoint_of(rule: &str) -> Option<SocketAddrV4> {
+    option(rule, "-j").filter(|target| *target == "DROP")?;
+    let address = option(rule, "-d")?.strip_suffix("/32")?.parse().ok()?;
+    let port = option(rule, "--dport")?.parse().ok()?;
+    Some(SocketAddrV4::new(address, port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn endpoints(texts: &[&str]) -> Vec<SocketAddr> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn exceptions_precede_endpoints_and_link_local_addresses() {
+        let exceptions = ["192.0.2.0/24:4222".into(), "169.254.7.7".into()];
+        let mut blocked = Destinations::new(&exceptions, true);
+        let found = ["192.0.2.1:2379", "127.0.0.1:1", "0.0.0.0:2", "[fd00::1]:3"];
+        blocked.update(endpoints(&found), Instant::now());
+        let expected = [
+            "-d 192.0.2.0/24 -p tcp --dport 4222 -j RETURN",
+            "-d 192.0.2.0/24 -p udp --dport 4222 -j RETURN",
+            "-d 169.254.7.7/32 -j RETURN",
+            "-d 192.0.2.1/32 -p tcp --dport 2379 -j DROP",
+            "-d 192.0.2.1/32 -p udp --dport 2379 -j DROP",
+            "-d 169.254.0.0/16 -p tcp --dport 53 -j RETURN",
+            "-d 169.254.0.0/16 -p udp --dport 53 -j RETURN",
+            "-d 169.254.0.0/16 -j DROP",
+        ];
+        assert_eq!(blocked.rules(), expected);
+        let adopted: Vec<_> = expected.into_iter().filter_map(endpoint_of).collect();
+        assert_eq!(adopted, ["192.0.2.1:2379".parse().unwrap(); 2]);
+    }
+
+    #[test]
+    fn endpoint_stays_blocked_for_a_while_after_it_was_last_found() {
+        let (mut blocked, start) = (Destinations::new(&[], false), Instant::now());
+        blocked.update(endpoints(&["192.0.2.1:2379", "192.0.2.2:2379"]), start);
+        blocked.update(endpoints(&["192.0.2.2:2379"]), start + RETENTION / 2);
+        assert_eq!(blocked.endpoints.len(), 2);
+        blocked.update(Vec::new(), start + RETENTION);
+        let left: Vec<_> = blocked.endpoints.keys().map(ToString::to_string).collect();
+        assert_eq!(left, ["192.0.2.2:2379"]);
+    }
+}

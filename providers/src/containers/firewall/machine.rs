@@ -1,0 +1,138 @@
+//! The rules about what containers reach on their own machine: the node's inner listener, DNS, the ports of `docker.host_ports`,
+//! the Runtime APIs of instances with the `lambda` contract, and nothing else.
+//!
+//! They are in one chain per bridge, to which the first rule of `INPUT` jumps. The chain accepts or drops each packet itself, since
+//! the rest of `INPUT` may drop everything, as that of ufw does.
+
+use std::collections::HashSet;
+
+use super::iptables::{Error, Position, chain, ensure, has, iptables, option};
+
+/// The engine's chain for rules of other programs.
+const USER_CHAIN: &str = "DOCKER-USER";
+
+/// Adds the rules that are missing. `ports` are the TCP ports that stay open.
+pub(super) async fn block(bridge: &str, ports: &[u16]) -> Result<(), Error> {
+    let chain = chain(bridge);
+    if iptables(&["-n", "-L", &chain]).await.is_err() {
+        // Another node of this machine may create it at the same time.
+        let created = iptables(&["-N", &chain]).await;
+        if let (Err(error), Err(_)) = (created, iptables(&["-n", "-L", &chain]).await) {
+            return Err(error);
+        }
+    }
+    // No rule jumps to the chain before it is complete, so that no permitted packet is dropped.
+    ensure(Position::Last, &chain, &["-j", "DROP"]).await?;
+    let established = ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"];
+    let rule = [&established[..], &["-j", "ACCEPT"]].concat();
+    ensure(Position::First, &chain, &rule).await?;
+    let ports = ports.iter().map(|port| ("tcp", *port));
+    for (protocol, port) in [("udp", 53), ("tcp", 53)].into_iter().chain(ports) {
+        let port = port.to_string();
+        let rule = ["-p", protocol, "--dport", &port, "-j", "ACCEPT"];
+        ensure(Position::First, &chain, &rule).await?;
+    }
+    ensure(Position::First, "INPUT", &["-i", bridge, "-j", &chain]).await
+}
+
+/// Whether `INPUT` still jumps to the chain of the bridge, and nothing has emptied that.
+pub(super) async fn is_intact(bridge: &str) -> bool {
+    let chain = chain(bridge);
+    has("INPUT", &["-i", bridge, "-j", &chain]).await && has(&chain, &["-j", "DROP"]).await
+}
+
+/// Packets to ports that the engine publishes are forwarded to containers and never pass `INPUT`.
+pub(super) async fn block_published_ports(bridge: &str) -> Result<(), Error> {
+    let published = ["-m", "conntrack", "--ctstate", "DNAT", "-j", "DROP"];
+    let rule = [&["-i", bridge][..], &published].concat();
+    ensure(Position::First, forward_chain().await, &rule).await
+}
+
+/// Inserts (`-I`) or deletes (`-D`) the rule of a Runtime API.
+pub(super) async fn change_port(
+    command: &str,
+    bridge: &str,
+    port: u16,
+    mark: &str,
+) -> Result<(), Error> {
+    let (chain, port) = (chain(bridge), port.to_string());
+    let rule = [command, &chain, "-p", "tcp", "--dport", &port];
+    let rest = ["-m", "comment", "--comment", mark, "-j", "ACCEPT"];
+    iptables(&[rule, rest].concat()).await.map(drop)
+}
+
+/// Removes the rules of Runtime APIs that an earlier incarnation of this node left, and adds those that are missing.
+pub(super) async fn sync_ports(
+    bridge: &str,
+    mark: &str,
+    open_ports: impl Fn() -> HashSet<u16>,
+) -> Result<(), Error> {
+    let mut missing = open_ports();
+    for rule in iptables(&["-S", &chain(bridge)]).await?.lines() {
+        let Some(port) = port_of_marked_rule(rule, mark) else {
+            continue;
+        };
+        missing.remove(&port);
+        if !open_ports().contains(&port) {
+            // Deleted as it is listed, because earlier versions wrote another target.
+            let words = rule.split_whitespace().skip(1);
+            let words = words.map(|word| word.trim_matches('"'));
+            let arguments: Vec<_> = ["-D"].into_iter().chain(words).collect();
+            // The instance that has just ended may have removed it.
+            if let Err(error) = iptables(&arguments).await {
+                tracing::debug!(bridge, port, %error, "an unused firewall rule was not removed");
+            }
+        }
+    }
+    for port in missing {
+        if open_ports().contains(&port) {
+            change_port("-I", bridge, port, mark).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The chain for rules about forwarded packets. An engine that uses `iptables` puts its own rules before all others in `FORWARD`,
+/// and a jump to `DOCKER-USER` before them. One with `"iptables": false`, or with nftables, does neither: then `FORWARD` itself
+/// is right, since a packet that is dropped there is gone whatever nftables accepts.
+async fn forward_chain() -> &'static str {
+    if has("FORWARD", &["-j", USER_CHAIN]).await {
+        USER_CHAIN
+    } else {
+        "FORWARD"
+    }
+}
+
+/// The port of a rule that has this mark, as `iptables -S` writes it.
+fn port_of_marked_rule(rule: &str, mark: &str) -> Option<u16> {
+    option(rule, "--comment").filter(|comment| *comment == mark)?;
+    option(rule, "--dport")?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(rule: &str, expected: Option<u16>) {
+        assert_eq!(
+            port_of_marked_rule(rule, "hearth-lambda-n1"),
+            expected,
+            "{rule}"
+        );
+    }
+
+    #[test]
+    fn rules_of_this_node_are_distinguished_from_others() {
+        let rule = |mark: &str| {
+            format!(
+                "-A HEARTH-hth1 -p tcp -m tcp --dport 41001 -m comment --comment {mark} -j ACCEPT"
+            )
+        };
+        check(&rule("hearth-lambda-n1"), Some(41_001));
+        check(&rule("\"hearth-lambda-n1\""), Some(41_001));
+        check(&rule("hearth-lambda-n10"), None);
+        check("-A HEARTH-hth1 -p tcp -m tcp --dport 53 -j ACCEPT", None);
+        check("-N HEARTH-hth1", None);
+        check("-A HEARTH-hth1 --comment hearth-lambda-n1 -j ACCEPT", None);
+    }
+}

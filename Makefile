@@ -1,6 +1,6 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build pgo demo test test-all bench chaos lint shellcheck examples images package
+.PHONY: help deps build pgo demo test test-all test-vm bench chaos lint shellcheck examples images package
 
 help: ## Lists these recipes
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -21,8 +21,12 @@ demo: ## Shows three nodes that share their work, and one of them killed
 test: ## Runs the whole suite, on its own container engine and etcd
 	scripts/test.sh
 
-test-all: ## Runs the suite with its long tests
+test-all: ## Runs the suite with its long tests, then test-vm
 	scripts/test.sh --all
+	scripts/test-vm.sh
+
+test-vm: ## Installs the package in a virtual machine with systemd, cgroups v2 and firewalls: make test-vm HEARTH_BIN=FILE
+	scripts/test-vm.sh
 
 bench: ## Measures against nginx and the container engine, prints a table
 	scripts/bench.sh $(ARGS)
@@ -35,7 +39,7 @@ lint: ## Checks format, clippy, docs and scripts, and dependencies where cargo-d
 
 shellcheck: ## Checks the scripts alone
 	scripts/deps.sh lint
-	shellcheck scripts/*.sh .ci/run packaging/deb/p*
+	shellcheck scripts/*.sh scripts/vm/*.sh .ci/run packaging/deb/p*
 
 examples: ## Builds the example functions into target/examples/bin
 	scripts/examples.sh

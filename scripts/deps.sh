@@ -2,7 +2,7 @@
 # Installs what is missing, with the system's package manager. What is there already is left alone, wherever it came from,
 # and no service of a new package is started or set to start at boot.
 #
-# usage: scripts/deps.sh [build] [demo] [test] [bench] [lint] [compose]      (no group: all but lint and compose)
+# usage: scripts/deps.sh [build] [demo] [test] [bench] [lint] [compose] [vm]      (no group: the first four)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Daemons are found also by somebody whose PATH has no sbin directories.
@@ -126,7 +126,12 @@ for group in "${groups[@]}"; do
     compose)
       need docker-compose has_compose
       ;;
-    *) die "no group '$group'; the groups are build, demo, test, bench, lint and compose" ;;
+    vm)
+      need debootstrap has debootstrap
+      need debian-archive-keyring test -e /usr/share/keyrings/debian-archive-keyring.gpg
+      need e2fsprogs has mkfs.ext4
+      ;;
+    *) die "no group '$group'; the groups are build, demo, test, bench, lint, compose and vm" ;;
   esac
 done
 

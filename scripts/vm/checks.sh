@@ -1,0 +1,232 @@
+#!/usr/bin/env bash
+# Runs inside the virtual machine of scripts/test-vm.sh: sets Hearth up as docs/operations.md and docs/runtimes.md say, and reports
+# each check on the second serial port. A failed check does not stop the others.
+# shellcheck disable=SC2016,SC2317,SC2329 # The function expands its own variables, and `check` calls functions by name.
+set -uo pipefail
+export PATH=/usr/sbin:/usr/bin HOME=/root LC_ALL=C
+exec >/dev/ttyS1 2>&1
+stty --file /dev/ttyS1 -opost
+cd /opt/test || exit
+
+DROP_INS=/etc/systemd/system/hearth.service.d
+OTHER_MACHINE=192.0.2.2
+failures=0
+
+# check WHAT COMMAND...: reports whether the command succeeds, with its output if not.
+check() {
+  local what=$1
+  shift
+  if "$@" >/run/check.out 2>&1; then
+    printf 'ok      %4d s  %s\n' "$SECONDS" "$what"
+  else
+    failures=$((failures + 1))
+    printf 'FAILED  %4d s  %s\n' "$SECONDS" "$what"
+    { tail -n 12 /run/check.out && journalctl --unit hearth --output cat --lines 4; } | cut -c -500 | sed 's/^/                  /'
+  fi
+}
+
+# eventually COMMAND...: repeats the command until it succeeds, for at most 90 s.
+eventually() {
+  local end=$((SECONDS + 90))
+  until "$@"; do
+    [ "$SECONDS" -lt "$end" ] || return 1
+    sleep 2
+  done
+}
+
+# inside COMMAND: prints the output of a shell command that the function `shell` runs.
+inside() {
+  curl --silent --max-time 300 127.0.0.1:3000/invoke --json "{\"function_name\":\"shell\",\"payload\":\"$(base64 -w 0 <<<"$1")\"}" \
+    | jq --raw-output '.result // .'
+}
+
+# prints TEXT COMMAND: the function's command prints exactly this.
+prints() {
+  local output
+  output=$(inside "$2")
+  echo "expected '$1', found '$output'"
+  [ "$output" = "$1" ]
+}
+
+logged() {
+  journalctl --unit hearth --invocation 0 --output cat | grep --fixed-strings "$1"
+}
+
+# run_logged_command MESSAGE: runs the command that the node logged with this message.
+run_logged_command() {
+  local command
+  command=$(eventually logged "$1" | sed -n '1s/.*command="\([^"]*\)".*/\1/p')
+  echo "the command is '$command'"
+  [ -n "$command" ] && sh -ec "$command" && hearth ready --wait 5m
+}
+
+restart() {
+  systemctl daemon-reload && systemctl restart hearth && hearth ready --wait 5m
+}
+
+# An image whose program runs the payload as a shell command, as a user that is not root.
+make_image() {
+  mkdir -p image/{bin,etc,tmp,www/cgi-bin} && cp /usr/bin/busybox image/bin && chmod 1777 image/tmp
+  chroot image /bin/busybox --install -s /bin
+  # For the container that gets the machine's /usr.
+  ln -s usr/lib usr/lib64 image
+  printf '%s\n' '#!/bin/sh' 'printf "content-type: text/plain\r\n\r\n"' \
+    'sh -c "$(head -c "$CONTENT_LENGTH" | tr -d \" | base64 -d)" 2>&1' >image/www/cgi-bin/index.cgi
+  chmod 755 image/www/cgi-bin/index.cgi
+  tar -cf layer.tar -C image .
+  jq --null-input --arg layer "sha256:$(sha256sum <layer.tar | cut -d ' ' -f 1)" '{
+    architecture: "amd64", os: "linux", rootfs: {type: "layers", diff_ids: [$layer]},
+    config: {User: "1000", Env: ["PATH=/usr/sbin:/usr/bin:/bin"], Cmd: ["httpd", "-f", "-p", "8080", "-h", "/www"]}
+  }' >config.json
+  echo '[{"Config":"config.json","RepoTags":["shell:1"],"Layers":["layer.tar"]}]' >manifest.json
+  tar -cf image.tar manifest.json config.json layer.tar
+}
+
+# A network namespace behind an uplink with an MTU of 1400. It serves a file, as this machine does on port 8000.
+make_other_machine() {
+  mkdir -p files && head -c 50000 /dev/zero >files/large
+  ip netns add other \
+    && ip link add uplink mtu 1400 type veth peer name far netns other \
+    && ip address add 192.0.2.1/24 dev uplink && ip link set uplink up \
+    && ip -n other address add "$OTHER_MACHINE/24" dev far && ip -n other link set far gso_max_segs 1 up \
+    && ip route add default via "$OTHER_MACHINE" \
+    && echo "nameserver $OTHER_MACHINE" >/etc/resolv.conf \
+    && ip netns exec other busybox httpd -p 8000 -h files \
+    && busybox httpd -p 8000 -h files
+}
+
+install_package() {
+  apt-get install --yes ./hearth.deb || return
+  # Emulation is slow.
+  printf '%s\n' 'node.start_timeout = "3m"' 'docker.call_timeout = "3m"' 'containers.spare_sandboxes = 0' >>/etc/hearth/node.toml
+  systemctl enable --now hearth && hearth ready --wait 5m
+}
+
+# register [OPTION...]
+register() {
+  eventually hearth image import image.tar \
+    && hearth function register shell --image shell:1 --memory-mb 64 --cpus 0.5 --timeout-ms 120000 --freeze --idle-seconds 3600 "$@" \
+    && hearth function register echo --image shell:1 --contract stdio --timeout-ms 120000 "$@" -- echo called
+}
+
+calls_its_node() {
+  prints called 'timeout 60 wget -q -O - --header "authorization: Bearer $HEARTH_TOKEN" --post-data "{\"function_name\":\"echo\"}" \
+    "$HEARTH_URL/invoke" | grep -o called'
+}
+
+# port_is open|closed PORT: of the function's own machine; `$P` is that of its node.
+port_is() {
+  prints "$1" 'A=${HEARTH_URL#http://}; P=${A#*:}; nc -w 3 ${A%:*} '"$2"' -e true 2>/dev/null && echo open || echo closed'
+}
+
+downloads() {
+  prints 50000 "timeout 10 wget -q -O - $OTHER_MACHINE:8000/large | wc -c"
+}
+
+keeps_its_limits() {
+  prints '1000 67108864 50000 100000 256' 'cd /sys/fs/cgroup; echo $(id -u) $(cat memory.max cpu.max pids.max)' \
+    && prints 0000000000000000 'grep ^Cap /proc/self/status | cut -f 2 | uniq'
+}
+
+is_killed_over_its_memory() {
+  prints 137 '(dd if=/dev/zero of=/dev/null bs=100M count=1; echo $?) 2>/dev/null'
+}
+
+is_frozen() {
+  grep --quiet --no-messages --line-regexp 'frozen 1' /sys/fs/cgroup/{hearth/*,system.slice/docker-*}/cgroup.events
+}
+
+freezes_and_thaws() {
+  inside 'touch /tmp/before-freeze' && eventually is_frozen && prints /tmp/before-freeze 'ls /tmp/before-freeze'
+}
+
+survives_kill() {
+  inside 'touch /tmp/before-kill'
+  kill -9 "$(systemctl show --property MainPID --value hearth)" \
+    && eventually logged 'instance adopted' && hearth ready --wait 5m \
+    && prints /tmp/before-kill 'ls /tmp/before-kill' && port_is open '$P'
+}
+
+survives_restart() {
+  restart && keeps_its_limits && port_is open '$P'
+}
+
+# check_function RUNTIME
+check_function() {
+  check "$1: the function calls its node" calls_its_node
+  check "$1: it reaches no other port of its machine" port_is closed 8000
+  check "$1: it downloads through an MTU of 1400" downloads
+  check "$1: it reads its limits, and has no capabilities" keeps_its_limits
+  check "$1: it is frozen while idle" freezes_and_thaws
+  check "$1: its instance survives kill -9 of the node" survives_kill
+  check "$1: it runs after a restart of the service" survives_restart
+}
+
+runs_in_privileged_container() {
+  docker run --rm --privileged --user 0 --volume /usr:/usr:ro --volume /etc/alternatives:/etc/alternatives:ro \
+    --volume /opt/test:/test:ro --volume /data shell:1 sh -ec '
+      hearth node --data-dir /data --set containers.runtime=native --set node.start_timeout=3m &
+      hearth ready --wait 2m
+      hearth image import /test/image.tar
+      hearth function register limit --image shell:1 --contract stdio --memory-mb 64 --timeout-ms 120000 -- cat /sys/fs/cgroup/memory.max
+      hearth invoke limit | grep 67108864'
+}
+
+use_engine() {
+  systemctl start docker && usermod -aG docker hearth && restart && register
+}
+
+use_native_runtime() {
+  systemctl stop hearth docker.socket docker containerd
+  rm -f "$DROP_INS/firewall.conf"
+  sed -i /spare_sandboxes/d /etc/hearth/node.toml
+  install -D -m 644 /usr/share/hearth/native.conf "$DROP_INS/native.conf"
+  restart && logged 'containers run in the native runtime' && register --update
+}
+
+# The machine's port 8000 is open in the firewall, so only the node's rules keep containers from it.
+use_ufw() {
+  ufw default reject routed && ufw allow 8000/tcp && ufw --force enable && ufw status | grep -x 'Status: active'
+}
+
+use_firewalld() {
+  ufw disable && systemctl start firewalld && firewall-cmd --state
+}
+
+network_works() {
+  eventually port_is open '$P' && eventually downloads && port_is closed 8000
+}
+
+check 'the machine is Debian 13' grep -x 'VERSION_ID="13"' /etc/os-release
+check 'it has cgroups v2' test -e /sys/fs/cgroup/cgroup.controllers
+check 'another machine is set up' make_other_machine
+check 'the image is built' make_image
+check 'ufw is on' use_ufw
+check 'the package is installed, and its service is ready' install_package
+
+check 'engine: the functions are registered' use_engine
+check 'engine without the right to set rules: ufw blocks the node' port_is closed '$P'
+check '  the node logs a command for ufw' run_logged_command 'ufw blocks'
+check '  which lets the function through' port_is open '$P'
+check '  that rule is deleted again' ufw --force delete 2
+check '  the node logs a command that gives it the right' run_logged_command 'could not be set'
+check_function engine
+check 'the native runtime runs in a privileged container' runs_in_privileged_container
+
+check 'native: the service starts with the drop-in' use_native_runtime
+check_function native
+check 'native: a process is killed beyond the memory limit' is_killed_over_its_memory
+check 'ufw is reloaded' ufw reload
+check '  the network still works' network_works
+check 'firewalld replaces ufw' use_firewalld
+check '  the network works' network_works
+check '  the node has added its bridge to a zone' eventually logged 'zone trusted of firewalld'
+check 'firewalld is reloaded' firewall-cmd --reload
+check '  the network works again' network_works
+
+if [ "$failures" -eq 0 ]; then
+  echo 'all checks passed'
+else
+  journalctl --unit hearth --output cat >/dev/console
+  echo "$failures checks failed"
+fi

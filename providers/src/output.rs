@@ -2,6 +2,7 @@
 //! ended an instance or an invocation.
 
 mod instance_log;
+mod pace;
 #[cfg(any(feature = "docker", feature = "process"))]
 mod pipes;
 mod running;
@@ -21,8 +22,9 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 pub(crate) use self::instance_log::{InstanceLog, LineObserver};
+use self::pace::Paces;
 #[cfg(any(feature = "docker", feature = "process"))]
-pub(crate) use self::pipes::read_pipes;
+pub(crate) use self::pipes::Pipes;
 pub(crate) use self::running::{OwnedRun, RunningInvocations, now_us};
 use self::store::{Epoch, OutputStore};
 pub use self::writer::Stream;
@@ -57,6 +59,7 @@ struct Shared {
     node: String,
     line_bytes_max: usize,
     function_bytes_max: usize,
+    paces: Paces,
     store: Mutex<OutputStore>,
 }
 
@@ -85,6 +88,7 @@ impl Outputs {
                 node: node.to_owned(),
                 line_bytes_max: bytes(settings.line_max).max(1),
                 function_bytes_max,
+                paces: Paces::new(settings.space_rate.as_u64()),
                 store: Mutex::new(OutputStore::new(
                     function_bytes_max,
                     bytes(settings.total_max),
@@ -99,8 +103,14 @@ impl Outputs {
     }
 
     /// Adds a line to a function's output and drops the oldest ones over the limits. A writer that was opened before the function
-    /// was forgotten adds nothing.
-    fn append(&self, space: &Space, function_id: &FunctionId, epoch: Epoch, entry: Entry<'_>) {
+    /// was forgotten adds nothing. Returns the size of the line as JSON.
+    fn append(
+        &self,
+        space: &Space,
+        function_id: &FunctionId,
+        epoch: Epoch,
+        entry: Entry<'_>,
+    ) -> usize {
         let line = Line {
             at_ms: entry.at_us / 1000,
             node: self.shared.node.clone(),
@@ -109,7 +119,10 @@ impl Outputs {
             invocations: entry.invocations,
             text: entry.text,
         };
-        self.store().push(space, function_id, epoch, render(&line));
+        let line = render(&line);
+        let bytes = line.len();
+        self.store().push(space, function_id, epoch, line);
+        bytes
     }
 
     /// Adds a line of the node about a start or an invocation that it ended. `instance` is where the invocation ran, if anywhere.

@@ -17,12 +17,15 @@ section! {
         /// Maximum output that this node keeps per function. Beyond it, the oldest lines are removed.
         #[serde(with = "size")]
         pub function_max: ByteSize = ByteSize::mib(1),
-        /// Maximum output that this node keeps of all functions. Beyond it, the output that was not read for the longest time is removed first.
+        /// Maximum output that this node keeps of all functions. Beyond it, the space with the most output loses lines, first of the function that was not read for the longest time.
         #[serde(with = "size")]
         pub total_max: ByteSize = ByteSize::mib(64),
         /// Maximum length of a line. The rest of a longer line is cut.
         #[serde(with = "size")]
         pub line_max: ByteSize = ByteSize::kib(16),
+        /// Maximum output per second that this node reads from the instances of one space. Beyond it, their writes wait. Each read counts as at least 2 KiB, and each line that is kept as 1 KiB more, plus four times its length.
+        #[serde(with = "size")]
+        pub space_rate: ByteSize = ByteSize::mib(128),
     }
 }
 
@@ -43,7 +46,7 @@ impl Setting for LogFormat {
 
 impl LogsSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("logs", self: function_max, total_max, line_max);
+        above_zero!("logs", self: function_max, total_max, line_max, space_rate);
         let level =
             "a level (error, warn, info, debug, trace) or directives such as info,cluster=debug";
         require(

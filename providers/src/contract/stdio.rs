@@ -10,7 +10,7 @@ use tokio::io::AsyncRead;
 
 use super::headers::timeout_error;
 use crate::Error;
-use crate::output::{Stream, Writer, now_us, read_pipes};
+use crate::output::{Pipes, Stream, Writer, now_us};
 
 /// The output of one run so far.
 #[derive(Debug)]
@@ -45,25 +45,28 @@ impl Run {
         stdout: impl AsyncRead + Unpin,
         stderr: impl AsyncRead + Unpin,
     ) -> Result<(), Error> {
-        let consume = |stream, piece: &[u8]| {
+        let mut pipes = Pipes::new(stdout, stderr);
+        while let Some((stream, piece)) = pipes.next().await {
             match stream {
-                Stream::Stdout => self.stdout(piece)?,
+                Stream::Stdout => self.stdout(piece).await?,
                 Stream::Stderr | Stream::Hearth | Stream::Platform | Stream::Extension => {
-                    self.stderr(piece);
+                    self.stderr(piece).await;
                 }
             }
-            Ok(())
-        };
-        read_pipes(stdout, stderr, consume).await
+        }
+        Ok(())
     }
 
     /// Adds a piece of stdout.
     ///
     /// # Errors
     /// When the result exceeds its limit. An output is truncated instead.
-    pub(crate) fn stdout(&mut self, piece: &[u8]) -> Result<(), Error> {
+    pub(crate) async fn stdout(&mut self, piece: &[u8]) -> Result<(), Error> {
         if self.is_output {
             self.append_output(piece);
+            if self.cut_bytes > 0 {
+                self.output.discard(piece.len()).wait().await;
+            }
             return Ok(());
         }
         if self.result.len() + piece.len() > self.answer_bytes_max {
@@ -76,11 +79,13 @@ impl Run {
     }
 
     /// Adds a piece of stderr.
-    pub(crate) fn stderr(&mut self, piece: &[u8]) {
-        self.output.write(Stream::Stderr, piece, None);
+    pub(crate) async fn stderr(&mut self, piece: &[u8]) {
         if self.is_output {
             self.append_output(piece);
         }
+        self.output
+            .write_paced(Stream::Stderr, piece, now_us())
+            .await;
     }
 
     /// The reply of a run that exited by itself. `note` says why it was killed, if it was.

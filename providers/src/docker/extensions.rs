@@ -85,14 +85,14 @@ async fn run(
     match started.await {
         Ok(StartExecResults::Attached { mut output, input }) => docker.spawn(async move {
             while let Some(Ok(piece)) = output.next().await {
-                process.write(&piece.into_bytes());
+                process.write(&piece.into_bytes()).await;
             }
             // Dropped only now: without this half of the connection the other one would end.
             drop(input);
         }),
         Ok(StartExecResults::Detached) => {}
         // The start fails with this as the extension's last output, or with the exit of the container.
-        Err(CallError::Answered { message, .. }) => process.write(message.as_bytes()),
+        Err(CallError::Answered { message, .. }) => process.write(message.as_bytes()).await,
         Err(error) => return Err(error),
     }
     Ok(())

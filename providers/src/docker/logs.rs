@@ -97,7 +97,7 @@ async fn read_until_exit(
         if let Some(AttachContainerResults { mut output, input }) = attached.take() {
             while let Some(Ok(piece)) = output.next().await {
                 if let Some(piece) = Output::new(piece, now_us()) {
-                    reader.write(&piece);
+                    reader.write(&piece).await;
                 }
             }
             // Dropped only now: without this half of the connection the other one would end.
@@ -121,10 +121,11 @@ struct Reader {
 }
 
 impl Reader {
-    fn write(&mut self, output: &Output) {
+    async fn write(&mut self, output: &Output) {
         self.last.note(output);
-        let at_us = Some(output.at_us);
-        self.writer.write(output.stream, &output.text, at_us);
+        self.writer
+            .write_paced(output.stream, &output.text, output.at_us)
+            .await;
     }
 
     /// Attaches to a container again after a connection ended, and writes the output from in between.
@@ -144,7 +145,7 @@ impl Reader {
         let next = next.ok().flatten().and_then(Result::ok);
         let piece = next.clone().and_then(|next| Output::new(next, now_us()));
         for line in self.last.missed(log, piece.as_ref(), began_us) {
-            self.write(&line);
+            self.write(&line).await;
         }
         let output = Box::pin(stream::iter(next.map(Ok)).chain(output));
         Ok(AttachContainerResults { output, input })

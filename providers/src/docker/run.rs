@@ -116,9 +116,9 @@ async fn exchange_stdio(
     let read_output = async {
         while let Some(piece) = output.next().await {
             match piece {
-                Ok(LogOutput::StdErr { message }) => run.stderr(&message),
+                Ok(LogOutput::StdErr { message }) => run.stderr(&message).await,
                 Ok(LogOutput::StdOut { message } | LogOutput::Console { message }) => {
-                    run.stdout(&message)?;
+                    run.stdout(&message).await?;
                 }
                 Ok(LogOutput::StdIn { .. }) => {}
                 Err(error) => {

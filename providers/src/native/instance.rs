@@ -21,7 +21,7 @@ use crate::callers::InstanceToken;
 use crate::containers::port;
 use crate::contract::exit::out_of_memory;
 use crate::contract::{HttpInstance, InstanceExit};
-use crate::output::{InstanceLog, RunningInvocations, Writer, read_pipes};
+use crate::output::{InstanceLog, Pipes, RunningInvocations, Writer, now_us};
 use crate::{Error, Invoke, ProviderEvent};
 
 #[derive(Debug)]
@@ -153,18 +153,23 @@ impl Instance {
         let (stdout, stderr) = open_output(output)?;
         let (instance, tasks, native) = (Arc::clone(self), &native.0.setup.tasks, native.clone());
         tasks.spawn(async move {
-            let read = read_pipes(stdout, stderr, |stream, piece| {
-                if let Some(writer) = &mut *lock(&instance.writer) {
-                    writer.write(stream, piece, None);
-                }
-                Ok(())
-            });
-            let (_, exit) = tokio::join!(read, instance.run_to_exit(&native, &container));
+            let read = instance.read_output(Pipes::new(stdout, stderr));
+            let ((), exit) = tokio::join!(read, instance.run_to_exit(&native, &container));
             instance.report(&native, exit);
             blocking(&native.0.setup.tasks, move || drop(container)).await;
             instance.removed.cancel();
         });
         Ok(())
+    }
+
+    async fn read_output(&self, mut pipes: Pipes<Receiver, Receiver>) {
+        while let Some((stream, piece)) = pipes.next().await {
+            let at_us = Some(now_us());
+            for slice in piece.chunks(Writer::SLICE_BYTES) {
+                let pause = (lock(&self.writer).as_mut()).map(|it| it.write(stream, slice, at_us));
+                pause.unwrap_or_default().wait().await;
+            }
+        }
     }
 
     async fn run_to_exit(&self, native: &Native, container: &Container) -> Exit {

@@ -11,7 +11,7 @@ use super::{Entry, Outputs, RunningInvocations, Stream, now_us};
 #[derive(Debug, Clone)]
 pub(crate) struct InstanceLog {
     pub(super) outputs: Outputs,
-    space: Space,
+    pub(super) space: Space,
     function_id: FunctionId,
     epoch: Epoch,
     instance: String,
@@ -23,6 +23,9 @@ pub(crate) struct InstanceLog {
 /// Gets each line that an instance writes, also those that are not stored.
 pub(crate) trait LineObserver: Send + Sync + std::fmt::Debug {
     fn on_line(&self, text: &str);
+
+    /// Whether it has a use for lines now.
+    fn is_active(&self) -> bool;
 }
 
 impl InstanceLog {
@@ -84,7 +87,14 @@ impl InstanceLog {
         self.running.invocations_at(at_us)
     }
 
-    pub(super) fn add(&self, at_us: u64, stream: Stream, invocations: Vec<String>, text: String) {
+    /// Returns the size of the line as JSON.
+    pub(super) fn add(
+        &self,
+        at_us: u64,
+        stream: Stream,
+        invocations: Vec<String>,
+        text: String,
+    ) -> usize {
         let entry = Entry {
             at_us,
             stream,
@@ -93,6 +103,6 @@ impl InstanceLog {
             text,
         };
         self.outputs
-            .append(&self.space, &self.function_id, self.epoch, entry);
+            .append(&self.space, &self.function_id, self.epoch, entry)
     }
 }

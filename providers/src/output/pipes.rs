@@ -3,32 +3,50 @@
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Stream;
-use crate::Error;
 
 const READ_BYTES: usize = 16 * 1024;
 
-/// Passes on each piece as it arrives, until both pipes have ended.
-///
-/// # Errors
-/// The first error of `consume`.
-pub(crate) async fn read_pipes(
-    mut stdout: impl AsyncRead + Unpin,
-    mut stderr: impl AsyncRead + Unpin,
-    mut consume: impl FnMut(Stream, &[u8]) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let (mut out, mut err) = (vec![0; READ_BYTES], vec![0; READ_BYTES]);
-    let (mut has_out, mut has_err) = (true, true);
-    while has_out || has_err {
-        tokio::select! {
-            read = stdout.read(&mut out), if has_out => match read {
-                Ok(0) | Err(_) => has_out = false,
-                Ok(bytes) => consume(Stream::Stdout, &out[..bytes])?,
-            },
-            read = stderr.read(&mut err), if has_err => match read {
-                Ok(0) | Err(_) => has_err = false,
-                Ok(bytes) => consume(Stream::Stderr, &err[..bytes])?,
-            },
+/// Both pipes of a program. One that has ended is `None`.
+#[derive(Debug)]
+pub(crate) struct Pipes<O, E> {
+    stdout: Option<O>,
+    stderr: Option<E>,
+    out: Vec<u8>,
+    err: Vec<u8>,
+}
+
+impl<O: AsyncRead + Unpin, E: AsyncRead + Unpin> Pipes<O, E> {
+    pub(crate) fn new(stdout: O, stderr: E) -> Self {
+        Self {
+            stdout: Some(stdout),
+            stderr: Some(stderr),
+            out: vec![0; READ_BYTES],
+            err: vec![0; READ_BYTES],
         }
     }
-    Ok(())
+
+    /// The next piece of either pipe; `None` when both have ended.
+    pub(crate) async fn next(&mut self) -> Option<(Stream, &[u8])> {
+        loop {
+            let (stream, bytes) = tokio::select! {
+                Some(bytes) = read(&mut self.stdout, &mut self.out) => (Stream::Stdout, bytes),
+                Some(bytes) = read(&mut self.stderr, &mut self.err) => (Stream::Stderr, bytes),
+                else => return None,
+            };
+            match (stream, bytes) {
+                (_, 0) => {}
+                (Stream::Stdout, _) => return Some((stream, &self.out[..bytes])),
+                _ => return Some((stream, &self.err[..bytes])),
+            }
+        }
+    }
+}
+
+/// Reads from a pipe, and drops it at its end.
+async fn read(pipe: &mut Option<impl AsyncRead + Unpin>, buffer: &mut [u8]) -> Option<usize> {
+    let bytes = pipe.as_mut()?.read(buffer).await.unwrap_or(0);
+    if bytes == 0 {
+        *pipe = None;
+    }
+    Some(bytes)
 }

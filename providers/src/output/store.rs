@@ -132,12 +132,19 @@ impl OutputStore {
         })
     }
 
-    /// Drops the oldest lines of the output that was unread the longest.
+    /// Drops the oldest lines of the output that was unread the longest, in the space that has the most.
     fn shrink(&mut self) {
+        let mut spaces: HashMap<&Space, usize> = HashMap::new();
+        for ((space, _), output) in self.functions.iter().filter(|(_, it)| it.bytes > 0) {
+            *spaces.entry(space).or_default() += output.bytes;
+        }
+        let largest = spaces.into_iter().max_by_key(|(_, bytes)| *bytes);
+        let largest = largest.map(|(space, _)| space.clone());
         let longest_unread = self
             .functions
-            .values_mut()
-            .filter(|output| output.bytes > 0)
+            .iter_mut()
+            .filter(|((space, _), output)| output.bytes > 0 && Some(space) == largest.as_ref())
+            .map(|(_, output)| output)
             .min_by_key(|output| output.read_at);
         let Some(output) = longest_unread else { return };
         let mut dropped = 0;

@@ -86,7 +86,7 @@ async fn a_flood_is_bounded_and_counted() {
     let lines = read_lines(&outputs, &function);
     let texts = texts(&lines);
     assert!(
-        texts.contains(&"800 lines were left out, the instance writes too fast"),
+        texts.contains(&"924 lines were left out, the instance writes too fast"),
         "{texts:?}"
     );
     assert_eq!(texts.last(), Some(&"after"));
@@ -190,4 +190,74 @@ async fn notice_names_the_run_and_is_one_short_line() {
         origins.collect::<Vec<_>>(),
         [("stderr", "i1"), ("hearth", "i1"), ("hearth", "")]
     );
+}
+
+fn function_in(space: &str, id: &str) -> Function {
+    Function {
+        space: space.parse().unwrap(),
+        ..function(id)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_shape_of_output_exceeds_rate_of_space() {
+    let settings = LogsSettings {
+        space_rate: bytesize::ByteSize::mib(1),
+        ..LogsSettings::default()
+    };
+    // Each costs more than 2 MiB.
+    for (shape, unit, count) in [
+        ("empty lines", &b"\n"[..], 4096),
+        ("short lines", b"x\n", 4096),
+        ("endless line", b"0123456789abcdef", 1 << 18),
+        ("invalid UTF-8", b"\xff\xfe\x00\x01\n", 4096),
+    ] {
+        let outputs = Outputs::new(&settings, "n1");
+        let writer =
+            |space, id| Writer::new(&outputs, &function_in(space, id), "i1", Arc::default());
+        let (mut loud, began) = (writer("one", "loud"), tokio::time::Instant::now());
+        loud.write_paced(Stream::Stderr, &unit.repeat(count), 0)
+            .await;
+        assert!(began.elapsed().as_secs_f64() > 1.5, "{shape}");
+        assert!(loud.tail().chars().count() <= 1024, "{shape}");
+        drop(loud);
+        let pause = |space| writer(space, "quiet").write(Stream::Stdout, b"x\n", None);
+        assert!(matches!(pause("one"), pace::Pause::Until(_)), "{shape}");
+        assert_eq!(pause("two"), pace::Pause::None, "{shape}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_that_are_left_out_cost_only_their_bytes() {
+    let outputs = outputs(2_000, 100_000);
+    let function = function("f");
+    let mut writer = Writer::new(&outputs, &function, "i1", Arc::default());
+    let began = tokio::time::Instant::now();
+    writer
+        .write_paced(Stream::Stdout, &vec![b'\n'; 1 << 20], 0)
+        .await;
+    writer.write_paced(Stream::Stdout, b"last words\n", 0).await;
+    assert!(began.elapsed().is_zero());
+    assert!(writer.tail().ends_with("\nlast words"));
+    drop(writer);
+    let expected = format!("{} lines were left out", (1 << 20) + 1 - 125);
+    let lines = read_lines(&outputs, &function);
+    assert!(
+        lines.last().unwrap().text.starts_with(&expected),
+        "{lines:?}"
+    );
+}
+
+#[tokio::test]
+async fn space_with_most_output_loses_lines_over_the_total_limit() {
+    let outputs = outputs(2_000, 5_000);
+    let quiet = function_in("one", "quiet");
+    outputs.add_notice(&quiet, None, None, "kept");
+    for id in 0..20 {
+        let loud = function_in("two", &format!("f{id}"));
+        read_lines(&outputs, &loud);
+        let mut writer = Writer::new(&outputs, &loud, "i1", Arc::default());
+        writer.write(Stream::Stdout, &b"line\n".repeat(20), None);
+    }
+    assert_eq!(texts(&read_lines(&outputs, &quiet)), ["kept"]);
 }

@@ -1,12 +1,12 @@
 //! Splits the output of an instance into lines and limits how much of it is stored.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::Function;
 use tokio::time::Instant;
 
+use super::pace::{Pace, Pause};
 use super::{InstanceLog, Outputs, RunningInvocations, now_us};
 
 /// Where a line came from.
@@ -45,8 +45,9 @@ pub(crate) struct Writer {
     stdout: Partial,
     stderr: Partial,
     extension: Partial,
-    tail: VecDeque<String>,
-    tail_bytes: usize,
+    /// The last bytes of all streams.
+    tail: Vec<u8>,
+    pace: Pace,
     window: Window,
 }
 
@@ -67,8 +68,16 @@ struct Window {
 /// How much of the end of the output an error quotes.
 const TAIL_BYTES_MAX: usize = 1024;
 const WINDOW: Duration = Duration::from_secs(1);
+/// What a line counts in the window besides its text, so that empty lines fill it too.
+const LINE_BYTES: usize = 16;
+/// The cost of a line that is stored or observed, and of each byte of it, compared with that of reading a byte.
+const LINE_COST: usize = 512;
+const LINE_BYTE_COST: usize = 4;
 
 impl Writer {
+    /// The most bytes that a reader passes to [`Self::write`] between two pauses, and the least that a call costs.
+    pub(crate) const SLICE_BYTES: usize = 2048;
+
     pub(crate) fn new(
         outputs: &Outputs,
         function: &Function,
@@ -80,12 +89,12 @@ impl Writer {
 
     pub(crate) fn with_log(log: InstanceLog) -> Self {
         Self {
+            pace: log.outputs.shared.paces.of(&log.space),
             log,
             stdout: Partial::default(),
             stderr: Partial::default(),
             extension: Partial::default(),
-            tail: VecDeque::new(),
-            tail_bytes: 0,
+            tail: Vec::new(),
             window: Window {
                 began: Instant::now(),
                 bytes: 0,
@@ -99,10 +108,26 @@ impl Writer {
         &self.log
     }
 
-    /// Takes a piece of output; `at_us` is when it was written, where that is known.
-    pub(crate) fn write(&mut self, stream: Stream, piece: &[u8], at_us: Option<u64>) {
+    /// Takes a piece of any size, and pauses as `logs.space_rate` requires.
+    pub(crate) async fn write_paced(&mut self, stream: Stream, piece: &[u8], at_us: u64) {
+        for slice in piece.chunks(Self::SLICE_BYTES) {
+            self.write(stream, slice, Some(at_us)).wait().await;
+        }
+    }
+
+    /// Counts output that was read and dropped.
+    pub(crate) fn discard(&mut self, bytes: usize) -> Pause {
+        self.pace.charge(bytes.max(Self::SLICE_BYTES))
+    }
+
+    /// Takes a slice of output; `at_us` is when it was written, where that is known.
+    pub(crate) fn write(&mut self, stream: Stream, piece: &[u8], at_us: Option<u64>) -> Pause {
         let at_us = at_us.unwrap_or_else(now_us);
         let line_bytes_max = self.log.outputs.shared.line_bytes_max;
+        let mut cost = piece.len().max(Self::SLICE_BYTES);
+        self.append_tail(piece);
+        self.renew_window();
+        let piece = self.skip_unwanted_lines(stream, piece);
         for part in piece.split_inclusive(|byte| *byte == b'\n') {
             let (text, is_whole) = match part.strip_suffix(b"\n") {
                 Some(text) => (text, true),
@@ -118,13 +143,15 @@ impl Writer {
                 .text
                 .extend_from_slice(&text[..text.len().min(room)]);
             if is_whole {
-                self.end_line(stream);
+                cost += self.end_line(stream);
             }
         }
+        self.pace.charge(cost)
     }
 
     /// Ends lines that have no line end; to be called when the instance is gone.
     pub(crate) fn flush(&mut self) {
+        self.renew_window();
         for stream in [Stream::Stdout, Stream::Stderr, Stream::Extension] {
             if !self.partial(stream).text.is_empty() {
                 self.end_line(stream);
@@ -135,11 +162,14 @@ impl Writer {
 
     /// The end of what was written, for an error's text.
     pub(crate) fn tail(&self) -> String {
-        self.tail
-            .iter()
-            .map(String::as_str)
-            .collect::<Vec<_>>()
-            .join("\n")
+        let start = self.tail.len().saturating_sub(TAIL_BYTES_MAX);
+        let text = String::from_utf8_lossy(&self.tail[start..]);
+        let mut lines: Vec<&str> = text.lines().collect();
+        if start > 0 && lines.len() > 1 {
+            // Its beginning may be missing.
+            lines.remove(0);
+        }
+        lines.join("\n")
     }
 
     fn partial(&mut self, stream: Stream) -> &mut Partial {
@@ -150,34 +180,52 @@ impl Writer {
         }
     }
 
-    fn end_line(&mut self, stream: Stream) {
+    fn renew_window(&mut self) {
+        if self.window.began.elapsed() >= WINDOW {
+            self.report_dropped_lines();
+            (self.window.began, self.window.bytes) = (Instant::now(), 0);
+        }
+    }
+
+    fn is_window_full(&self) -> bool {
+        self.window.bytes > self.log.outputs.shared.function_bytes_max
+    }
+
+    /// Only counts the lines that end in a piece, if they would be neither stored nor observed. Returns the rest.
+    fn skip_unwanted_lines<'a>(&mut self, stream: Stream, piece: &'a [u8]) -> &'a [u8] {
+        if !self.is_window_full() || self.log.observer.get().is_some_and(|it| it.is_active()) {
+            return piece;
+        }
+        let Some(last) = piece.iter().rposition(|byte| *byte == b'\n') else {
+            return piece;
+        };
+        self.window.left_out += piece.iter().filter(|byte| **byte == b'\n').count() as u64;
+        *self.partial(stream) = Partial::default();
+        &piece[last + 1..]
+    }
+
+    /// Returns the cost of the line.
+    fn end_line(&mut self, stream: Stream) -> usize {
         let partial = std::mem::take(self.partial(stream));
         let mut text = String::from_utf8_lossy(&partial.text).into_owned();
         if text.ends_with('\r') {
             text.pop();
         }
-        self.append_tail(&text);
         if partial.is_cut {
             text.push_str(" [cut]");
         }
         if let Some(observer) = self.log.observer.get() {
             observer.on_line(&text);
         }
-        if self.window.began.elapsed() >= WINDOW {
-            self.report_dropped_lines();
-            self.window = Window {
-                began: Instant::now(),
-                bytes: 0,
-                left_out: 0,
-            };
-        }
-        self.window.bytes += text.len();
-        if self.window.bytes > self.log.outputs.shared.function_bytes_max {
+        self.window.bytes += text.len() + LINE_BYTES;
+        let bytes = if self.is_window_full() {
             self.window.left_out += 1;
-            return;
-        }
-        let invocations = self.log.invocations_at(partial.at_us);
-        self.log.add(partial.at_us, stream, invocations, text);
+            text.len()
+        } else {
+            let invocations = self.log.invocations_at(partial.at_us);
+            self.log.add(partial.at_us, stream, invocations, text)
+        };
+        LINE_COST + bytes * LINE_BYTE_COST
     }
 
     fn report_dropped_lines(&mut self) {
@@ -188,16 +236,12 @@ impl Writer {
         }
     }
 
-    fn append_tail(&mut self, text: &str) {
-        let mut start = text.len().saturating_sub(TAIL_BYTES_MAX);
-        while !text.is_char_boundary(start) {
-            start += 1;
-        }
-        self.tail_bytes += text.len() - start;
-        self.tail.push_back(text[start..].to_owned());
-        while self.tail_bytes > TAIL_BYTES_MAX && self.tail.len() > 1 {
-            self.tail_bytes -= self.tail.pop_front().map_or(0, |line| line.len());
-        }
+    fn append_tail(&mut self, piece: &[u8]) {
+        // One more byte shows that the beginning is missing.
+        let kept = TAIL_BYTES_MAX + 1;
+        self.tail
+            .extend_from_slice(&piece[piece.len().saturating_sub(kept)..]);
+        self.tail.drain(..self.tail.len().saturating_sub(kept));
     }
 }
 

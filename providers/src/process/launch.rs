@@ -28,7 +28,7 @@ use crate::contract::exit::BROKEN_RUNTIME;
 use crate::contract::ready::{NotReady, micros, ready_until, wait_ready};
 use crate::contract::stdio::describe_exit;
 use crate::contract::{HttpInstance, InstanceExit};
-use crate::output::{InstanceLog, RunningInvocations, Stream, Writer, now_us};
+use crate::output::{InstanceLog, Pipes, RunningInvocations, Writer, now_us};
 use crate::secrets::{Readers, SecretDir};
 use crate::{Error, Invoke, LaunchSpec, Launched, ProviderEvent};
 
@@ -69,7 +69,6 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 const INHERITED_ENV: [&str; 4] = ["PATH", "HOME", "LANG", "TMPDIR"];
 /// The longest report of a guard.
 const REPORT_BYTES_MAX: u64 = 64 * 1024;
-const READ_BYTES: usize = 16 * 1024;
 
 pub(super) async fn start(process: &Process, spec: LaunchSpec) -> Result<Launched, Error> {
     let until = Instant::from_std(spec.deadline.instant());
@@ -466,24 +465,10 @@ async fn read_reports(mut guard: Child, reports: OwnedReadHalf, state: watch::Se
     state.send_modify(|state| state.exit_code = Some(exit_code.unwrap_or(KILLED)));
 }
 
-async fn read_output(
-    mut stdout: ChildStdout,
-    mut stderr: ChildStderr,
-    mut writer: Writer,
-) -> String {
-    let (mut out, mut err) = (vec![0; READ_BYTES], vec![0; READ_BYTES]);
-    let (mut has_out, mut has_err) = (true, true);
-    while has_out || has_err {
-        tokio::select! {
-            read = stdout.read(&mut out), if has_out => match read {
-                Ok(0) | Err(_) => has_out = false,
-                Ok(bytes) => writer.write(Stream::Stdout, &out[..bytes], None),
-            },
-            read = stderr.read(&mut err), if has_err => match read {
-                Ok(0) | Err(_) => has_err = false,
-                Ok(bytes) => writer.write(Stream::Stderr, &err[..bytes], None),
-            },
-        }
+async fn read_output(stdout: ChildStdout, stderr: ChildStderr, mut writer: Writer) -> String {
+    let mut pipes = Pipes::new(stdout, stderr);
+    while let Some((stream, piece)) = pipes.next().await {
+        writer.write_paced(stream, piece, now_us()).await;
     }
     writer.flush();
     writer.tail()

@@ -198,6 +198,10 @@ impl LineObserver for OutputObserver {
         };
         telemetry.publish_from(*source, event_type, || json!(format!("{text}\n")));
     }
+
+    fn is_active(&self) -> bool {
+        !self.0.is_unused.load(Ordering::Acquire)
+    }
 }
 
 fn render(event_type: &str, record: &Value) -> String {

@@ -137,7 +137,7 @@ impl Connection {
         };
         self.write_response(&Response::Accepted, true).await;
         while self.fill().await.is_ok_and(|count| count > 0) {
-            process.write(&self.read.split());
+            process.write(&self.read.split()).await;
         }
     }
 }

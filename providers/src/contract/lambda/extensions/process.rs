@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::ExtensionError;
 use crate::contract::lambda::shared::Shared;
 use crate::contract::lambda::telemetry::Source;
-use crate::output::{Stream, Writer};
+use crate::output::{Stream, Writer, now_us};
 
 /// Takes the output of an extension. Dropping it reports that the extension has exited.
 #[derive(Debug)]
@@ -33,9 +33,9 @@ impl ExtensionProcess {
         })
     }
 
-    pub(crate) fn write(&mut self, piece: &[u8]) {
+    pub(crate) async fn write(&mut self, piece: &[u8]) {
         if let Some(writer) = &mut self.writer {
-            writer.write(Stream::Extension, piece, None);
+            writer.write_paced(Stream::Extension, piece, now_us()).await;
         }
     }
 }

@@ -1,0 +1,95 @@
+//! Limits the processor time that the output of a space costs. Readers that are over the limit pause, so their instances wait.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use protocol::Space;
+use tokio::time::Instant;
+
+/// A space that was quiet may use the allowance of this much time at once.
+const BURST: Duration = Duration::from_millis(250);
+/// The cost after which a reader lets other tasks run: some 250 lines.
+const YIELD_COST: usize = 256 * 1024;
+
+/// The paces of all spaces.
+#[derive(Debug)]
+pub(super) struct Paces {
+    cost_per_second: u64,
+    paid_until: Mutex<HashMap<Space, Arc<Mutex<Instant>>>>,
+}
+
+/// One reader's access to the allowance of its space.
+#[derive(Debug)]
+pub(super) struct Pace {
+    cost_per_second: u64,
+    /// When the allowance covers all that the space's readers have done.
+    paid_until: Arc<Mutex<Instant>>,
+    cost_since_pause: usize,
+}
+
+/// What a reader must do before it continues.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Pause {
+    #[default]
+    None,
+    Yield,
+    Until(Instant),
+}
+
+impl Paces {
+    pub(super) fn new(cost_per_second: u64) -> Self {
+        Self {
+            cost_per_second: cost_per_second.max(1),
+            paid_until: Mutex::default(),
+        }
+    }
+
+    pub(super) fn of(&self, space: &Space) -> Pace {
+        let now = Instant::now();
+        let mut spaces = lock(&self.paid_until);
+        if !spaces.contains_key(space) {
+            spaces.retain(|_, until| Arc::strong_count(until) > 1 || *lock(until) > now);
+        }
+        let paid_until = spaces.entry(space.clone());
+        Pace {
+            cost_per_second: self.cost_per_second,
+            paid_until: Arc::clone(paid_until.or_insert_with(|| Arc::new(Mutex::new(now)))),
+            cost_since_pause: 0,
+        }
+    }
+}
+
+impl Pace {
+    /// Counts work that was done, in the unit of `logs.space_rate`.
+    pub(super) fn charge(&mut self, cost: usize) -> Pause {
+        let now = Instant::now();
+        let nanos = (cost as u64).saturating_mul(1_000_000_000) / self.cost_per_second;
+        let mut paid_until = lock(&self.paid_until);
+        *paid_until = now.max(*paid_until) + Duration::from_nanos(nanos);
+        self.cost_since_pause += cost;
+        let pause = if *paid_until > now + BURST {
+            Pause::Until(*paid_until - BURST)
+        } else if self.cost_since_pause >= YIELD_COST {
+            Pause::Yield
+        } else {
+            return Pause::None;
+        };
+        self.cost_since_pause = 0;
+        pause
+    }
+}
+
+impl Pause {
+    pub(crate) async fn wait(self) {
+        match self {
+            Self::None => {}
+            Self::Until(until) if until > Instant::now() => tokio::time::sleep_until(until).await,
+            Self::Yield | Self::Until(_) => tokio::task::yield_now().await,
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

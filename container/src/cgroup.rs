@@ -226,6 +226,11 @@ impl Cgroup {
         events.is_ok_and(|events| events.lines().any(is_kill))
     }
 
+    pub(crate) fn processes(&self) -> Vec<Pid> {
+        let first = self.dirs().into_iter().next();
+        first.map(|dir| processes(dir)).unwrap_or_default()
+    }
+
     pub(crate) fn contains(&self, pid: Pid) -> bool {
         self.dirs().iter().all(|dir| processes(dir).contains(&pid))
     }

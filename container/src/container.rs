@@ -80,6 +80,11 @@ impl Container {
         self.address
     }
 
+    /// Its directory, which has all files that it writes, and is removed last.
+    pub fn dir(&self) -> &Path {
+        &self.resources.dir
+    }
+
     /// Its cgroup.
     pub fn cgroup(&self) -> &Cgroup {
         &self.resources.cgroup

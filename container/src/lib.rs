@@ -6,6 +6,7 @@
 mod cgroup;
 mod channel;
 mod container;
+pub mod disk_usage;
 mod error;
 pub mod init;
 mod network;

@@ -77,6 +77,11 @@ impl Runtime {
         })
     }
 
+    /// The directory of all containers.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Returns the saved containers of an earlier run that still run, and removes all others. To be called before any is prepared.
     ///
     /// # Errors

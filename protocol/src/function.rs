@@ -173,6 +173,10 @@ pub struct LimitsSpec {
     /// Processors of an instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpus: Option<f64>,
+    /// MiB of files that a container may write. One that writes more is stopped. Without it, only the node's reserve of disk space
+    /// limits them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_mb: Option<u32>,
     /// Milliseconds that a run may take once it has the payload: 30000 when absent, 900000 for `awslambda`, 5000 for other remote types.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u32>,
@@ -274,6 +278,8 @@ pub struct Limits {
     pub memory_mb: u32,
     /// Processors of an instance.
     pub cpus: f64,
+    /// MiB of files that a container may write, if that is limited.
+    pub disk_mb: Option<u32>,
     /// How long a run may take once it has the payload.
     pub timeout: Duration,
     /// Slots per instance; for remote types, calls in flight per node.
@@ -442,6 +448,7 @@ impl Function {
         Limits {
             memory_mb: spec.memory_mb.unwrap_or(128),
             cpus: spec.cpus.unwrap_or(1.0),
+            disk_mb: spec.disk_mb,
             timeout: Duration::from_millis(timeout_ms.into()),
             concurrency: spec.concurrency.unwrap_or(if is_remote { 256 } else { 1 }),
             body_bytes: spec.body_bytes,
@@ -513,6 +520,9 @@ impl Function {
             "capabilities": sandbox.capabilities,
             "network": sandbox.network,
         });
+        if let Some(disk_mb) = limits.disk_mb {
+            shape["diskMb"] = disk_mb.into();
+        }
         let secrets = self.secrets();
         if !secrets.is_empty() {
             // The names and targets of the secrets are part of `provider`.

@@ -1,5 +1,6 @@
 //! What the runtimes of functions of type `container` share: the engine and the native runtime.
 
+pub(crate) mod disk;
 pub(crate) mod firewall;
 pub(crate) mod package;
 

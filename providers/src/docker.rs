@@ -8,6 +8,7 @@ mod body;
 pub(crate) mod credentials;
 mod diagnostics;
 mod discovery;
+mod disk;
 pub(crate) mod engine;
 mod extensions;
 mod freeze;
@@ -95,6 +96,7 @@ impl Docker {
         };
         docker.spawn(watch::monitor(docker.clone()));
         docker.spawn(watch::follow_events(docker.clone()));
+        docker.spawn(disk::enforce(docker.clone()));
         docker.spawn(image::maintain_images(docker.clone()));
         docker.spawn(network::maintain_firewall(docker.clone()));
         let spares = sandbox::maintain_spares(docker.clone());

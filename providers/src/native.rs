@@ -2,6 +2,7 @@
 
 mod adopt;
 mod background;
+mod disk;
 mod images;
 mod instance;
 mod launch;
@@ -23,6 +24,7 @@ use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
 use tokio::sync::mpsc;
 
 use self::background::blocking;
+use self::disk::DiskUsers;
 use self::images::Images;
 use self::instance::Instance;
 use self::networks::{Network, Networks};
@@ -50,6 +52,7 @@ struct Shared {
     images: Images,
     networks: Networks,
     spares: Spares,
+    disk_users: DiskUsers,
     /// The instances that became ready, in this run of the node or an earlier one.
     instances: Mutex<HashMap<InstanceId, Arc<Instance>>>,
     watchers: Watchers,
@@ -84,6 +87,7 @@ impl Native {
             images: images
                 .map_err(|error| format!("opening the images in node.data_dir: {error}"))?,
             spares: Spares::default(),
+            disk_users: DiskUsers::default(),
             instances: Mutex::default(),
             watchers: Watchers::default(),
             networks,
@@ -99,6 +103,7 @@ impl Native {
         }
         let Setup { tasks, stop, .. } = &native.0.setup;
         tasks.spawn(spares::maintain(native.clone()));
+        tasks.spawn(disk::enforce(native.clone()));
         let rules = networks::maintain(native.clone());
         tasks.spawn(stop.clone().run_until_cancelled_owned(rules));
         metrics::gauge!("hearth_engine_up").set(1.0);

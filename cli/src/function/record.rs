@@ -52,6 +52,7 @@ fn from_options(
         limits: unless_default(LimitsSpec {
             memory_mb: args.memory_mb,
             cpus: args.cpus,
+            disk_mb: args.disk_mb,
             timeout_ms: args.timeout_ms,
             concurrency: args.concurrency,
             body_bytes: args.body_bytes,

@@ -66,7 +66,7 @@ pub struct RegisterArgs {
 
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
-        "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "timeout_ms", "concurrency",
+        "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "disk_mb", "timeout_ms", "concurrency",
         "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "idempotent", "attempts", "max_age_seconds", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format",
     ])]
     pub(super) file: Option<PathBuf>,
@@ -110,6 +110,10 @@ pub struct RegisterArgs {
     /// CPUs per instance, such as 0.5 [default: 1]
     #[arg(long, value_name = "X", help_heading = LIMITS)]
     pub(super) cpus: Option<f64>,
+
+    /// Disk space for the files that a container writes, in MiB [default: no limit]
+    #[arg(long, value_name = "N", help_heading = LIMITS)]
+    pub(super) disk_mb: Option<u32>,
 
     /// Time limit of an invocation, in milliseconds [default: 30000; awslambda: 900000; other remote types: 5000]
     #[arg(long, value_name = "N", help_heading = LIMITS)]

@@ -1,6 +1,7 @@
 //! One conformance suite for the engine and the native runtime, and the tests of what only the native runtime does.
 
 mod contracts;
+mod disk;
 mod environment;
 mod firewall;
 mod images;
@@ -32,6 +33,7 @@ macro_rules! conformance {
 conformance! {
     contracts::all_contracts_answer,
     contracts::failed_starts_name_their_cause,
+    disk::container_over_its_limit_is_stopped,
     environment::defaults_are_those_of_a_linux_system,
     environment::image_sets_user_directory_and_command,
     environment::read_only_root_keeps_tmp_volumes_and_secrets,

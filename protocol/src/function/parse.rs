@@ -174,6 +174,7 @@ impl Function {
         if let Some(limits) = &self.limits {
             // 6 MiB is the minimum of the container engine.
             check_range("limits.memoryMb", limits.memory_mb, 6, 1_048_576)?;
+            check_range("limits.diskMb", limits.disk_mb, 1, 16_777_216)?;
             check_range("limits.timeoutMs", limits.timeout_ms, 1, 86_400_000)?;
             check_range("limits.concurrency", limits.concurrency, 1, 10_000)?;
             check_range("limits.bodyBytes", limits.body_bytes, 1, 1_073_741_824)?;

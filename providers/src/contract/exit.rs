@@ -40,6 +40,16 @@ impl InstanceExit {
         self.record(why, true);
     }
 
+    /// Records that the instance is killed for the files that it wrote; `why` is from [`out_of_disk`].
+    pub(crate) fn record_out_of_disk(&self, why: &str) {
+        self.record(why, true);
+    }
+
+    /// The recorded cause, if it is a lack of disk space.
+    pub(crate) fn out_of_disk(&self) -> Option<&str> {
+        self.why().filter(|why| why.starts_with(OUT_OF_DISK))
+    }
+
     /// Records an exit code. 128 and more stands for a signal, a negative one for an unknown code.
     pub(crate) fn record_exit(&self, code: i64, why: &str) {
         self.record(why, is_own(code));
@@ -107,6 +117,13 @@ impl InstanceExit {
 /// Describes what killed an instance that used more memory than its limit.
 pub(crate) fn out_of_memory(memory_mb: u32) -> String {
     format!("out of memory: over limits.memoryMb of {memory_mb} MiB")
+}
+
+const OUT_OF_DISK: &str = "out of disk space";
+
+/// Describes why an instance was killed for the files that it wrote.
+pub(crate) fn out_of_disk(cause: &str) -> String {
+    format!("{OUT_OF_DISK}: {cause}; the instance was killed")
 }
 
 /// The cause of the exit of an instance whose runtime broke the protocol of the Runtime API.

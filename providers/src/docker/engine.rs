@@ -1,6 +1,7 @@
 //! The client of the engine: bounds the number of concurrent calls and the time of each, and tracks whether the engine answers.
 
 use std::future::Future;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub(crate) struct Engine {
     call_failed: Notify,
     /// Processors of the engine's machine. It refuses containers with a higher limit.
     cpus: OnceLock<f64>,
+    /// Where it keeps containers.
+    dir: OnceLock<PathBuf>,
 }
 
 /// The client of an engine.
@@ -91,6 +94,7 @@ impl Engine {
             state: watch::Sender::new(State::Unknown),
             call_failed: Notify::new(),
             cpus: OnceLock::new(),
+            dir: OnceLock::new(),
         }
     }
 
@@ -110,6 +114,12 @@ impl Engine {
     /// The processors for a container: `wanted`, but no more than the engine's machine has.
     pub(crate) fn cpus(&self, wanted: f64) -> f64 {
         self.cpus.get().map_or(wanted, |cpus| wanted.min(*cpus))
+    }
+
+    /// Where the engine keeps containers, if it is on this machine.
+    pub(super) fn local_dir(&self) -> Option<&Path> {
+        let dir = self.dir.get().map(PathBuf::as_path);
+        dir.filter(|_| self.host().starts_with("unix://"))
     }
 
     /// Waits until the engine answers.
@@ -156,6 +166,9 @@ impl Engine {
         client.clone().negotiate_version().await.map_err(failed)?;
         if self.cpus.get().is_none() {
             let info = client.info().await.map_err(failed)?;
+            if let Some(dir) = &info.docker_root_dir {
+                self.dir.get_or_init(|| dir.into());
+            }
             if let Some(cpus) = info
                 .ncpu
                 .filter(|cpus| *cpus > 0)

@@ -44,6 +44,8 @@ pub(super) struct RunningContainer {
     sandbox: Option<Sandbox>,
     /// The directories of its code and layers.
     package: Option<Unpacked>,
+    /// Its `limits.diskMb`.
+    disk_mb: Option<u32>,
 }
 
 impl Instances {
@@ -74,6 +76,18 @@ impl Instances {
         if let Some(up) = self.up().get_mut(id) {
             up.package = package;
         }
+    }
+
+    pub(super) fn set_disk_limit(&self, id: &InstanceId, disk_mb: Option<u32>) {
+        if let Some(up) = self.up().get_mut(id) {
+            up.disk_mb = disk_mb;
+        }
+    }
+
+    /// All containers, each with its `limits.diskMb`.
+    pub(super) fn disk_limits(&self) -> Vec<(InstanceId, Option<u32>)> {
+        let up = self.up();
+        up.iter().map(|(id, up)| (id.clone(), up.disk_mb)).collect()
     }
 
     /// Keeps a network sandbox until its container has exited.

@@ -195,6 +195,8 @@ pub(super) async fn create(
     })?;
     let end = guard.created(&id, instance_token);
     shared.instances.set_package(&id, unpacked);
+    let disk_mb = spec.function.limits().disk_mb;
+    shared.instances.set_disk_limit(&id, disk_mb);
     let has_sandbox = sandbox.is_some();
     if let Some(sandbox) = sandbox {
         shared.instances.set_sandbox(&id, sandbox);
@@ -300,13 +302,14 @@ async fn wait_until_ready(
 
 /// Waits until the container no longer runs, and describes how it exited.
 pub(super) async fn wait_for_exit(docker: &Docker, id: &InstanceId) -> String {
+    let end = docker.shared.instances.end(id).unwrap_or_default();
     loop {
         tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
         let Ok(inspected) = inspect(docker, id).await else {
             continue;
         };
         if let Err(NotRunning(why)) = check_running(&inspected) {
-            return why;
+            return end.out_of_disk().map_or(why, str::to_owned);
         }
     }
 }

@@ -53,7 +53,10 @@ async fn run_container(
     let outcome = match tokio::time::timeout_at(until, exchange_stdio).await {
         Ok(ended) => ended.and_then(|(exit_code, is_out_of_memory)| {
             let note = is_out_of_memory.then(|| out_of_memory(spec.function.limits().memory_mb));
-            run.finish(exit_code, note.as_deref())
+            run.finish(
+                exit_code,
+                note.as_deref().or_else(|| created.end.out_of_disk()),
+            )
         }),
         Err(_) => run.stop(until - began),
     };

@@ -36,7 +36,7 @@ pub(super) fn recover(native: &Native, container: Container, output: Output, lab
     let recovered = image
         .ok_or_else(|| start_error("its image is gone"))
         .and_then(|image| {
-            let instance = Instance::new(&container, labels, image, None)?;
+            let instance = Instance::new(native, &container, labels, image, None)?;
             instance.supervise(native, container, output)?;
             instance.register(native)
         });

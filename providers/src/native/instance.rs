@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::adopt::Labels;
 use super::background::blocking;
+use super::disk::DiskUse;
 use super::{Native, lock, start_error};
 use crate::callers::InstanceToken;
 use crate::containers::port;
@@ -36,6 +37,7 @@ pub(super) struct Instance {
     terminate: CancellationToken,
     removed: CancellationToken,
     address: Option<Ipv4Addr>,
+    disk: Arc<DiskUse>,
     /// Holding it keeps its layers on the disk.
     image: Arc<Image>,
     /// The same for the directories of its zip package.
@@ -50,6 +52,7 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Instance {
     pub(super) fn new(
+        native: &Native,
         container: &Container,
         labels: Labels,
         image: Arc<Image>,
@@ -65,6 +68,7 @@ impl Instance {
             terminate: CancellationToken::new(),
             removed: CancellationToken::new(),
             address: container.address(),
+            disk: DiskUse::track(native, container, None),
             image,
             _package: package,
             writer: Mutex::default(),
@@ -72,7 +76,7 @@ impl Instance {
         }))
     }
 
-    /// Sends its output to the logs of its function, and keeps its token valid until it exits.
+    /// Sends its output to the logs of its function, applies its limit on files, and keeps its token valid until it exits.
     pub(super) fn attach(
         &self,
         native: &Native,
@@ -84,6 +88,9 @@ impl Instance {
             token.set_running(&self.running);
         }
         *lock(&self.token) = token;
+        if let Some(limit_mb) = function.limits().disk_mb {
+            self.disk.limit_mb.get_or_init(|| limit_mb);
+        }
     }
 
     /// Lists it from now on, and reports its exit as a loss.
@@ -188,6 +195,7 @@ impl Instance {
             exit = wait(container) => return exit,
             () = grace_is_over => {}
             () = self.kill.cancelled() => {}
+            () = self.disk.exceeded.cancelled() => {}
             () = native.0.setup.stop.cancelled() => {}
         }
         container.kill();
@@ -202,8 +210,9 @@ impl Instance {
         });
         let (is_requested, was_idle) = (self.terminate.is_cancelled(), self.running.is_idle());
         let mut instances = native.instances();
-        match &log {
-            Some(log) if exit.is_out_of_memory => {
+        match (&log, self.disk.why.get()) {
+            (_, Some(why)) => self.end.record_out_of_disk(why),
+            (Some(log), None) if exit.is_out_of_memory => {
                 let why = format!(
                     "the instance was killed, {}",
                     out_of_memory(log.memory_mb())

@@ -40,7 +40,7 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
         is_adoptable: api.is_none(),
         token: token.as_ref().map(InstanceToken::to_stored),
     };
-    let instance = Instance::new(&started.container, labels, image, package)?;
+    let instance = Instance::new(native, &started.container, labels, image, package)?;
     instance.attach(native, function, token);
     if instance.labels.is_adoptable {
         started

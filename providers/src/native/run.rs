@@ -8,6 +8,7 @@ use tokio::net::unix::pipe::Sender;
 use tokio::time::Instant;
 
 use super::background::DropInBackground;
+use super::disk::DiskUse;
 use super::{Native, instance, program, start_error};
 use crate::containers::micros;
 use crate::contract::exit::out_of_memory;
@@ -25,6 +26,7 @@ pub(super) async fn run(
     // Holds the image and the token until the run ends.
     let program = program::start(native, spec, phases).await?;
     let container = DropInBackground::new(program.started.container, &setup.tasks);
+    let disk = DiskUse::track(native, &container, limits.disk_mb);
     let (stdout, stderr) = instance::open_output(program.started.output)?;
     let mut stdin = Sender::from_owned_fd_unchecked(program.started.stdin).map_err(start_error)?;
 
@@ -46,11 +48,23 @@ pub(super) async fn run(
         tokio::try_join!(write, run.read(stdout, stderr))?;
         Ok(instance::wait(&container).await)
     };
+    let kill_when_exceeded = async {
+        disk.exceeded.cancelled().await;
+        container.kill();
+        std::future::pending().await
+    };
+    let exchange = async {
+        tokio::select! {
+            exited = exchange => exited,
+            never = kill_when_exceeded => never,
+        }
+    };
     let outcome = match tokio::time::timeout_at(until, exchange).await {
         Ok(exited) => exited.and_then(|exit| {
             let note = exit
                 .is_out_of_memory
                 .then(|| out_of_memory(limits.memory_mb));
+            let note = note.or_else(|| disk.why.get().cloned());
             run.finish(exit.code.into(), note.as_deref())
         }),
         Err(_) => run.stop(until - began),

@@ -36,7 +36,7 @@ export function SettingsTab({ space, id, path, record, etag, reload }) {
   const actions = html`
     <${DialogButton} label="Edit" title="Edit ${id}" submit="Save" tone="primary" onSubmit=${save}>
       <${Field} label="Record (JSON)" name="text" rows="18" defaultValue=${formatJson(record)} required
-        hint="Common fields: provider.env, limits.memoryMb, limits.timeoutMs, limits.concurrency, scaling.min, scaling.max." />
+        hint="Common fields: provider.env, limits.memoryMb, limits.diskMb, limits.timeoutMs, limits.concurrency, scaling.min, scaling.max." />
       <label><input type="checkbox" name="keep" defaultChecked /> Keep the previous settings as a version</label>
     <//>
     <${DeleteButton} name=${id} target=${path} onDone=${() => location.assign(pageUrl(space, ['functions']))}>

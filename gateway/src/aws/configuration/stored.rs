@@ -1,9 +1,10 @@
 //! The members of a configuration that concern other services of AWS. They are checked, stored in the metadata and returned, so
-//! that deploy tools find what they sent. Only the format and level of `LoggingConfig` have an effect.
+//! that deploy tools find what they sent. Only `EphemeralStorage`, and the format and level of `LoggingConfig`, have an effect.
 
 use std::collections::BTreeMap;
 
 use protocol::Function;
+use protocol::function::Provider;
 use serde_json::{Map, Value, json};
 
 use super::set_metadata;
@@ -25,7 +26,7 @@ const OBJECTS: [(&str, &[(&str, Shape)]); 6] = [
         "TracingConfig",
         &[("Mode", Shape::Choice(&["Active", "PassThrough"]))],
     ),
-    ("EphemeralStorage", &[("Size", Shape::Number(512, 32_768))]),
+    (STORAGE, &[("Size", Shape::Number(512, 32_768))]),
     (
         "SnapStart",
         &[("ApplyOn", Shape::Choice(&["PublishedVersions", "None"]))],
@@ -53,6 +54,7 @@ const OBJECTS: [(&str, &[(&str, Shape)]); 6] = [
     ),
 ];
 const LOGGING: &str = "LoggingConfig";
+const STORAGE: &str = "EphemeralStorage";
 const KMS_KEY: &str = "KMSKeyArn";
 
 /// The members that a client sent. Each replaces the stored one; an empty one removes it.
@@ -85,7 +87,13 @@ impl StoredMembers {
 
     pub(super) fn apply(&self, function: &mut Function) {
         for (member, value) in &self.0 {
-            let text = if is_empty(value) {
+            let is_limit =
+                *member == STORAGE && matches!(function.provider, Provider::Container(_));
+            if is_limit {
+                let size = value["Size"].as_u64().and_then(|size| size.try_into().ok());
+                function.limits.get_or_insert_default().disk_mb = size;
+            }
+            let text = if is_limit || is_empty(value) {
                 String::new()
             } else {
                 value.to_string()
@@ -120,7 +128,7 @@ impl Shape {
 pub(super) fn fields(function: &Function) -> Vec<(&'static str, Value)> {
     let mut fields = BTreeMap::from([
         ("TracingConfig", json!({"Mode": "PassThrough"})),
-        ("EphemeralStorage", json!({"Size": 512})),
+        (STORAGE, json!({"Size": 512})),
         (
             "SnapStart",
             json!({"ApplyOn": "None", "OptimizationStatus": "Off"}),
@@ -142,6 +150,9 @@ pub(super) fn fields(function: &Function) -> Vec<(&'static str, Value)> {
             (Value::Object(defaults), Value::Object(stored)) => defaults.extend(stored),
             (field, stored) => *field = stored,
         }
+    }
+    if let Some(disk_mb) = function.limits().disk_mb {
+        fields.insert(STORAGE, json!({"Size": disk_mb}));
     }
     fields.into_iter().collect()
 }
@@ -186,4 +197,26 @@ fn read(function: &Function, member: &str) -> Option<Value> {
 
 fn metadata_name(member: &str) -> String {
     format!("{}{member}", super::AWS_PREFIX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ephemeral_storage_limits_disk_once_it_is_sent() {
+        let record = json!({
+            "space": "default", "functionId": "f", "type": "container", "provider": {"image": "i"},
+            "metadata": {"aws:EphemeralStorage": r#"{"Size":1024}"#},
+        });
+        let mut function: Function = serde_json::from_value(record).unwrap();
+        let sizes = |function: &Function| {
+            let shown = BTreeMap::from_iter(fields(function))[STORAGE]["Size"].as_u64();
+            (shown, function.limits().disk_mb)
+        };
+        StoredMembers::default().apply(&mut function);
+        assert_eq!(sizes(&function), (Some(1024), None));
+        StoredMembers(vec![(STORAGE, json!({"Size": 2048}))]).apply(&mut function);
+        assert_eq!(sizes(&function), (Some(2048), Some(2048)));
+    }
 }

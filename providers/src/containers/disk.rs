@@ -1,0 +1,261 @@
+//! Stops containers that write more than `limits.diskMb`, and those that wrote most when the disk is short of its reserve.
+
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytesize::ByteSize;
+use futures_util::future::join_all;
+use nix::sys::statvfs::statvfs;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::contract::exit::out_of_disk;
+
+/// A container that may write files.
+#[async_trait]
+pub(crate) trait DiskUser: Send + Sync {
+    /// Its id, for the node's log.
+    fn id(&self) -> &str;
+
+    /// Its `limits.diskMb`.
+    fn limit_mb(&self) -> Option<u32>;
+
+    /// Measures its files; `None` if that fails.
+    async fn written_bytes(&self) -> Option<u64>;
+
+    /// Kills it, with this cause for its calls and its function's log.
+    async fn kill(&self, why: &str);
+
+    /// Whether its files are gone.
+    async fn is_removed(&self) -> bool;
+}
+
+/// The disk of the containers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Disk {
+    size_bytes: u64,
+    free_bytes: u64,
+}
+
+/// How often the free space is read, which is one system call.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The least time between two measurements of the containers, and the time while the free space does not change.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+const QUIET_INTERVAL: Duration = Duration::from_secs(10);
+const CHANGE_BYTES_MIN: u64 = 1 << 20;
+/// The pause after a measurement is this multiple of its duration, or the second one while the disk is short, up to a maximum.
+const PAUSE_FACTOR: u32 = 20;
+const SHORT_PAUSE_FACTOR: u32 = 2;
+const PAUSE_MAX: Duration = Duration::from_secs(20);
+/// How long to wait for the space of killed containers before others are killed too.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The default reserve is this part of the disk, up to a maximum.
+const RESERVE_PART: u64 = 10;
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
+/// A container that wrote less is not why the disk is short.
+const CULPRIT_BYTES_MIN: u64 = 4 << 20;
+/// A free inode counts as this much space, the usual ratio of ext4.
+const INODE_BYTES: u64 = 16 << 10;
+
+impl Disk {
+    /// The disk that has this directory.
+    #[allow(
+        clippy::useless_conversion,
+        reason = "the types differ between systems"
+    )]
+    pub(crate) fn of(dir: &Path) -> Option<Self> {
+        let disk = statvfs(dir).ok()?;
+        let block_bytes = u64::from(disk.fragment_size());
+        let by_inodes = match disk.files() {
+            // The file system creates inodes as it needs them.
+            0 => u64::MAX,
+            _ => u64::from(disk.files_available()).saturating_mul(INODE_BYTES),
+        };
+        Some(Self {
+            size_bytes: u64::from(disk.blocks()).saturating_mul(block_bytes),
+            free_bytes: by_inodes
+                .min(u64::from(disk.blocks_available()).saturating_mul(block_bytes)),
+        })
+    }
+
+    fn reserve_bytes(self, setting: Option<ByteSize>) -> u64 {
+        let default = (self.size_bytes / RESERVE_PART).min(RESERVE_BYTES_MAX);
+        setting.map_or(default, |size| size.as_u64())
+    }
+}
+
+/// Enforces the limits and the reserve for ever. `disk` gives `None` if the node cannot see the disk; then only the limits hold.
+pub(crate) async fn enforce<C: DiskUser>(
+    reserve: Option<ByteSize>,
+    disk: impl Fn() -> Option<Disk>,
+    containers: impl Fn() -> Vec<C>,
+) {
+    let (mut measured_at, mut free_before) = (Instant::now(), None);
+    let mut last_durations = [Duration::ZERO; 2];
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let current = disk();
+        let is_short = current.is_some_and(|disk| disk.free_bytes < disk.reserve_bytes(reserve));
+        let free = current.map(|disk| disk.free_bytes);
+        let is_quiet = (free.zip(free_before))
+            .is_some_and(|(free, before): (u64, u64)| free.abs_diff(before) < CHANGE_BYTES_MIN);
+        // One slow measurement, as of an engine that starts containers, does not delay the next.
+        let duration = last_durations[0].min(last_durations[1]);
+        let pause = match (is_quiet, is_short) {
+            (true, _) => QUIET_INTERVAL.max(duration * PAUSE_FACTOR),
+            (false, false) => MEASURE_INTERVAL.max(duration * PAUSE_FACTOR),
+            (false, true) => duration * SHORT_PAUSE_FACTOR,
+        };
+        if measured_at.elapsed() < pause.min(PAUSE_MAX) {
+            continue;
+        }
+        let began = Instant::now();
+        let mut measured = Vec::new();
+        for container in containers() {
+            if (is_short || container.limit_mb().is_some())
+                && let Some(bytes) = container.written_bytes().await
+            {
+                measured.push((container, bytes));
+            }
+        }
+        (measured_at, free_before) = (Instant::now(), free);
+        last_durations = [last_durations[1], began.elapsed()];
+        let short = disk().filter(|_| is_short);
+        let room = short.map(|disk| (disk.free_bytes, disk.reserve_bytes(reserve)));
+        let culprits = culprits(measured, room);
+        // The next instance may fill the disk to the same level.
+        free_before = free_before.filter(|_| culprits.is_empty());
+        join_all(culprits.into_iter().map(stop)).await;
+    }
+}
+
+/// The containers to stop, each with the cause. `room` is the free space and the reserve of a disk that is short. If something else
+/// has filled it, the containers together keep as much as is free.
+fn culprits<C: DiskUser>(
+    mut measured: Vec<(C, u64)>,
+    room: Option<(u64, u64)>,
+) -> Vec<(C, String)> {
+    // The node's own files in a container take less than the MiB that is rounded off.
+    let exceeded = |container: &C, bytes: u64| {
+        (container.limit_mb()).filter(|limit_mb| bytes >> 20 > u64::from(*limit_mb))
+    };
+    measured.sort_by_key(|(it, bytes)| std::cmp::Reverse((exceeded(it, *bytes).is_some(), *bytes)));
+    let (mut free, reserve) = room.unwrap_or_default();
+    let mut written = (measured.iter()).fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
+    let mut culprits = Vec::new();
+    for (container, bytes) in measured {
+        let cause = match exceeded(&container, bytes) {
+            Some(limit_mb) => format!("over limits.diskMb of {limit_mb} MiB"),
+            None if free < reserve.min(written) && bytes >= CULPRIT_BYTES_MIN => format!(
+                "the node has less than {} MiB free (containers.disk_reserve), and this instance wrote most",
+                reserve >> 20
+            ),
+            None => break,
+        };
+        (free, written) = (free.saturating_add(bytes), written.saturating_sub(bytes));
+        culprits.push((container, out_of_disk(&cause)));
+    }
+    culprits
+}
+
+async fn stop<C: DiskUser>((container, why): (C, String)) {
+    tracing::warn!(
+        instance = container.id(),
+        why,
+        "instance stopped for its disk use"
+    );
+    let removal = async {
+        container.kill(&why).await;
+        while !container.is_removed().await {
+            sleep(CHECK_INTERVAL).await;
+        }
+    };
+    // One that remains is measured and killed again.
+    let _ = timeout(REMOVE_TIMEOUT, removal).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use super::*;
+
+    /// A container with its limit, its MiB, and why it was killed.
+    #[derive(Clone, Default)]
+    struct Fake(Option<u32>, u64, Arc<Mutex<Option<String>>>);
+
+    #[async_trait]
+    impl DiskUser for Fake {
+        fn id(&self) -> &str {
+            "fake"
+        }
+
+        fn limit_mb(&self) -> Option<u32> {
+            self.0
+        }
+
+        async fn written_bytes(&self) -> Option<u64> {
+            Some(self.1 << 20)
+        }
+
+        async fn kill(&self, why: &str) {
+            *self.2.lock().unwrap() = Some(why.to_owned());
+        }
+
+        async fn is_removed(&self) -> bool {
+            true
+        }
+    }
+
+    /// Runs on a disk of 1000 MiB, of which others use `other_mb`. Expects a part of each container's cause, or `""` for none.
+    async fn check(other_mb: u64, cases: &[(Option<u32>, u64, &str)]) {
+        let all: Vec<_> = (cases.iter())
+            .map(|(limit, mb, _)| Fake(*limit, *mb, Arc::default()))
+            .collect();
+        let running = || -> Vec<Fake> {
+            let running = all.iter().filter(|it| it.2.lock().unwrap().is_none());
+            running.cloned().collect()
+        };
+        let disk = || {
+            let used_mb = other_mb + running().iter().map(|it| it.1).sum::<u64>();
+            Some(Disk {
+                size_bytes: 1000 << 20,
+                free_bytes: (1000 - used_mb) << 20,
+            })
+        };
+        let enforced = timeout(PAUSE_MAX, enforce(None, disk, running)).await;
+        assert!(enforced.is_err());
+        for (container, (.., expected)) in all.iter().zip(cases) {
+            let why = container.2.lock().unwrap().clone().unwrap_or_default();
+            assert!(
+                why.contains(expected) && why.is_empty() == expected.is_empty(),
+                "{cases:?}: {why}"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_containers_over_their_limit_or_the_reserve_are_stopped() {
+        let (over, most) = ("over limits.diskMb of 10 MiB", "less than 100 MiB free");
+        check(
+            0,
+            &[(Some(10), 11, over), (Some(10), 10, ""), (None, 800, "")],
+        )
+        .await;
+        check(0, &[(None, 300, ""), (Some(700), 650, most)]).await;
+        check(0, &[(None, 800, ""), (Some(10), 150, over)]).await;
+        check(
+            860,
+            &[
+                (None, 40, most),
+                (None, 35, most),
+                (None, 30, ""),
+                (None, 25, ""),
+            ],
+        )
+        .await;
+        // Something else has filled the disk.
+        check(950, &[(None, 20, "")]).await;
+        check(997, &[(None, 3, "")]).await;
+    }
+}

@@ -1,0 +1,96 @@
+//! Measures and stops native containers for the limits on disk space.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use async_trait::async_trait;
+use container::disk_usage::{deleted_bytes, tree_bytes};
+use container::{Cgroup, Container};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::background::blocking;
+use super::{Native, lock};
+use crate::containers::disk::{self, Disk, DiskUser};
+
+/// The containers whose program runs.
+#[derive(Debug, Default)]
+pub(super) struct DiskUsers(Mutex<Vec<Weak<DiskUse>>>);
+
+/// The files of one container. They are measured until this is dropped.
+#[derive(Debug)]
+pub(super) struct DiskUse {
+    id: String,
+    dir: PathBuf,
+    cgroup: Cgroup,
+    tasks: TaskTracker,
+    pub(super) limit_mb: OnceLock<u32>,
+    /// Set before `exceeded` is cancelled.
+    pub(super) why: OnceLock<String>,
+    /// Cancelled when the owner of the container must kill it.
+    pub(super) exceeded: CancellationToken,
+}
+
+impl DiskUse {
+    pub(super) fn track(
+        native: &Native,
+        container: &Container,
+        limit_mb: Option<u32>,
+    ) -> Arc<Self> {
+        let tracked = Arc::new(Self {
+            id: container.id().to_owned(),
+            dir: container.dir().to_owned(),
+            cgroup: container.cgroup().clone(),
+            tasks: native.0.setup.tasks.clone(),
+            limit_mb: limit_mb.map(OnceLock::from).unwrap_or_default(),
+            why: OnceLock::new(),
+            exceeded: CancellationToken::new(),
+        });
+        let mut users = lock(&native.0.disk_users.0);
+        users.retain(|user| user.strong_count() > 0);
+        users.push(Arc::downgrade(&tracked));
+        tracked
+    }
+}
+
+/// Enforces the limits until the node stops.
+pub(super) async fn enforce(native: Native) {
+    let shared = &native.0;
+    let enforcing = disk::enforce(
+        shared.setup.containers.disk_reserve,
+        || Disk::of(shared.runtime.dir()),
+        || {
+            lock(&shared.disk_users.0)
+                .iter()
+                .filter_map(Weak::upgrade)
+                .collect()
+        },
+    );
+    shared.setup.stop.run_until_cancelled(enforcing).await;
+}
+
+#[async_trait]
+impl DiskUser for Arc<DiskUse> {
+    fn id(&self) -> &str {
+        &self.id
+    }
+
+    fn limit_mb(&self) -> Option<u32> {
+        self.limit_mb.get().copied()
+    }
+
+    async fn written_bytes(&self) -> Option<u64> {
+        let (dir, cgroup) = (self.dir.clone(), self.cgroup.clone());
+        let measure = move || tree_bytes(&dir).saturating_add(deleted_bytes(&cgroup));
+        Some(blocking(&self.tasks, measure).await)
+    }
+
+    async fn kill(&self, why: &str) {
+        self.why.get_or_init(|| why.to_owned());
+        self.exceeded.cancel();
+    }
+
+    async fn is_removed(&self) -> bool {
+        !self.dir.exists()
+    }
+}

@@ -1,7 +1,9 @@
 //! The node's memory and instance limits, from which each start and run reserves a share.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use protocol::InstanceKey;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -16,6 +18,8 @@ struct Shared {
     memory_max_mb: u64,
     instances_max: u32,
     used: Mutex<Used>,
+    /// The MiB of pools for which instances of other spaces give way. Other pools leave this room free. Locked before `used`.
+    claims: Mutex<HashMap<InstanceKey, u32>>,
     freed: Notify,
 }
 
@@ -45,17 +49,52 @@ impl Budget {
                 memory_max_mb,
                 instances_max,
                 used: Mutex::default(),
+                claims: Mutex::default(),
                 freed: Notify::new(),
             }),
         }
     }
 
-    /// Reserves a share for one instance; `None` when there is no room.
-    pub fn reserve(&self, memory_mb: u32) -> Option<Reservation> {
+    /// Reserves a share for one instance of a pool, which ends the pool's claim; `None` when there is no room for it.
+    pub(crate) fn reserve_for(&self, key: InstanceKey, memory_mb: u32) -> Option<Reservation> {
+        let mut claims = self.shared.claims();
+        let reservation = self.reserve_beside(claimed_against(&claims, key), memory_mb)?;
+        claims.remove(&key);
+        Some(reservation)
+    }
+
+    /// Keeps room for one instance of a pool, as soon as it is free.
+    pub(crate) fn claim(&self, key: InstanceKey, memory_mb: u32) {
+        if self.shared.claims().insert(key, memory_mb).is_none() {
+            // The pool may now take room that other claims kept from it.
+            self.shared.freed.notify_waiters();
+        }
+    }
+
+    /// Ends the claims of all other pools than these.
+    pub(crate) fn retain_claims(&self, is_kept: impl Fn(&InstanceKey) -> bool) {
+        let mut claims = self.shared.claims();
+        let before = claims.len();
+        claims.retain(|key, _| is_kept(key));
+        if claims.len() < before {
+            self.shared.freed.notify_waiters();
+        }
+    }
+
+    /// What is reserved, and what a pool must leave free for others.
+    pub(crate) fn unavailable_to(&self, key: InstanceKey) -> Used {
+        let (claimed, used) = (claimed_against(&self.shared.claims(), key), self.used());
+        Used {
+            memory_mb: used.memory_mb + claimed.memory_mb,
+            instances: used.instances + claimed.instances,
+        }
+    }
+
+    fn reserve_beside(&self, claimed: Used, memory_mb: u32) -> Option<Reservation> {
         let memory_mb = u64::from(memory_mb);
         let mut used = self.shared.used();
-        let fits = used.memory_mb + memory_mb <= self.shared.memory_max_mb
-            && used.instances < self.shared.instances_max;
+        let fits = used.memory_mb + claimed.memory_mb + memory_mb <= self.shared.memory_max_mb
+            && used.instances + claimed.instances < self.shared.instances_max;
         fits.then(|| {
             used.memory_mb += memory_mb;
             used.instances += 1;
@@ -79,9 +118,9 @@ impl Budget {
         }
     }
 
-    /// Whether one more instance of this size has room now.
-    pub fn has_room(&self, memory_mb: u32) -> bool {
-        let used = self.used();
+    /// Whether one more instance of a pool has room now.
+    pub(crate) fn has_room(&self, key: InstanceKey, memory_mb: u32) -> bool {
+        let used = self.unavailable_to(key);
         used.memory_mb + u64::from(memory_mb) <= self.shared.memory_max_mb
             && used.instances < self.shared.instances_max
     }
@@ -112,7 +151,22 @@ impl Budget {
     }
 }
 
+/// The room that a pool must leave free: none if it has a claim itself.
+fn claimed_against(claims: &HashMap<InstanceKey, u32>, key: InstanceKey) -> Used {
+    if claims.contains_key(&key) {
+        return Used::default();
+    }
+    Used {
+        memory_mb: claims.values().copied().map(u64::from).sum(),
+        instances: u32::try_from(claims.len()).unwrap_or(u32::MAX),
+    }
+}
+
 impl Shared {
+    fn claims(&self) -> MutexGuard<'_, HashMap<InstanceKey, u32>> {
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn used(&self) -> MutexGuard<'_, Used> {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -172,11 +226,14 @@ mod tests {
 
     #[test]
     fn memory_and_instance_limits_hold_and_reservations_are_released() {
-        let budget = Budget::new(100, 2);
-        let first = budget.reserve(60).unwrap();
-        assert!(budget.reserve(60).is_none(), "memory is the limit");
-        let second = budget.reserve(10).unwrap();
-        assert!(budget.reserve(10).is_none(), "instances are the limit");
+        let (budget, key) = (Budget::new(100, 2), InstanceKey::hash([b"f".as_slice()]));
+        let first = budget.reserve_for(key, 60).unwrap();
+        assert!(budget.reserve_for(key, 60).is_none(), "memory is the limit");
+        let second = budget.reserve_for(key, 10).unwrap();
+        assert!(
+            budget.reserve_for(key, 10).is_none(),
+            "instances are the limit"
+        );
         drop(first);
         assert_eq!(
             budget.used(),
@@ -186,6 +243,6 @@ mod tests {
             }
         );
         drop(second);
-        assert!(budget.has_room(100));
+        assert!(budget.has_room(key, 100));
     }
 }

@@ -306,6 +306,13 @@ impl Pool {
         }
     }
 
+    /// Drains an instance: it takes no more work, and stops when its calls have ended.
+    pub(crate) fn drain(&self, id: &InstanceId, reason: &'static str) {
+        if let Some(instance) = self.lock().instances.iter_mut().find(|it| it.id == *id) {
+            instance.drain(reason);
+        }
+    }
+
     /// Removes an instance, even a busy one, and returns its share of the budget.
     pub(crate) fn remove(&self, id: &InstanceId) -> Option<Reservation> {
         let mut slots = self.lock();

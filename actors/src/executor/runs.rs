@@ -108,13 +108,13 @@ impl Runs {
     async fn granted(&self) -> (Option<OwnedSemaphorePermit>, Reservation) {
         // The semaphore is never closed, so there is always a permit.
         let permit = Arc::clone(&self.permits).acquire_owned().await.ok();
-        if let Some(reservation) = self.budget.reserve(self.memory_mb) {
+        if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
             return (permit, reservation);
         }
         let _without_budget = Waiting::count(&self.without_budget);
         loop {
             let freed = self.budget.freed();
-            if let Some(reservation) = self.budget.reserve(self.memory_mb) {
+            if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
                 return (permit, reservation);
             }
             // The executor stops idle instances of other functions to make room.
@@ -144,7 +144,8 @@ impl Runs {
     }
 
     pub(crate) fn needs_room(&self) -> bool {
-        self.without_budget.load(Ordering::Acquire) > 0 && !self.budget.has_room(self.memory_mb)
+        self.without_budget.load(Ordering::Acquire) > 0
+            && !self.budget.has_room(self.key, self.memory_mb)
     }
 
     /// Applies a changed `max`.

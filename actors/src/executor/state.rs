@@ -24,6 +24,7 @@ mod evict;
 mod freeze;
 mod known;
 mod scale;
+mod share;
 
 use demand::{MemoryUse, PoolDemand};
 pub(super) use freeze::FreezerTask;
@@ -91,7 +92,10 @@ pub(super) struct State {
     /// Kinds whose first listing is under way. None of their instances start before it ends, as some may be adopted.
     first_listing: HashSet<Kind>,
     listed: HashSet<Kind>,
-    starting: usize,
+    /// The starts under way, each with its space.
+    starting: Vec<(InstanceKey, Space)>,
+    /// Pools that lacked room since the last sweep began. The claims of others end with that sweep.
+    short_of_room: HashSet<InstanceKey>,
     is_draining: bool,
     memory_use: MemoryUse,
 }
@@ -140,7 +144,8 @@ impl State {
             adopting: HashMap::new(),
             first_listing: HashSet::new(),
             listed: HashSet::new(),
-            starting: 0,
+            starting: Vec::new(),
+            short_of_room: HashSet::new(),
             is_draining: false,
             memory_use: MemoryUse::new(),
         }
@@ -289,7 +294,9 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        self.starting = self.starting.saturating_sub(1);
+        if let Some(index) = self.starting.iter().position(|(it, _)| *it == key) {
+            self.starting.swap_remove(index);
+        }
         let mut actions = Vec::new();
         match self.entries.get_mut(&key) {
             Some(entry) => {
@@ -372,6 +379,7 @@ impl State {
         let mut actions = Vec::new();
         let memory_share = self.dependencies.settings.memory_share;
         self.memory_use.begin_sweep(now, memory_share);
+        self.short_of_room.clear();
         for key in keys {
             if let Some(PoolKind::Pool(pool)) = self.entries.get(&key).map(|entry| &entry.pool) {
                 pool.grant_waiters();
@@ -381,6 +389,8 @@ impl State {
             actions.extend(self.stop_drained(key, now));
             actions.extend(self.scale(key, now, placement));
         }
+        let budget = &self.dependencies.budget;
+        budget.retain_claims(|key| self.short_of_room.contains(key));
         actions.extend(self.drop_closed_pools());
         actions
     }
@@ -587,7 +597,7 @@ impl State {
             .filter_map(|entry| entry.pool.pool())
             .map(|pool| pool.instance_ids().len())
             .sum();
-        up + self.starting + self.adopting.len() + self.stopping.len()
+        up + self.starting.len() + self.adopting.len() + self.stopping.len()
     }
 
     fn open(&mut self, registered: &Registered) -> PoolKind {

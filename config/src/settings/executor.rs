@@ -16,7 +16,7 @@ section! {
         pub memory_max: Option<ByteSize> = None,
         /// Maximum number of instances on this node.
         pub instances_max: usize = 500,
-        /// Maximum number of instances that start concurrently. The container engine slows down with more than a few.
+        /// Maximum number of instances that start concurrently. The container engine slows down with more than a few. A space that has no start under way may begin one beyond it, up to twice this number in all.
         pub starts_max: usize = 4,
         /// Maximum invocations that wait for a free slot, per function. Further ones get 429.
         pub waiters_max: usize = 256,

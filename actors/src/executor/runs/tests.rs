@@ -34,7 +34,7 @@ async fn waiters_of_closed_function_get_closed_error() {
 #[tokio::test(start_paused = true)]
 async fn run_with_permit_but_no_memory_requests_room() {
     let budget = Budget::new(100, 10);
-    let reservation = budget.reserve(100).unwrap();
+    let reservation = budget.adopt(100);
     let runs = runs(1, &budget);
     let mut waiting = pin!(runs.permit(far()));
     assert!(is_pending(waiting.as_mut()));

@@ -1,4 +1,5 @@
-//! Makes room for an instance: frozen instances give memory back, then the least valuable idle ones stop.
+//! Makes room for an instance: frozen instances give memory back, then the least valuable idle ones stop, then those of
+//! spaces that have more than their share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use protocol::InstanceKey;
 use tokio::time::Instant;
 
+use super::share::Room;
 use super::{Action, FreezerTask, State};
 use crate::executor::launchers::Kind;
 use crate::executor::pool::{FreezeState, InstanceStatus, Pool};
@@ -28,17 +30,11 @@ struct Candidate {
     value: f64,
 }
 
-/// What the budget lacks.
-#[derive(Clone, Copy)]
-struct Shortage {
-    memory_mb: u64,
-    instances: usize,
-}
-
 impl State {
     /// Makes room for a pool to thaw an instance that gave its memory back or, without one, to start an instance.
     pub(super) fn make_room(&mut self, for_key: InstanceKey, now: Instant) -> Vec<Action> {
         self.blocked.insert(for_key);
+        self.short_of_room.insert(for_key);
         let is_stopping = |since: &Instant| now.duration_since(*since) < STOP_TIMEOUT;
         if self.stopping.values().any(is_stopping) {
             return Vec::new();
@@ -46,7 +42,10 @@ impl State {
         let Some(shortage) = self.shortage(for_key) else {
             return Vec::new();
         };
-        let candidates = self.candidates(for_key);
+        let mut candidates = self.candidates(for_key);
+        if let Some(space) = self.space_over_share_without_calls(for_key) {
+            candidates.retain(|it| self.entries[&it.key].registered.function.space == *space);
+        }
         let in_state =
             |state| (candidates.iter()).find(move |candidate| candidate.instance.freeze == state);
         if in_state(FreezeState::Reclaiming).is_some() {
@@ -60,6 +59,14 @@ impl State {
             let (kind, task) = (frozen.kind, FreezerTask::Reclaim(transition));
             return vec![Action::Freezer { kind, task }];
         }
+        let idle = candidates
+            .iter()
+            .map(|it| Room::of_instance(it.instance.memory_mb));
+        let lacking = idle.fold(shortage, Room::minus);
+        if lacking != Room::default() {
+            let idle = candidates.iter().map(|it| &it.instance.id).collect();
+            return self.take_share(for_key, lacking, &idle, now);
+        }
         let mut actions = Vec::new();
         for victim in victims(candidates, shortage) {
             victim.pool.drain_if_idle(&victim.instance.id, EVICTED);
@@ -69,7 +76,7 @@ impl State {
     }
 
     /// What a pool lacks for one more running instance; `None` if it has so much that it may take nothing from others.
-    fn shortage(&self, key: InstanceKey) -> Option<Shortage> {
+    fn shortage(&self, key: InstanceKey) -> Option<Room> {
         let (entry, budget) = (self.entries.get(&key)?, &self.dependencies.budget);
         let memory_mb = u64::from(entry.registered.function.limits().memory_mb);
         let mut reclaimed = entry
@@ -86,12 +93,12 @@ impl State {
             return None;
         }
         let held_mb = reclaimed.iter().map(|instance| instance.memory_mb).max();
-        let used = budget.used();
+        let used = budget.unavailable_to(key);
         let instances = used.instances + u32::from(held_mb.is_none());
-        Some(Shortage {
+        Some(Room {
             memory_mb: (used.memory_mb + memory_mb - held_mb.unwrap_or(0))
                 .saturating_sub(budget.memory_max_mb()),
-            instances: instances.saturating_sub(budget.instances_max()) as usize,
+            instances: instances.saturating_sub(budget.instances_max()).into(),
         })
     }
 
@@ -143,16 +150,15 @@ impl State {
     }
 }
 
-/// The candidates to stop: beginning with the last, each is spared if the remaining ones cover the shortage. None if all are too few.
-fn victims(mut candidates: Vec<Candidate>, shortage: Shortage) -> Vec<Candidate> {
-    let covers = |memory_mb, count| memory_mb >= shortage.memory_mb && count >= shortage.instances;
+/// The candidates to stop: beginning with the last, each is spared if the remaining ones cover the shortage.
+fn victims(mut candidates: Vec<Candidate>, shortage: Room) -> Vec<Candidate> {
+    let covers = |memory_mb, count: usize| {
+        memory_mb >= shortage.memory_mb && count as u64 >= shortage.instances
+    };
     let mut total_mb: u64 = candidates
         .iter()
         .map(|candidate| candidate.instance.memory_mb)
         .sum();
-    if !covers(total_mb, candidates.len()) {
-        return Vec::new();
-    }
     for index in (0..candidates.len()).rev() {
         let without_mb = total_mb - candidates[index].instance.memory_mb;
         if covers(without_mb, candidates.len() - 1) {

@@ -10,6 +10,7 @@ use protocol::{Component, Effect, ErrorCode, Failure, InstanceKey};
 use tokio::time::Instant;
 
 use super::demand::PoolDemand;
+use super::share::may_start;
 use super::{Action, InstancePlacement, PoolEntry, State, name_of};
 use crate::executor::PoolKind;
 use crate::executor::history::Step;
@@ -190,11 +191,12 @@ impl State {
                 entry.refuse_waiters(&pool, now);
                 break;
             }
-            if self.starting >= self.dependencies.settings.starts_max {
+            let space = &entry.registered.function.space;
+            if !may_start(&self.starting, space, self.dependencies.settings.starts_max) {
                 self.blocked.insert(key);
                 break;
             }
-            let Some(reservation) = self.dependencies.budget.reserve(memory_mb) else {
+            let Some(reservation) = self.dependencies.budget.reserve_for(key, memory_mb) else {
                 actions.extend(self.make_room(key, now));
                 break;
             };
@@ -202,7 +204,7 @@ impl State {
             entry.starting += 1;
             entry.starts_ahead = false;
             entry.demand.ahead = entry.demand.ahead.saturating_sub(1);
-            self.starting += 1;
+            self.starting.push((key, space.clone()));
             let registered = Arc::clone(&entry.registered);
             actions.push(Action::Start {
                 key,

@@ -13,6 +13,7 @@ mod demand;
 mod eviction;
 mod order;
 mod replacement;
+mod share;
 
 struct FakePlacement {
     instances: u32,
@@ -55,7 +56,11 @@ impl StateFixture {
     }
 
     fn with_budget(records: &[&Arc<Registered>], memory_mb: u64) -> Self {
-        let budget = Budget::new(memory_mb, 1000);
+        Self::with_limits(records, memory_mb, 1000)
+    }
+
+    fn with_limits(records: &[&Arc<Registered>], memory_mb: u64, instances: u32) -> Self {
+        let budget = Budget::new(memory_mb, instances);
         let settings = ExecutorSettings {
             starts_max: 100,
             ..ExecutorSettings::default()

@@ -1,0 +1,121 @@
+//! How spaces share a node that is full.
+
+use super::*;
+
+fn in_space(space: &str, min: u32) -> Arc<Registered> {
+    registered("f", &json!({"space": space, "scaling": {"min": min}}))
+}
+
+impl StateFixture {
+    /// Completes these starts and stops, and all that follow from them. Returns how many instances stopped.
+    fn complete(&mut self, mut actions: Vec<Action>) -> usize {
+        let mut stops = 0;
+        while let Some(action) = actions.pop() {
+            match action {
+                Action::Start { .. } => actions.extend(self.started(action, Ok(()))),
+                Action::Stop {
+                    id, reservation, ..
+                } => {
+                    stops += 1;
+                    drop(reservation);
+                    self.state.on_stopped(&id);
+                    actions.extend(self.state.on_capacity_freed(self.now, &HOME));
+                }
+                _ => {}
+            }
+        }
+        stops
+    }
+
+    fn sweep_and_complete(&mut self) -> usize {
+        let actions = self.state.on_sweep(self.now, &HOME);
+        self.complete(actions)
+    }
+
+    fn open(&self, record: &Registered) -> u32 {
+        self.pool(record).status().open
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn min_of_one_space_gives_way_and_does_not_take_the_room_back() {
+    for (memory_mb, instances) in [(512, 1000), (100_000, 4)] {
+        // Each function has less than half of the node.
+        let hogs = ["a", "b", "c", "d", "e"]
+            .map(|id| registered(id, &json!({"space": "hog", "scaling": {"min": 1}})));
+        let other = registered(
+            "f",
+            &json!({"space": "other", "scaling": {"idleSeconds": 60}}),
+        );
+        let all: Vec<_> = hogs.iter().chain([&other]).collect();
+        let mut fixture = StateFixture::with_limits(&all, memory_mb, instances);
+        assert_eq!(fixture.sweep_and_complete(), 0);
+        assert_eq!(fixture.budget.used().instances, 4);
+        fixture.wait(&other, 1).await;
+        let stop = fixture.check_pool(&other, &HOME);
+        assert_eq!(fixture.complete(stop), 1);
+        let call = fixture.waits.pop().unwrap().await.unwrap();
+        call.unwrap().finish(true);
+        assert_eq!(fixture.sweep_and_complete(), 0);
+        assert_eq!(fixture.open(&other), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn spaces_that_want_everything_get_equal_shares() {
+    let records = ["one", "two", "three"].map(|space| in_space(space, 7));
+    let mut fixture = StateFixture::with_budget(&records.each_ref(), 7 * 128);
+    for _ in 0..7 {
+        fixture.sweep_and_complete();
+    }
+    let mut open = records.each_ref().map(|record| fixture.open(record));
+    open.sort_unstable();
+    assert_eq!(open, [2, 2, 3]);
+    assert_eq!(fixture.sweep_and_complete(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_instance_ends_its_call_and_its_room_is_kept_for_the_other_space() {
+    let (hog, other) = (in_space("hog", 0), in_space("other", 0));
+    let mut fixture = StateFixture::with_budget(&[&hog, &other], 3 * 128);
+    let mut calls = Vec::new();
+    for _ in 0..3 {
+        calls.push(fixture.start_instance(&hog).await);
+    }
+    fixture.wait(&other, 1).await;
+    for _ in 0..3 {
+        assert!(fixture.check_pool(&other, &HOME).is_empty());
+        assert_eq!(fixture.open(&hog), 2, "one instance drains");
+    }
+    calls.pop().unwrap().finish(true);
+    fixture.wait(&hog, 1).await;
+    assert_eq!(stopped(&fixture.check_pool(&hog, &HOME)), ["started-3"]);
+    assert_eq!(starts(&fixture.check_pool(&hog, &HOME)), 0);
+    assert_eq!(starts(&fixture.check_pool(&other, &HOME)), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn room_is_not_kept_for_a_call_that_gave_up() {
+    let (hog, other) = (in_space("hog", 2), in_space("other", 0));
+    let mut fixture = StateFixture::with_budget(&[&hog, &other], 2 * 128);
+    fixture.sweep_and_complete();
+    fixture.wait(&other, 1).await;
+    let stop = fixture.check_pool(&other, &HOME);
+    fixture.pool(&other).fail_waiters(&failure());
+    assert_eq!(fixture.complete(stop), 1);
+    assert_eq!(fixture.open(&hog), 1);
+    fixture.sweep_and_complete();
+    fixture.sweep_and_complete();
+    assert_eq!((fixture.open(&hog), fixture.open(&other)), (2, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn starts_that_hang_delay_only_their_own_space() {
+    let records = ["hog", "one", "two", "three"].map(|space| in_space(space, 0));
+    let mut fixture = StateFixture::new(&records.each_ref());
+    fixture.state.dependencies.settings.starts_max = 2;
+    for (record, expected) in records.iter().zip([2, 1, 1, 0]) {
+        fixture.wait(record, 5).await;
+        assert_eq!(starts(&fixture.check_pool(record, &HOME)), expected);
+    }
+}

@@ -23,6 +23,7 @@ use crate::auth;
 use crate::body::{self, AnswerBody};
 use crate::edge::Listener;
 use crate::error::{Error, Shape};
+use crate::shares::{Holder, SharePermit};
 use crate::surface::{Shared, Surface};
 use crate::{cors, headers};
 
@@ -155,11 +156,15 @@ pub(crate) async fn answer(
                 verified,
                 admitted,
                 in_flight,
+                share,
             } = accepted;
             let context = Context::new(id, verified, &shared.lambda, in_flight);
             request.extensions_mut().insert(context);
             trim_trailing_slash(request.uri_mut());
-            let mut response = surface.route(id, request).await;
+            let mut response = surface
+                .route(id, request)
+                .await
+                .map(|body| share.hold(body));
             if let Some(rate_limit_status) = &admitted.rate_limit_status {
                 headers::rate_limit(response.headers_mut(), rate_limit_status);
             }
@@ -197,6 +202,7 @@ struct AcceptedRequest {
     /// Counts the request for its caller's quotas until it is dropped.
     admitted: Admitted,
     in_flight: InFlight,
+    share: SharePermit,
 }
 
 /// A permit of `limits.in_flight_max`, given back when it is dropped.
@@ -261,6 +267,7 @@ async fn accept(
         .guard
         .verify_signature(unverified, &parts, &body)
         .await?;
+    let share = shared.enter_call(|| Holder::of(&verified.caller))?;
     let admitted = surface.count(&verified.caller).await?;
     let request = Request::from_parts(parts, axum::body::Body::from(body));
     Ok(Some(AcceptedRequest {
@@ -268,6 +275,7 @@ async fn accept(
         verified,
         admitted,
         in_flight,
+        share,
     }))
 }
 

@@ -22,6 +22,7 @@ use crate::inner::{Callers, Inner, InnerListener};
 use crate::invoke::Propagate;
 use crate::meters::{EventMeters, InvocationMeters};
 use crate::node::Node;
+use crate::shares::Shares;
 use crate::surface::{RenderMetrics, Shared, Surface};
 use crate::{admin, deletion, functions, headers};
 
@@ -248,6 +249,7 @@ impl Edge {
             guard: Guard::new(&settings.auth, access, page_addresses),
             in_flight: Semaphore::new(settings.limits.in_flight_max.min(Semaphore::MAX_PERMITS)),
             limits: EdgeLimits::new(settings.limits.clone()),
+            shares: Shares::new(&settings.limits),
             open_files: OpenFiles::new(files_max),
             trusted_proxies: settings.listen.trusted_networks().into(),
             webhook_origins: settings.listen.webhook_origins.clone(),

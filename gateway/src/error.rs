@@ -290,6 +290,26 @@ impl Error {
         )
     }
 
+    /// A user or a space has as many of these as one may have.
+    pub(crate) fn share_used(holder: &str, what: &str) -> Self {
+        let message = format!("{holder} has its whole share of this node's {what}");
+        Self::refused(
+            StatusCode::TOO_MANY_REQUESTS,
+            ErrorCode::RateLimited,
+            message,
+        )
+    }
+
+    /// Callers that are no admins have as many of these as they may have together.
+    pub(crate) fn rest_is_for_admins(what: &str) -> Self {
+        let message = format!("this node keeps the rest of its {what} for admins");
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Overloaded,
+            message,
+        )
+    }
+
     /// The node has as many live streams as it serves.
     pub(crate) fn too_many_streams(streams_max: usize) -> Self {
         let message = format!("{streams_max} live streams are open on this node");

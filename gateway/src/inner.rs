@@ -19,6 +19,7 @@ use crate::auth;
 use crate::body::{self, AnswerBody};
 use crate::edge::{BindError, Listener, Sender, listen};
 use crate::error::{Error, Shape};
+use crate::shares::Holder;
 use crate::surface::Surface;
 use crate::{events, invoke};
 
@@ -170,15 +171,19 @@ pub(crate) async fn answer(
         }
         checked => checked,
     };
-    let space = match checked {
-        Ok(space) => space,
+    let checked = checked.and_then(|space| {
+        let share = shared.enter_call(|| Some(Holder::Space(space.to_string())))?;
+        Ok((space, share))
+    });
+    let (space, share) = match checked {
+        Ok(admitted) => admitted,
         Err(error) => {
             let (parts, mut body) = request.into_parts();
             body::discard(&parts.headers, &mut body).await;
             return error.answer(api.shape(), id, shared.node.name());
         }
     };
-    match api {
+    let response = match api {
         Api::Events => {
             sender.forward_client(&mut request);
             events::answer(shared, id, request, true).await
@@ -195,7 +200,8 @@ pub(crate) async fn answer(
             sender.name_client(&mut request);
             surface.route(id, request).await
         }
-    }
+    };
+    response.map(|body| share.hold(body))
 }
 
 /// The space in a path of executions.

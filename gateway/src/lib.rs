@@ -24,6 +24,7 @@ mod meters;
 mod node;
 mod openapi;
 mod qualified;
+mod shares;
 mod surface;
 mod webhook;
 

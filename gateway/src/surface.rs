@@ -29,6 +29,7 @@ use crate::inner::{self, Callers};
 use crate::invoke::{self, Propagate};
 use crate::meters::{EventMeters, InvocationMeters, ListenerMeters};
 use crate::node::Node;
+use crate::shares::{Holder, SharePermit, Shares};
 use crate::{aws, cors, events, functions, headers, webhook};
 
 /// Renders the metrics in the format of Prometheus.
@@ -46,6 +47,8 @@ pub(crate) struct Shared {
     pub(crate) node_name: HeaderValue,
     pub(crate) guard: Guard,
     pub(crate) limits: EdgeLimits,
+    /// Bounds the requests of each user and space.
+    pub(crate) shares: Shares,
     /// Tracks how many more files the process may open.
     pub(crate) open_files: OpenFiles,
     /// Proxies whose headers are trusted to name the client.
@@ -236,6 +239,14 @@ impl Surface {
             },
             checked => (checked, Admitted::default()),
         };
+        let share = match &checked {
+            Ok(caller) if !is_preflight => self.enter_share(caller.as_ref(), request.headers()),
+            _ => Ok(SharePermit::default()),
+        };
+        let (checked, share) = match share {
+            Ok(share) => (checked, share),
+            Err(error) => (Err(error), SharePermit::default()),
+        };
         let mut response = match checked {
             Err(error) => {
                 let shape = self.shape(request.uri().path());
@@ -266,7 +277,28 @@ impl Surface {
         if admitted.holds_permit() {
             response = response.map(|body| AnswerBody::Counted(Box::new(body), admitted));
         }
+        if share.is_counted() {
+            response = response.map(|body| share.hold(body));
+        }
         self.complete(response, &id, origin)
+    }
+
+    /// Counts a request for its caller. An event without a caller counts for its space.
+    fn enter_share(
+        &self,
+        caller: Option<&Caller>,
+        fields: &HeaderMap,
+    ) -> Result<SharePermit, Error> {
+        let shared = &self.shared;
+        match (self.listener, caller) {
+            (Listener::Config, _) => shared.shares.config.enter(caller.and_then(Holder::of)),
+            (_, Some(caller)) => shared.enter_call(|| Holder::of(caller)),
+            (Listener::Events, None) => shared.enter_call(|| {
+                let space = fields.get(events::SPACE)?.to_str().ok()?;
+                Some(Holder::Space(space.to_owned()))
+            }),
+            (_, None) => Ok(SharePermit::default()),
+        }
     }
 
     /// Answers requests that need neither a credential nor a body: upgrades, and webhook handshakes of senders of events.

@@ -35,9 +35,11 @@ section! {
         pub stream_idle_timeout: Duration = Duration::from_secs(60),
         /// Maximum client invocations in flight on this node. Further ones get 503.
         pub in_flight_max: usize = 2048,
-        /// Maximum open client connections per listener.
+        /// Maximum concurrent requests of one user to the config API of this node, such as followed logs. Further ones get 429. Admins have no such limit.
+        pub config_requests_per_user_max: usize = 128,
+        /// Maximum open client connections per listener. Further clients replace the connection that was idle longest, or wait.
         pub connections_max: usize = 4096,
-        /// Maximum open client connections per listener from one address, or from one /64 network of IPv6. Further ones are closed immediately.
+        /// Maximum open client connections per listener from one address, or from one /64 network of IPv6. Further ones replace an idle one, or are closed immediately.
         /// Behind a proxy or load balancer, all clients have the same address: set this to `connections_max`.
         pub connections_per_address_max: usize = 1024,
         /// Maximum concurrent requests on one HTTP/2 connection.
@@ -65,7 +67,7 @@ section! {
 
 impl LimitsSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("limits", self: body_max, answer_max, stream_max, stream_idle_timeout, in_flight_max, connections_max, connections_per_address_max, streams_max, head_timeout, idle_timeout, body_timeout, write_timeout, apply_timeout);
+        above_zero!("limits", self: body_max, answer_max, stream_max, stream_idle_timeout, in_flight_max, config_requests_per_user_max, connections_max, connections_per_address_max, streams_max, head_timeout, idle_timeout, body_timeout, write_timeout, apply_timeout);
         require(
             (HEAD_MIN..=HEAD_MAX).contains(&self.head_max),
             "limits.head_max",

@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use accounts::Caller;
+use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -19,6 +21,7 @@ use utoipa_axum::routes;
 use super::{Query, Segments};
 use crate::error::Error;
 use crate::headers;
+use crate::shares::Holder;
 use crate::surface::Shared;
 
 #[derive(Deserialize, IntoParams)]
@@ -140,9 +143,10 @@ async fn show_space_history(
 )]
 async fn follow_cluster(
     State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
     Query(query): Query<RangeQuery>,
 ) -> Result<Response, Error> {
-    follow(&shared, Scope::Cluster, query.range)
+    follow(&shared, &caller, Scope::Cluster, query.range)
 }
 
 /// Follow the activity of a space or a function.
@@ -158,13 +162,20 @@ async fn follow_cluster(
 )]
 async fn follow_space(
     State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
     Segments(space): Segments<Space>,
     Query(query): Query<FunctionRangeQuery>,
 ) -> Result<Response, Error> {
-    follow(&shared, scope(space, query.function), query.range)
+    follow(&shared, &caller, scope(space, query.function), query.range)
 }
 
-fn follow(shared: &Shared, scope: Scope, range: Option<HistoryRange>) -> Result<Response, Error> {
+fn follow(
+    shared: &Shared,
+    caller: &Caller,
+    scope: Scope,
+    range: Option<HistoryRange>,
+) -> Result<Response, Error> {
+    let share = shared.shares.live.enter(Holder::of(caller))?;
     let reports = Arc::clone(shared.monitor()?).follow(scope, range);
     let reports = reports.ok_or_else(|| Error::too_many_streams(monitor::STREAMS_MAX))?;
     // All streams share the bytes of a report.
@@ -179,7 +190,7 @@ fn follow(shared: &Shared, scope: Scope, range: Option<HistoryRange>) -> Result<
         ("content-type", "text/event-stream"),
         ("x-accel-buffering", "no"),
     ];
-    Ok((head, Body::from_stream(pieces)).into_response())
+    Ok((head, share.hold_routed(Body::from_stream(pieces))).into_response())
 }
 
 fn scope(space: Space, function: Option<FunctionId>) -> Scope {

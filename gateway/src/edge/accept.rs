@@ -23,6 +23,9 @@ use crate::surface::Surface;
 /// How long accepting pauses after an error, such as no free descriptor or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// How often a full listener looks for an idle connection while a client waits.
+const REPLACE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// What serving the connections of a listener needs.
 struct Accepting {
     surface: Arc<Surface>,
@@ -35,8 +38,8 @@ struct Accepting {
     few_files_log: FailureLog,
 }
 
-/// Accepts until the edge closes. At `limits.connections_max` it pauses until a connection ends; further clients wait in the
-/// kernel's queue.
+/// Accepts until the edge closes. At `limits.connections_max` a client replaces an idle connection, or waits until one
+/// ends; further clients wait in the kernel's queue.
 pub(super) async fn accept(
     listener: TcpListener,
     surface: Arc<Surface>,
@@ -74,19 +77,16 @@ pub(super) async fn accept(
             );
         }
         let next = async {
-            let permit = Arc::clone(&permits)
-                .acquire_owned()
-                .await
-                .expect("this semaphore is never closed");
-            (listener.accept().await, permit)
+            let (stream, from) = listener.accept().await?;
+            io::Result::Ok((stream, from, make_room(&surface, &permits).await))
         };
-        let (accepted, permit) = tokio::select! {
+        let accepted = tokio::select! {
             biased;
             () = surface.closing.cancelled() => break,
             next = next => next,
         };
         match accepted {
-            Ok((stream, from)) => accepting.admit(stream, from.ip(), permit).await,
+            Ok((stream, from, permit)) => accepting.admit(stream, from.ip(), permit).await,
             // The client disconnected before it was accepted.
             Err(error) if is_client_abort(&error) => {}
             Err(error) => {
@@ -115,12 +115,31 @@ pub(super) async fn accept(
     }
 }
 
+/// Takes a permit for a connection, and closes idle ones while there is none.
+async fn make_room(surface: &Surface, permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    loop {
+        if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
+            return permit;
+        }
+        surface
+            .shared
+            .open_files
+            .replace_idle(surface.listener, None);
+        let freed = time::timeout(REPLACE_INTERVAL, Arc::clone(permits).acquire_owned());
+        if let Ok(Ok(permit)) = freed.await {
+            return permit;
+        }
+    }
+}
+
 impl Accepting {
     /// Serves a client, refuses its requests, or closes its connection, as the limits require.
     async fn admit(&mut self, stream: TcpStream, from: IpAddr, permit: OwnedSemaphorePermit) {
         let surface = Arc::clone(&self.surface);
         let key = surface.listener.key();
-        let Some(address_permit) = self.addresses.admit(from) else {
+        let files = &surface.shared.open_files;
+        let replace = || files.replace_idle(surface.listener, Some(from));
+        let Some(address_permit) = self.addresses.admit(from, replace) else {
             surface.meters.connections_refused.increment(1);
             if let Some(FailureSummary { times, .. }) = self.address_log.record(Instant::now()) {
                 tracing::warn!(
@@ -130,7 +149,6 @@ impl Accepting {
             }
             return;
         };
-        let files = &surface.shared.open_files;
         let (stream, welcome, refused) = match files.admit(surface.listener, stream).await {
             Admission::Served(stream) => (stream, Welcome::Served, None),
             Admission::MadeRoom(stream) => {

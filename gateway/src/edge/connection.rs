@@ -114,7 +114,8 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     // Cancelled with the listener, or alone when the process runs short of files.
     let close = surface.closing.child_token();
     // Declared before the connection, so that it is dropped after it.
-    let _entry = (surface.shared.open_files).enter(activity.clone(), close.clone());
+    let origin = (surface.listener, client.sender.address());
+    let _entry = (surface.shared.open_files).enter(origin, activity.clone(), close.clone());
     let options = Options {
         head_bytes_max: usize::try_from(limits.head_max.as_u64()).unwrap_or(usize::MAX),
         allows_half_close: true,

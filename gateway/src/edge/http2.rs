@@ -85,7 +85,8 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     // Declared before the connection, so that it is dropped after it.
-    let _entry = (surface.shared.open_files).enter(streams.clone(), close.clone());
+    let origin = (surface.listener, sender.address());
+    let _entry = (surface.shared.open_files).enter(origin, streams.clone(), close.clone());
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let closing = async {
         tokio::select! {

@@ -145,12 +145,16 @@ impl Addresses {
         }
     }
 
-    /// Counts a connection. `None` if its address has reached the limit.
-    pub(super) fn admit(&self, from: IpAddr) -> Option<AddressPermit> {
+    /// Counts a connection. `None` if its address has reached the limit, unless `replace` closes another one.
+    pub(super) fn admit(
+        &self,
+        from: IpAddr,
+        replace: impl FnOnce() -> bool,
+    ) -> Option<AddressPermit> {
         let address = counted_address(from);
         let mut open = self.open();
         let count = open.entry(address).or_default();
-        if *count >= self.connections_max {
+        if *count >= self.connections_max && !replace() {
             return None;
         }
         *count += 1;
@@ -179,7 +183,7 @@ impl Drop for AddressPermit {
 }
 
 /// The address that a client's connections count for: an IPv6 client usually has a whole /64 network, which counts as one.
-fn counted_address(address: IpAddr) -> IpAddr {
+pub(super) fn counted_address(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address @ IpAddr::V4(_) => address,
@@ -219,7 +223,7 @@ mod tests {
     #[test]
     fn connection_limit_counts_ipv6_networks_as_one_address() {
         let addresses = Addresses::new(2);
-        let admit = |from: &str| addresses.admit(from.parse().unwrap());
+        let admit = |from: &str| addresses.admit(from.parse().unwrap(), || false);
         let first = admit("192.0.2.1").unwrap();
         let second = admit("::ffff:192.0.2.1").unwrap();
         assert!(admit("192.0.2.1").is_none());

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::Listener;
+use super::limits::counted_address;
 
 /// The largest reserve: a call needs one or two files besides its client's, and `limits.in_flight_max` bounds the calls.
 const RESERVE_MAX: usize = 16_384;
@@ -31,6 +33,9 @@ const ROOM_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long a client may be connected before its first request without counting as idle.
 const FIRST_REQUEST_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a connection must be idle to be replaced at a limit. One in steady use would be closed under its next request.
+const REPLACED_IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// How many files the process may open, and the connections that can be closed to free some.
 #[derive(Debug, Clone)]
@@ -60,6 +65,8 @@ struct Connections {
 
 /// A connection that may be closed while it is idle.
 struct Connection {
+    listener: Listener,
+    from: IpAddr,
     idle: Arc<dyn Idle>,
     close: CancellationToken,
 }
@@ -152,11 +159,25 @@ impl OpenFiles {
     }
 
     /// Registers a connection. Cancelling `close` must end it, once it is idle or its answer is sent.
-    pub(super) fn enter(&self, idle: Arc<dyn Idle>, close: CancellationToken) -> Entry {
+    pub(super) fn enter(
+        &self,
+        (listener, from): (Listener, IpAddr),
+        idle: Arc<dyn Idle>,
+        close: CancellationToken,
+    ) -> Entry {
         let mut connections = self.connections();
         let id = connections.next_id;
         connections.next_id += 1;
-        connections.open.insert(id, Connection { idle, close });
+        let from = counted_address(from);
+        connections.open.insert(
+            id,
+            Connection {
+                listener,
+                from,
+                idle,
+                close,
+            },
+        );
         drop(connections);
         Entry {
             files: self.clone(),
@@ -188,6 +209,28 @@ impl OpenFiles {
         }
         connections.last_close_at = Some(now);
         idle.len()
+    }
+
+    /// Closes the connection of a listener that has been idle longest, for a new client. With `from`, it must be of that address and
+    /// have had a request. Returns whether there was one.
+    pub(super) fn replace_idle(&self, listener: Listener, from: Option<IpAddr>) -> bool {
+        let (now, from) = (Instant::now(), from.map(counted_address));
+        let mut connections = self.connections();
+        let open = connections.open.iter();
+        let open = open
+            .filter(|(_, it)| it.listener == listener && from.is_none_or(|from| it.from == from));
+        let idle = open.filter_map(|(id, connection)| {
+            let (since, had_request) = connection.idle.idle_since()?;
+            let is_idle = now.duration_since(since) >= REPLACED_IDLE_MIN;
+            (is_idle && (had_request || from.is_none())).then_some((since, *id))
+        });
+        let longest = idle.min();
+        let Some(connection) = longest.and_then(|(_, id)| connections.open.remove(&id)) else {
+            return false;
+        };
+        connection.close.cancel();
+        connections.closing += 1;
+        true
     }
 
     fn connections(&self) -> MutexGuard<'_, Connections> {
@@ -237,7 +280,11 @@ mod tests {
 
     fn enter(files: &OpenFiles, since: Option<(Instant, bool)>) -> (Entry, CancellationToken) {
         let close = CancellationToken::new();
-        (files.enter(Arc::new(Since(since)), close.clone()), close)
+        let client = (Listener::Config, IpAddr::from([192, 0, 2, 1]));
+        (
+            files.enter(client, Arc::new(Since(since)), close.clone()),
+            close,
+        )
     }
 
     #[test]
@@ -252,6 +299,23 @@ mod tests {
             let descriptors_max = OpenFiles::new(files_max).descriptors_max(listener);
             assert_eq!(descriptors_max, expected, "{files_max} {listener:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_client_replaces_only_idle_connection_of_its_listener_or_address() {
+        let files = OpenFiles::new(256);
+        let (_busy, busy) = enter(&files, None);
+        let (_silent, silent) = enter(&files, Some((Instant::now(), false)));
+        let (_used, used) = enter(&files, Some((Instant::now(), true)));
+        assert!(!files.replace_idle(Listener::Config, None));
+        tokio::time::advance(REPLACED_IDLE_MIN).await;
+        let from = |last| Some(IpAddr::from([192, 0, 2, last]));
+        assert!(!files.replace_idle(Listener::Events, None));
+        assert!(!files.replace_idle(Listener::Config, from(2)));
+        assert!(files.replace_idle(Listener::Config, from(1)) && used.is_cancelled());
+        assert!(!files.replace_idle(Listener::Config, from(1)));
+        assert!(files.replace_idle(Listener::Config, None) && silent.is_cancelled());
+        assert!(!files.replace_idle(Listener::Config, None) && !busy.is_cancelled());
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,6 +20,7 @@ use crate::auth::UnverifiedCaller;
 use crate::body::{self, AnswerBody};
 use crate::error::{Error, Shape};
 use crate::headers;
+use crate::shares::Holder;
 use crate::surface::{Shared, Surface};
 
 /// The address at which clients reach a URL.
@@ -121,7 +122,11 @@ async fn read_and_call(
     mut body: Incoming,
 ) -> Result<Response<AnswerBody>, Error> {
     let shared = &surface.shared;
-    let (target, unverified, permit) = match admit(shared, url, &parts).await {
+    let admission = async {
+        let share = shared.enter_call(|| Some(Holder::Space(url.space.to_string())))?;
+        Ok((share, admit(shared, url, &parts).await?))
+    };
+    let (share, (target, unverified, permit)) = match admission.await {
         Ok(admitted) => admitted,
         Err(error) => {
             body::discard(&parts.headers, &mut body).await;
@@ -149,7 +154,7 @@ async fn read_and_call(
     let answered = Box::pin(call::run(shared, id, url, arrival, identity.as_ref())).await;
     shared.events.processed(url.space.as_str(), "http");
     let response = answered.map_err(Error::bad_gateway)?;
-    let mut response = response.map(|body| streamed::hold(body, shared, permit));
+    let mut response = response.map(|body| share.hold(streamed::hold(body, shared, permit)));
     if let Some(rate_limit_status) = &admitted.rate_limit_status {
         headers::rate_limit(response.headers_mut(), rate_limit_status);
     }

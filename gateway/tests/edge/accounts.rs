@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accounts::{Accounts, Args, Error, Events, NewKey, Role, Scope, SpaceSettings, Tokens, User};
-use config::settings::{AuthMode, AuthSettings, Secret};
+use config::settings::{AuthMode, AuthSettings, LimitsSettings, Secret};
 use config::store::MemoryStore;
 use config::{Keyring, Store};
 use protocol::Space;
@@ -16,6 +16,8 @@ use tokio_util::task::TaskTracker;
 use vault::Vault;
 
 use crate::support::{Answer, Call, PATIENCE, Sandbox};
+
+mod shares;
 
 const PASSWORD: &str = "password123";
 const OPERATOR: &str = "0123456789abcdef";
@@ -69,6 +71,10 @@ async fn user(accounts: &Accounts, email: &str) -> (User, Tokens) {
 
 impl Scene {
     async fn start(mode: AuthMode) -> Self {
+        Self::with_limits(mode, LimitsSettings::default()).await
+    }
+
+    async fn with_limits(mode: AuthMode, limits: LimitsSettings) -> Self {
         let data_dir = tempfile::tempdir().unwrap();
         let settings = AuthSettings {
             mode,
@@ -85,7 +91,10 @@ impl Scene {
             .await
             .unwrap();
         accounts.set_role(&admin.0.id, Role::Admin).await.unwrap();
-        let sandbox = Sandbox::with_accounts(|all| all.auth.mode = mode, accounts.clone());
+        let sandbox = Sandbox::with_accounts(
+            |all| (all.auth.mode, all.limits) = (mode, limits),
+            accounts.clone(),
+        );
         Self {
             sandbox,
             accounts,

@@ -279,12 +279,12 @@ async fn connections_per_address_are_limited() {
         let _ = stream.write_all(&call.bytes()).await;
         stream
     };
-    let mut open = Vec::new();
-    for _ in 0..2 {
-        let mut stream = connect("127.0.0.1").await;
-        assert_eq!(Answer::read_one(&mut stream).await.status, 200);
-        open.push(stream);
-    }
+    sandbox
+        .node
+        .on_invoke(async |_| std::future::pending().await);
+    let mut open = vec![connect("127.0.0.1").await, connect("127.0.0.1").await];
+    eventually("both calls", || sandbox.node.calls() == 2).await;
+    sandbox.node.on_invoke(async |_| Ok(replied(None, "done")));
     let mut refused = connect("127.0.0.1").await;
     let mut rest = Vec::new();
     let _ = timeout(PATIENCE, refused.read_to_end(&mut rest))
@@ -312,13 +312,17 @@ async fn more_connections_wait_until_one_ends() {
     let sandbox = Sandbox::with(|settings| settings.limits.connections_max = 2);
     let address = sandbox.addresses.functions;
     let call = Call::post("/invoke", CALL).header("connection", "keep-alive");
+    sandbox
+        .node
+        .on_invoke(async |_| std::future::pending().await);
     let mut open = Vec::new();
     for _ in 0..2 {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(&call.bytes()).await.unwrap();
-        assert_eq!(Answer::read_one(&mut stream).await.status, 200);
         open.push(stream);
     }
+    eventually("both calls", || sandbox.node.calls() == 2).await;
+    sandbox.node.on_invoke(async |_| Ok(replied(None, "done")));
     let mut third = TcpStream::connect(address).await.unwrap();
     third.write_all(&call.bytes()).await.unwrap();
     // Other listeners have limits of their own. Once this one has answered, the third client would have been served.
@@ -326,6 +330,17 @@ async fn more_connections_wait_until_one_ends() {
     assert_eq!(sandbox.node.calls(), 2);
     open.pop();
     assert_eq!(Answer::read_one(&mut third).await.status, 200);
+}
+
+#[tokio::test]
+async fn idle_connection_gives_way_to_new_client() {
+    let sandbox = Sandbox::with(|settings| settings.limits.connections_max = 1);
+    let mut idle = TcpStream::connect(sandbox.addresses.config).await.unwrap();
+    let call = Call::get("/v1/status").header("connection", "keep-alive");
+    idle.write_all(&call.bytes()).await.unwrap();
+    assert_eq!(Answer::read_one(&mut idle).await.status, 200);
+    assert_eq!(sandbox.admin(Call::get("/v1/status")).await.status, 200);
+    assert_eq!(idle.read(&mut [0]).await.unwrap(), 0);
 }
 
 #[tokio::test]

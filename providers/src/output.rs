@@ -18,15 +18,13 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use protocol::{Function, FunctionId, InstanceId, InvocationId, Space};
 use serde::{Deserialize, Serialize};
-use tokio::sync::broadcast;
-use tokio::sync::broadcast::error::RecvError;
 
 pub(crate) use self::instance_log::{InstanceLog, LineObserver};
 use self::pace::Paces;
 #[cfg(any(feature = "docker", feature = "process"))]
 pub(crate) use self::pipes::Pipes;
 pub(crate) use self::running::{OwnedRun, RunningInvocations, now_us};
-use self::store::{Epoch, OutputStore};
+use self::store::{Epoch, Follower, Next, OutputStore};
 pub use self::writer::Stream;
 pub(crate) use self::writer::Writer;
 
@@ -207,13 +205,19 @@ fn short_id(id: &InstanceId) -> &str {
     if is_container { &id[..12] } else { id }
 }
 
-async fn next_line(live: &mut broadcast::Receiver<Bytes>, outputs: &Outputs) -> Option<Bytes> {
-    match live.recv().await {
-        Ok(line) => Some(line),
-        Err(RecvError::Lagged(lines)) => Some(outputs.notice(format!(
-            "{lines} lines are missing, the reader was too slow"
-        ))),
-        Err(RecvError::Closed) => None,
+async fn next_line(follower: &mut Follower, outputs: &Outputs) -> Option<Bytes> {
+    // A follower that always finds a line would never let other tasks run.
+    tokio::task::coop::consume_budget().await;
+    loop {
+        let next = outputs.store().next(follower);
+        match next {
+            Some(Next::Line(line)) => return Some(line),
+            Some(Next::Missed(lines)) => {
+                let text = format!("{lines} lines are missing, the reader was too slow");
+                return Some(outputs.notice(text));
+            }
+            None => follower.live.changed().await.ok()?,
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 use protocol::{FunctionId, Space};
-use tokio::sync::broadcast;
+use tokio::sync::watch;
 
 /// All lines stored on this node.
 #[derive(Debug)]
@@ -26,15 +26,35 @@ struct FunctionOutput {
     lines: VecDeque<Bytes>,
     bytes: usize,
     read_at: u64,
-    live: Option<broadcast::Sender<Bytes>>,
+    /// The number of lines that were ever added.
+    added: u64,
+    /// Wakes the followers, if there are any.
+    live: Option<watch::Sender<()>>,
+}
+
+/// A reader's position in the output of a function. It holds no lines, so a slow one costs no memory.
+#[derive(Debug)]
+pub(super) struct Follower {
+    key: (Space, FunctionId),
+    epoch: Epoch,
+    /// The number of lines before its next one.
+    position: u64,
+    /// Changes with each line, and is closed when the function is forgotten.
+    pub(super) live: watch::Receiver<()>,
+}
+
+/// What a follower gets next.
+#[derive(Debug)]
+pub(super) enum Next {
+    Line(Bytes),
+    /// So many lines were removed before it read them.
+    Missed(u64),
 }
 
 /// Distinguishes a function from a forgotten one of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Epoch(u64);
 
-/// Lines that a slow follower may leave unread.
-const LAG_LINES_MAX: usize = 1024;
 /// The memory that a line takes besides its text.
 const LINE_OVERHEAD_BYTES: usize = 48;
 /// How much is dropped at a time when the total is over its limit, so that the search for the output to shorten is rare.
@@ -69,12 +89,13 @@ impl OutputStore {
             return;
         };
         if let Some(live) = &output.live
-            && live.send(line.clone()).is_err()
+            && live.send(()).is_err()
         {
             output.live = None;
         }
         let bytes = cost(&line);
         output.lines.push_back(line);
+        output.added += 1;
         output.bytes += bytes;
         self.bytes += bytes;
         while output.bytes > self.function_bytes_max {
@@ -90,7 +111,7 @@ impl OutputStore {
         space: &Space,
         function_id: &FunctionId,
         follow: bool,
-    ) -> (Vec<Bytes>, Option<broadcast::Receiver<Bytes>>) {
+    ) -> (Vec<Bytes>, Option<Follower>) {
         self.reads += 1;
         let key = (space.clone(), function_id.clone());
         if !follow {
@@ -101,15 +122,30 @@ impl OutputStore {
             return (output.lines.iter().cloned().collect(), None);
         }
         let reads = self.reads;
-        let output = self.output(key);
+        let output = self.output(key.clone());
         output.read_at = reads;
-        let live = output
-            .live
-            .get_or_insert_with(|| broadcast::channel(LAG_LINES_MAX).0);
-        (
-            output.lines.iter().cloned().collect(),
-            Some(live.subscribe()),
-        )
+        let follower = Follower {
+            key,
+            epoch: output.epoch,
+            position: output.added,
+            live: output.live.get_or_insert_default().subscribe(),
+        };
+        (output.lines.iter().cloned().collect(), Some(follower))
+    }
+
+    /// Advances a follower; `None` if it has read all.
+    pub(super) fn next(&mut self, follower: &mut Follower) -> Option<Next> {
+        let output = self.functions.get_mut(&follower.key);
+        let output = output.filter(|output| output.epoch == follower.epoch)?;
+        output.read_at = self.reads;
+        let removed = output.added - output.lines.len() as u64;
+        let Some(index) = follower.position.checked_sub(removed) else {
+            let missed = removed - std::mem::replace(&mut follower.position, removed);
+            return Some(Next::Missed(missed));
+        };
+        let line = output.lines.get(usize::try_from(index).ok()?)?;
+        follower.position += 1;
+        Some(Next::Line(line.clone()))
     }
 
     pub(super) fn forget(&mut self, space: &Space, function_id: &FunctionId) {
@@ -127,6 +163,7 @@ impl OutputStore {
                 lines: VecDeque::new(),
                 bytes: 0,
                 read_at,
+                added: 0,
                 live: None,
             }
         })

@@ -129,7 +129,7 @@ async fn a_follower_sees_old_and_new_lines_and_ends_with_the_function() {
 
 #[tokio::test]
 async fn a_slow_follower_is_told_how_many_lines_it_missed() {
-    let outputs = outputs(1_000_000, 10_000_000);
+    let outputs = outputs(100_000, 10_000_000);
     let function = function("f");
     let mut follower = outputs.read(&function.space, &function.function_id, true);
     let mut writer = Writer::new(&outputs, &function, "i1", Arc::default());
@@ -137,10 +137,12 @@ async fn a_slow_follower_is_told_how_many_lines_it_missed() {
         writer.write(Stream::Stdout, b"x\n", None);
     }
     let line: Line = serde_json::from_slice(&follower.next().await.unwrap().unwrap()).unwrap();
-    assert_eq!(
-        (line.stream.as_str(), line.text.as_str()),
-        ("hearth", "476 lines are missing, the reader was too slow")
-    );
+    let stored = read_lines(&outputs, &function);
+    let missed = 1_500 - stored.len();
+    let expected = format!("{missed} lines are missing, the reader was too slow");
+    assert_eq!((line.stream.as_str(), line.text), ("hearth", expected));
+    let next = follower.next().await.unwrap().unwrap();
+    assert_eq!(next, render(&stored[0]));
 }
 
 #[tokio::test]

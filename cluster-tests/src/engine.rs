@@ -365,7 +365,7 @@ impl Drop for PrivateEngine {
 }
 
 /// Finds a program of this machine on the `PATH`.
-fn find_program(program: &str) -> Option<PathBuf> {
+pub(crate) fn find_program(program: &str) -> Option<PathBuf> {
     let paths = std::env::var("PATH").unwrap_or_default();
     let mut files = paths.split(':').map(|dir| Path::new(dir).join(program));
     files.find(|file| file.is_file())

@@ -1,4 +1,4 @@
-//! Data that a node of the first release stored, in `tests/stored_data/`. `scripts/stored-data.sh` creates it, and
+//! Data that nodes of earlier releases stored, in `tests/stored_data/`. `scripts/stored-data.sh` creates it, and
 //! `tests/stored_data.rs` opens it.
 //!
 //! Both start their node with this module, so that the settings are the same.
@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::api::{client, send};
+use crate::engine::find_program;
 use crate::etcd::Etcd;
 use crate::node::{Node, NodeOptions};
 use crate::sandbox::Sandbox;
 
-/// The id of the cluster, which is part of the keys in etcd.
-const CLUSTER: &str = "stored";
+/// The commit of the first release, which had neither zip packages nor the native runtime.
+pub const FIRST_RELEASE: &str = "1abd78f";
 
 /// The cluster secret, which seals the stored secrets.
 const CLUSTER_SECRET: &str = "the secret of the cluster whose data is stored";
@@ -30,6 +31,15 @@ const KEPT: &str = "50years";
 /// The directory, below the node's `TMPDIR`, where the function `collect` writes its events. It fails while the directory is
 /// missing.
 const RECEIVED: &str = "received";
+
+/// The data of one node.
+#[derive(Debug, Clone, Copy)]
+pub struct Fixture<'a> {
+    /// The commit of its release.
+    pub release: &'a str,
+    /// Where it kept its records and its queue.
+    pub backend: Backend,
+}
 
 /// The backend of a node's records and queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,12 +101,25 @@ enum EtcdValue {
     Base64(String),
 }
 
-impl Backend {
+impl Fixture<'_> {
+    /// Whether it has zip packages and an imported image.
+    pub fn has_code(self) -> bool {
+        self.release != FIRST_RELEASE
+    }
+
+    /// The id of the cluster, which is part of the keys in etcd, and of the names of the bridges of containers.
+    pub fn cluster_id(self) -> String {
+        if !self.has_code() {
+            return "stored".to_owned();
+        }
+        format!("stored-{}-{}", self.release, self.backend_name())
+    }
+
     /// Starts a cluster without nodes.
     pub async fn cluster(self) -> Sandbox {
-        let builder = Sandbox::builder()
+        let mut builder = Sandbox::builder()
             .auth_required()
-            .env("HEARTH_CLUSTER__ID", CLUSTER)
+            .env("HEARTH_CLUSTER__ID", &self.cluster_id())
             .env("HEARTH_OUTBOUND__ALLOW", "[\"127.0.0.1\"]")
             // The next attempt is due after the old node has stopped, and before its data is opened.
             .env("HEARTH_QUEUE__RETRY_BACKOFF", "30s")
@@ -105,9 +128,14 @@ impl Backend {
             .env("HEARTH_EXECUTIONS__KEEP_AGE_MAX", KEPT)
             .env("HEARTH_EXECUTIONS__KEY_WINDOW", KEPT)
             .env("HEARTH_AUTH__REFRESH_TTL", KEPT);
-        match self {
-            Self::Embedded => builder.embedded().start().await,
-            Self::Etcd => builder.start().await,
+        if self.has_code() {
+            builder = builder
+                .env("HEARTH_CONTAINERS__RUNTIME", "native")
+                .env("HEARTH_CONTAINERS__SPARE_SANDBOXES", "0");
+        }
+        match self.backend {
+            Backend::Embedded => builder.embedded().start().await,
+            Backend::Etcd => builder.start().await,
         }
     }
 
@@ -142,16 +170,26 @@ impl Backend {
     /// # Panics
     /// When it cannot be read or written.
     pub async fn restore(self, cluster: &Sandbox) {
-        match self {
-            Self::Embedded => {
-                let data = data_dir(cluster);
-                std::fs::create_dir(&data).expect("make the data folder");
-                let archive = self.dir().join("data.tar.gz");
-                tar(&["--extract", "--gzip"], &archive, &data, &[]);
-            }
-            Self::Etcd => {
-                let records: Vec<EtcdRecord> = read(&self.dir().join("keys.json"));
-                write_to_etcd(cluster.etcd(), records).await;
+        let data = data_dir(cluster);
+        std::fs::create_dir(&data).expect("make the data folder");
+        if !self.saved_files().is_empty() {
+            let archive = self.dir().join("data.tar.gz");
+            tar(&["--extract", "--gzip"], &archive, &data, &[]);
+        }
+        if self.backend == Backend::Etcd {
+            let records: Vec<EtcdRecord> = read(&self.dir().join("keys.json"));
+            write_to_etcd(cluster.etcd(), records).await;
+        }
+        if self.has_code() {
+            // The stored image has an empty file in its place.
+            let busybox = find_program("busybox").expect("make deps installs busybox-static");
+            for layer in data
+                .join("images/layers")
+                .read_dir()
+                .expect("it has layers")
+            {
+                let file = layer.expect("read the directory").path().join("busybox");
+                std::fs::copy(&busybox, file).expect("copy busybox");
             }
         }
     }
@@ -164,27 +202,45 @@ impl Backend {
         let dir = self.dir();
         std::fs::create_dir_all(&dir).expect("make the directory of the stored data");
         write(&dir.join("expected.json"), expected);
-        match self {
-            Self::Embedded => {
-                let options = ["--create", "--gzip", "--owner=0", "--group=0"];
-                let archive = dir.join("data.tar.gz");
-                tar(&options, &archive, &data_dir(cluster), &["."]);
-            }
-            Self::Etcd => write(
+        let files = self.saved_files();
+        if !files.is_empty() {
+            let options = ["--create", "--gzip", "--owner=0", "--group=0"];
+            tar(
+                &options,
+                &dir.join("data.tar.gz"),
+                &data_dir(cluster),
+                files,
+            );
+        }
+        if self.backend == Backend::Etcd {
+            write(
                 &dir.join("keys.json"),
                 &read_from_etcd(cluster.etcd()).await,
-            ),
+            );
+        }
+    }
+
+    /// The part of the data directory that is kept. Its copies of records belong to one etcd, and the keys go to a new one.
+    fn saved_files(self) -> &'static [&'static str] {
+        match self.backend {
+            Backend::Embedded => &["."],
+            Backend::Etcd if self.has_code() => &["images", "packages"],
+            Backend::Etcd => &[],
+        }
+    }
+
+    fn backend_name(self) -> &'static str {
+        match self.backend {
+            Backend::Embedded => "embedded",
+            Backend::Etcd => "etcd",
         }
     }
 
     fn dir(self) -> PathBuf {
-        let name = match self {
-            Self::Embedded => "embedded",
-            Self::Etcd => "etcd",
-        };
         Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/stored_data")
-            .join(name)
+            .join(self.release)
+            .join(self.backend_name())
     }
 }
 

@@ -1,7 +1,7 @@
-//! This release reads all that a node of the first release stored: records, credentials, executions, queued events and dead
-//! letters.
+//! This release reads all that nodes of earlier releases stored: records, credentials, executions, queued events, dead letters,
+//! zip packages and images.
 //!
-//! `scripts/stored-data.sh` made `stored_data/` with that release, and describes how.
+//! `scripts/stored-data.sh` made `stored_data/` with those releases, and describes how.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,8 +9,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::api::{client, send};
-use cluster_tests::stored_data::{Backend, Credentials, received_dir};
-use cluster_tests::{Answer, Does, Node, Webhook, until};
+use cluster_tests::stored_data::{Backend, Credentials, FIRST_RELEASE, Fixture, received_dir};
+use cluster_tests::{Answer, Does, Node, Webhook, native, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -19,22 +19,33 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_folder_of_the_first_release_opens_whole() {
-    check_stored_data(Backend::Embedded).await;
+    check_stored_data(FIRST_RELEASE, Backend::Embedded).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_keys_of_the_first_release_open_whole() {
-    check_stored_data(Backend::Etcd).await;
+    check_stored_data(FIRST_RELEASE, Backend::Etcd).await;
 }
 
-async fn check_stored_data(backend: Backend) {
-    let expected = backend.expected();
-    let cluster = backend.cluster().await;
-    backend.restore(&cluster).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn data_folder_with_code_opens_whole() {
+    check_stored_data("497197d", Backend::Embedded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_keys_with_code_open_whole() {
+    check_stored_data("497197d", Backend::Etcd).await;
+}
+
+async fn check_stored_data(release: &str, backend: Backend) {
+    let fixture = Fixture { release, backend };
+    let expected = fixture.expected();
+    let cluster = fixture.cluster().await;
+    fixture.restore(&cluster).await;
     // The function `collect` fails until this directory exists.
     let received = received_dir(&cluster);
     std::fs::create_dir(&received).expect("make a directory");
-    let node = backend.start_node(&cluster).await;
+    let node = fixture.start_node(&cluster).await;
 
     let mut differences = Vec::new();
     for (path, before) in &expected.answers {
@@ -52,6 +63,23 @@ async fn check_stored_data(backend: Backend) {
     waiting_execution_ends_once(&node, &expected.waiting).await;
     queued_events_come_once(&node, &received, &expected.queued).await;
     dead_letter_is_delivered_again(&node, &expected.dead_letter).await;
+    if fixture.has_code() {
+        stored_code_runs(&node).await;
+        node.kill9();
+        native::remove_all(&node.data_dir(), &fixture.cluster_id());
+    }
+}
+
+/// Checks that an imported image runs, and a zip package with its layer.
+async fn stored_code_runs(node: &Node) {
+    for (function, result) in [
+        ("imported", "image"),
+        ("zipped", r#""code, layer""#),
+        ("zipped:1", r#""code, layer""#),
+    ] {
+        let answer = node.invoke(function, json!({})).await;
+        assert_eq!(answer.result(), result, "{function}: {answer:?}");
+    }
 }
 
 /// Records what the old responses contain and the new ones do not. A later release may return more.

@@ -1,10 +1,13 @@
 //! Lets a node store records of every kind, queued events and dead letters, and saves its data and its responses in
-//! `tests/stored_data/`. `scripts/stored-data.sh` runs it with the `hearth` of the first release.
+//! `tests/stored_data/`. `scripts/stored-data.sh` runs it with the `hearth` of an earlier release.
 
+use std::path::Path;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use cluster_tests::api::send;
-use cluster_tests::stored_data::{Backend, Credentials, Expected, collect_command};
+use cluster_tests::stored_data::{Backend, Credentials, Expected, Fixture, collect_command};
 use cluster_tests::{Answer, Does, Node, Sandbox, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -38,21 +41,29 @@ async fn main() -> anyhow::Result<()> {
         std::env::var_os("HEARTH_BIN").is_some(),
         "HEARTH_BIN must name the hearth to run, see scripts/stored-data.sh"
     );
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    let [release, code] = &arguments[..] else {
+        anyhow::bail!("expected a release and a directory with code, see scripts/stored-data.sh");
+    };
     for backend in [Backend::Embedded, Backend::Etcd] {
-        let cluster = backend.cluster().await;
-        let expected = fill(backend, &cluster).await;
-        backend.save(&cluster, &expected).await;
+        let fixture = Fixture { release, backend };
+        let cluster = fixture.cluster().await;
+        let expected = fill(fixture, &cluster, Path::new(code)).await;
+        fixture.save(&cluster, &expected).await;
     }
     Ok(())
 }
 
 /// Starts a node, stores all records and stops it.
-async fn fill(backend: Backend, cluster: &Sandbox) -> Expected {
+async fn fill(fixture: Fixture<'_>, cluster: &Sandbox, code: &Path) -> Expected {
     let mut filled = Filled {
-        node: backend.start_node(cluster).await,
+        node: fixture.start_node(cluster).await,
         expected: Expected::default(),
     };
     filled.import_container().await;
+    if fixture.has_code() {
+        filled.deploy_code(code).await;
+    }
     filled.make_users().await;
     filled.make_functions().await;
     filled.publish_versions().await;
@@ -96,6 +107,41 @@ impl Filled {
         });
         let document = json!({"format": 1, "records": {"functions/default/greet": function}});
         self.config(Method::POST, "/v1/import", document).await;
+    }
+
+    /// Imports an image, and creates a function that runs it and a zip function on top of it, with a layer and a version.
+    async fn deploy_code(&self, code: &Path) {
+        let read = |name: &str| std::fs::read(code.join(name)).expect("the script has made it");
+        let request = self
+            .node
+            .request(Method::POST, &self.node.config_url("/v1/images"));
+        let imported = send(request.body(read("image.tar"))).await;
+        let imported = imported.expect("the node answers");
+        assert!(imported.status < 300, "{imported:?}");
+        let provider = json!({"image": "hearth-lambda-provided:al2023", "contract": "stdio", "command": ["/busybox", "cat", "/greeting"]});
+        let function = json!({"functionId": "imported", "type": "container", "provider": provider});
+        self.make("functions", [function]).await;
+
+        let zip = |name: &str| json!({"ZipFile": BASE64.encode(read(name))});
+        let layer = json!({"Content": zip("layer.zip")});
+        let layer = self
+            .lambda_api("/2018-10-31/layers/greeting/versions", &layer)
+            .await;
+        let function = json!({
+            "FunctionName": "zipped", "Runtime": "provided.al2023", "Handler": "bootstrap", "Timeout": 60, "Publish": true,
+            "Role": "arn:aws:iam::123456789012:role/stored", "Code": zip("code.zip"), "Layers": [layer["LayerVersionArn"]],
+        });
+        self.lambda_api("/2015-03-31/functions", &function).await;
+    }
+
+    /// Posts to the API of AWS Lambda, which has to succeed.
+    async fn lambda_api(&self, path: &str, body: &Value) -> Value {
+        let request = self
+            .node
+            .request(Method::POST, &self.node.functions_url(path));
+        let answer = send(request.json(body)).await.expect("the node answers");
+        assert!(answer.status < 300, "{path}: {answer:?}");
+        answer.json()
     }
 
     async fn make_users(&mut self) {

@@ -41,7 +41,10 @@ impl Backup {
                         why: format!("the document has no {}, which opens it", vault::RECORD),
                     })?;
                 let opened = self.vault.open_backup_key(from, record.as_bytes());
-                exported_key = Some(opened.map_err(refused)?);
+                exported_key = Some(opened.map_err(|error| Error::Record {
+                    key: key.clone(),
+                    why: format!("{error}; the document's cluster, {from:?}, must be as exported"),
+                })?);
             }
             let altered = || {
                 refused(vault::Error::Altered {

@@ -1,12 +1,14 @@
 //! The settings of spaces.
 
+use std::collections::BTreeSet;
+
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{self, Precondition, Transaction, Write};
 use protocol::{Space, SpaceLimits};
 
 use crate::accounts::{ATTEMPTS_MAX, parse, rewritten, value};
 use crate::records::space::{self, Events, SpaceSettings};
-use crate::{Accounts, Error};
+use crate::{Accounts, Error, Role};
 
 impl Accounts {
     /// Reads the settings of a space from the store, or from this node's replica while the store is unreachable.
@@ -77,6 +79,18 @@ impl Accounts {
         let replica = self.replica();
         let settings = replica.spaces.get(space);
         settings.map_or_else(SpaceLimits::default, |settings| settings.limits)
+    }
+
+    /// The spaces of all users who are not admins, their own included, by this node's replica.
+    pub fn member_spaces(&self) -> BTreeSet<Space> {
+        let mut spaces = BTreeSet::new();
+        for (id, user) in &self.replica().users {
+            if user.role != Role::Admin {
+                spaces.insert(id.own_space());
+                spaces.extend(user.spaces.iter().cloned());
+            }
+        }
+        spaces
     }
 
     /// Whether everybody may emit events in a space. Runs on every event, so it must be cheap.

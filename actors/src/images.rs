@@ -16,6 +16,9 @@ use tokio::time::Instant;
 use crate::executor::{Kind, Launchers};
 use crate::router::RouteTable;
 
+/// Begins the query for a peer's local image; the reference follows. The answer is a JSON list of digests.
+const LOCAL_IMAGE_QUERY: &str = "local-image ";
+
 /// Resolves image references: with this node's images, then with those of live peers, then with the registry. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Images {
@@ -58,6 +61,13 @@ impl Images {
         }
     }
 
+    /// Answers the query of a peer; `None` if it is not about images.
+    pub(crate) async fn answer(&self, query: &[u8]) -> Option<Bytes> {
+        let image = str::from_utf8(query.strip_prefix(LOCAL_IMAGE_QUERY.as_bytes())?).ok()?;
+        let digests = self.resolve_local_image(image).await.unwrap_or_default();
+        serde_json::to_vec(&digests).ok().map(Bytes::from)
+    }
+
     async fn resolve_at_peers(&self, image: &str, deadline: Instant) -> Option<String> {
         let routes = self.routes.get();
         let deadline = Deadline::at(deadline.into_std());
@@ -89,17 +99,8 @@ impl Capabilities for Images {
         if let Some(digest) = self.resolve_at_peers(image, deadline).await {
             return Ok(digest);
         }
-        let Some(launch) = self.launchers.get(Kind::Container) else {
-            let message = format!(
-                "image {image} cannot be looked up: this node runs no containers, and no peer has the image"
-            );
-            return Err(Failure::new(
-                ErrorCode::EngineUnavailable,
-                Component::Provider,
-                Effect::Refused,
-                message,
-            ));
-        };
+        let launch = self.launchers.get(Kind::Container);
+        let launch = launch.ok_or_else(|| no_containers(image))?;
         match tokio::time::timeout_at(deadline, launch.resolve_remote(image)).await {
             Ok(result) => result.map_err(|error| Failure::from(&error)),
             Err(_) => {
@@ -114,6 +115,42 @@ impl Capabilities for Images {
                 ))
             }
         }
+    }
+
+    async fn resolve_local_image(&self, image: &str) -> Result<Vec<String>, Failure> {
+        let Some(launch) = self.launchers.get(Kind::Container) else {
+            return Ok(Vec::new());
+        };
+        let digests = launch.resolve_local(image).await;
+        digests.map_err(|error| Failure::from(&error))
+    }
+
+    async fn resolve_local_image_at_peers(&self, image: &str) -> Vec<String> {
+        let routes = self.routes.get();
+        let deadline = Deadline::at((Instant::now() + self.timeout).into_std());
+        let query = Bytes::from(format!("{LOCAL_IMAGE_QUERY}{image}"));
+        let peers = routes
+            .peers
+            .values()
+            .filter(|route| route.is_usable() && route.state.has_engine);
+        let mut answers: FuturesUnordered<_> = peers
+            .map(|route| self.client.query(&route.peer, query.clone(), deadline))
+            .collect();
+        while let Some(answer) = answers.next().await {
+            match answer.map(|answer| serde_json::from_slice::<Vec<String>>(&answer)) {
+                Ok(Ok(digests)) if !digests.is_empty() => return digests,
+                Ok(_) => {}
+                Err(error) => tracing::info!(%image, %error, "image lookup on a peer failed"),
+            }
+        }
+        Vec::new()
+    }
+
+    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
+        let launch = self.launchers.get(Kind::Container);
+        let launch = launch.ok_or_else(|| no_containers(image))?;
+        let digest = launch.resolve_public(image).await;
+        digest.map_err(|error| Failure::from(&error))
     }
 
     async fn import_image(
@@ -138,4 +175,16 @@ impl Capabilities for Images {
         let mut peers = routes.peers.values();
         self.allows_processes || peers.any(|route| route.state.allows_processes)
     }
+}
+
+fn no_containers(image: &str) -> Failure {
+    let message = format!(
+        "image {image} cannot be looked up: this node runs no containers, and no peer has the image"
+    );
+    Failure::new(
+        ErrorCode::EngineUnavailable,
+        Component::Provider,
+        Effect::Refused,
+        message,
+    )
 }

@@ -12,6 +12,11 @@ use tokio::time::Instant;
 
 use crate::router::RouteTable;
 
+/// Asks whether a peer offers sign-up off loopback. The answer is `true` or `false`.
+const SIGN_UP_QUERY: &str = "exposes-sign-up";
+/// How long a peer may take to answer it.
+const SIGN_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Answers the queries of peers.
 #[async_trait]
 pub trait QueryHandler: Send + Sync {
@@ -25,6 +30,8 @@ pub struct PeerQueries {
     pub(crate) routes: Reader<RouteTable>,
     pub(crate) client: Arc<dyn PeerClient>,
     pub(crate) packages: Option<packages::Packages>,
+    /// Whether this node offers sign-up off loopback.
+    pub(crate) exposes_sign_up: bool,
     /// Weak, since the handler sends queries as well.
     pub(crate) handler: Arc<OnceLock<Weak<dyn QueryHandler>>>,
 }
@@ -56,7 +63,22 @@ impl PeerQueries {
         futures_util::future::join_all(calls).await
     }
 
+    /// The names of the nodes that offer sign-up off loopback, as far as they answer.
+    pub async fn nodes_exposing_sign_up(&self, own_name: &str) -> Vec<String> {
+        let answers = self.ask_all(&SIGN_UP_QUERY.into(), SIGN_UP_TIMEOUT).await;
+        let peers = answers
+            .into_iter()
+            .filter(|(_, answer)| answer.as_ref().is_ok_and(|answer| answer == "true"));
+        let own = self.exposes_sign_up.then(|| own_name.to_owned());
+        let mut names: Vec<_> = peers.map(|(name, _)| name).chain(own).collect();
+        names.sort();
+        names
+    }
+
     pub(crate) async fn answer(&self, query: Bytes) -> Option<Bytes> {
+        if query == SIGN_UP_QUERY {
+            return Some(self.exposes_sign_up.to_string().into());
+        }
         if let Some(packages) = &self.packages
             && let Some(answer) = packages.answer(&query).await
         {

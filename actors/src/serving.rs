@@ -58,7 +58,10 @@ impl PeerHandler for Serving {
     }
 
     async fn query(&self, query: Bytes) -> Option<Bytes> {
-        self.queries.answer(query).await
+        match self.images.answer(&query).await {
+            Some(answer) => Some(answer),
+            None => self.queries.answer(query).await,
+        }
     }
 
     async fn logs(

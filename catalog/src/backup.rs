@@ -296,7 +296,9 @@ fn require_empty(
 ) -> Result<(), Error> {
     let is_other = |(key, value): &(&String, &Value)| {
         let is_same = records.get(*key) == Some(*value);
-        !is_same && !importer.is_some_and(|user| is_of_user(key, value, user))
+        // Images may be imported before the configuration.
+        let is_image = key.starts_with(crate::access::IMAGES_PREFIX);
+        !is_same && !is_image && !importer.is_some_and(|user| is_of_user(key, value, user))
     };
     let others: Vec<_> = existing.iter().filter(is_other).collect();
     if others.is_empty() {

@@ -18,6 +18,26 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// it up.
     async fn resolve_image(&self, image: &str) -> Result<String, Failure>;
 
+    /// The digests of an image that this node's engine has, and that no registry credential of the node can have put there. The
+    /// first is the one to store. Empty for all other references.
+    ///
+    /// # Errors
+    /// When the engine does not answer.
+    async fn resolve_local_image(&self, _image: &str) -> Result<Vec<String>, Failure> {
+        Ok(Vec::new())
+    }
+
+    /// The same, from the first live peer that has the image.
+    async fn resolve_local_image_at_peers(&self, _image: &str) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Resolves an image reference at its registry, without credentials.
+    ///
+    /// # Errors
+    /// `ImageNotFound` when the registry does not serve it, `EngineUnavailable` when this node runs no containers.
+    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure>;
+
     /// Imports the images of an archive on this node, and returns their digests by tag. `name` is one more tag.
     ///
     /// # Errors

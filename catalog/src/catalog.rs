@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use vault::Vault;
 
+use crate::access::{AccessRules, ImageChecks};
 use crate::quotas::Quotas;
 use crate::registry::Registry;
 use crate::snapshot::Reader;
@@ -46,6 +47,10 @@ pub struct Catalog {
     pub(crate) secrets: SecretsSettings,
     pub(crate) versions: VersionsSettings,
     pub(crate) vault: Vault,
+    pub(crate) access: Arc<AccessRules>,
+    /// Whether changes are made for an admin; see [`Catalog::on_behalf_of`].
+    pub(crate) is_admin: bool,
+    pub(crate) image_checks: Arc<ImageChecks>,
     /// The permit for changes that this node makes one at a time.
     pub(crate) exclusive_changes: Arc<Semaphore>,
 }
@@ -70,13 +75,11 @@ impl Catalog {
             secrets,
             versions: VersionsSettings::default(),
             vault,
+            access: Arc::default(),
+            is_admin: false,
+            image_checks: Arc::default(),
             exclusive_changes: Arc::new(Semaphore::new(1)),
         }
-    }
-
-    /// What the nodes of the cluster can run.
-    pub fn capabilities(&self) -> &dyn Capabilities {
-        &*self.cluster
     }
 
     /// Enforces the limits of spaces.

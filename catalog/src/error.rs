@@ -5,6 +5,7 @@ use protocol::path::PathConflict;
 use protocol::{ErrorCode, Failure, Function, Record, Space};
 
 use crate::VersionError;
+use crate::access::Privilege;
 
 /// Why a record was not read or changed. Nothing was stored, unless `Store` says that it may have been. `noun` is the [`Record::NOUN`] of
 /// the record.
@@ -124,6 +125,9 @@ pub enum Error {
     /// No node may run functions of type `process`.
     #[error("type process is off: no node of the cluster was started with --allow-process")]
     ProcessesOff,
+    /// The change needs an admin.
+    #[error(transparent)]
+    Privileged(#[from] Privilege),
     /// The image was not found, or no engine could look it up.
     #[error("provider.image: {}", .0.message)]
     Image(Failure),
@@ -183,7 +187,7 @@ impl Error {
             Self::Package(error) => error.code(),
             Self::Vault(error) => error.code(),
             Self::Contended(_) => ErrorCode::Overloaded,
-            Self::ProcessesOff => ErrorCode::Forbidden,
+            Self::ProcessesOff | Self::Privileged(_) => ErrorCode::Forbidden,
             Self::Image(failure) => failure.code,
             Self::Store(error) => error.code(),
         }

@@ -7,6 +7,7 @@ use protocol::function::{DeliverySpec, Provider};
 use protocol::{Destination, Function, FunctionUrl, Record, SecretRecord, Subscription};
 use tokio::time::Instant;
 
+use crate::access::{AccessRules, Privilege};
 use crate::registry::Registry;
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};
 
@@ -28,10 +29,30 @@ impl Rules for Function {
 
     async fn prepare(&mut self, catalog: &Catalog) -> Result<(), Error> {
         if let Provider::Container(container) = &mut self.provider {
-            let digest = catalog.cluster.resolve_image(&container.image).await;
-            container.digest = Some(digest.map_err(Error::Image)?);
+            let digest = catalog.resolve_image(&self.space, &container.image);
+            container.digest = Some(digest.await?);
         }
         Ok(())
+    }
+
+    /// Another command or environment could read an image that the space may no longer use.
+    async fn check_adjusted(
+        &self,
+        previous: Option<&Self>,
+        catalog: &Catalog,
+    ) -> Result<(), Error> {
+        match &self.provider {
+            Provider::Container(container)
+                if previous.is_none_or(|previous| previous.provider != self.provider) =>
+            {
+                catalog.check_image(&self.space, &container.image).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn grants(&self, previous: Option<&Self>, rules: &AccessRules) -> Option<Privilege> {
+        rules.granted_by_function(self, previous)
     }
 
     fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {

@@ -24,12 +24,14 @@ pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
 }
 
 /// The kinds that are exported, in the order in which an import writes them: records come after those that they name.
-pub(crate) const BACKUP_KINDS: [Kind; 17] = [
+pub(crate) const BACKUP_KINDS: [Kind; 18] = [
     Kind::account(user::PREFIX, check_user),
     // An import makes these anew from the users.
     Kind::account(user::EMAILS_PREFIX, |_, _| Ok(())),
     Kind::account(key::PREFIX, check_key),
     Kind::plain(space::PREFIX, check_space),
+    // Only their keys are read.
+    Kind::plain(crate::access::IMAGES_PREFIX, |_, _| Ok(())),
     Kind::record::<SecretRecord>(),
     Kind::plain(crate::layers::NUMBERS_PREFIX, check_numbers),
     Kind::record::<LayerVersion>(),

@@ -1,5 +1,6 @@
 //! The cluster's records: their keys, tables and conflict rules, the registry that each node builds from them, backup and quotas.
 
+pub mod access;
 pub mod attached;
 pub mod backup;
 mod catalog;

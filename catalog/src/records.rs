@@ -15,6 +15,7 @@ impl Catalog {
     /// # Errors
     /// [`Error`]; nothing is stored then.
     pub async fn create<R: Rules>(&self, mut record: R) -> Result<Versioned<R>, Error> {
+        self.authorize(&record, None)?;
         record.fill_defaults(None);
         let key = record.key();
         let permit = match record.is_exclusive() {
@@ -70,9 +71,18 @@ impl Catalog {
     ) -> Result<Versioned<R>, Error> {
         let (key, id) = (record.key(), record.id());
         for attempt in 0..ATTEMPTS_MAX {
-            let previous = self.previous::<R>(&key, id.borrow(), at).await?;
+            let previous = self.previous::<R>(&key, id.borrow(), at).await;
+            if matches!(previous, Err(Error::NotFound { .. })) {
+                self.authorize(&record, None)?;
+            }
+            let previous = previous?;
             if attempt == 0 && needs_prepare {
                 record.prepare(self).await?;
+            }
+            // After `prepare`, which may have resolved a tag to another image.
+            self.authorize(&record, previous.record())?;
+            if !needs_prepare {
+                record.check_adjusted(previous.record(), self).await?;
             }
             // A copy, since the next attempt may find another previous record.
             let mut record = record.clone();

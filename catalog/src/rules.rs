@@ -5,6 +5,7 @@ use config::Revision;
 use config::store::Entry;
 use protocol::Record;
 
+use crate::access::{AccessRules, Privilege};
 use crate::registry::Registry;
 use crate::{Catalog, Change, Error, Versioned};
 
@@ -67,6 +68,20 @@ pub trait Rules: Guarded {
     /// Completes a record before it is stored, once for all attempts.
     fn prepare(&mut self, _catalog: &Catalog) -> impl Future<Output = Result<(), Error>> + Send {
         async { Ok(()) }
+    }
+
+    /// Checks a record that replaces a previous one without being prepared again.
+    fn check_adjusted(
+        &self,
+        _previous: Option<&Self>,
+        _catalog: &Catalog,
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        async { Ok(()) }
+    }
+
+    /// The privilege that storing it would grant. Only admins store such a record.
+    fn grants(&self, _previous: Option<&Self>, _rules: &AccessRules) -> Option<Privilege> {
+        None
     }
 
     /// Fills in fields that the client left out, for a record that is created or that replaces a previous one.

@@ -59,6 +59,7 @@ impl Catalog {
         name: &SecretName,
         value: &Plaintext,
     ) -> Result<Written<SecretRecord>, Error> {
+        self.authorize_secret(space, name)?;
         let (bytes, max) = (value.expose().len(), self.secrets.value_max.as_u64());
         if bytes == 0 || bytes as u64 > max {
             return Err(Error::SecretSize { bytes, max });

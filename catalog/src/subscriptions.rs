@@ -11,6 +11,7 @@ use protocol::subscription::Mode;
 use protocol::{EventTypeRecord, Function, PathTree, Record, Subscription};
 use serde::Serialize;
 
+use crate::access::{AccessRules, Privilege};
 use crate::records::known_record;
 use crate::registry::Registry;
 use crate::registry::subscriptions::{created_at, find_user};
@@ -42,6 +43,10 @@ impl Guarded for Subscription {
 }
 
 impl Rules for Subscription {
+    fn grants(&self, _: Option<&Self>, _: &AccessRules) -> Option<Privilege> {
+        Privilege::of_subscription(self)
+    }
+
     fn index(registry: &Registry) -> &dyn Index<Self> {
         &registry.subscriptions
     }

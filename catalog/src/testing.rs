@@ -22,7 +22,7 @@ use crate::{Capabilities, Catalog};
 /// A catalog and the registry that it waits for. Functions of type `process` are allowed, and no image is found.
 #[derive(Debug)]
 pub struct TestCatalog {
-    /// Reads and changes the records.
+    /// Reads and changes the records, as the operator.
     pub catalog: Catalog,
     /// The records that the node knows.
     pub registry: Reader<Registry>,
@@ -45,6 +45,10 @@ impl Capabilities for ProcessesOnly {
             Effect::Refused,
             message,
         ))
+    }
+
+    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
+        self.resolve_image(image).await
     }
 
     fn allows_processes(&self) -> bool {
@@ -110,7 +114,8 @@ impl TestCatalog {
             cluster,
             Duration::from_secs(5),
             (SchedulesSettings::default(), SecretsSettings::default()),
-        );
+        )
+        .on_behalf_of(&accounts::Caller::operator());
         Self {
             catalog,
             registry: registry.reader(),

@@ -51,7 +51,7 @@ pub enum Command {
     /// Build the container image of the function in a directory
     Build(BuildArgs),
 
-    /// Import container images without a registry
+    /// Import container images, and share them with all spaces
     #[command(subcommand)]
     Image(ImageCommand),
 

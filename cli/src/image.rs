@@ -1,4 +1,4 @@
-//! `hearth image`: container images on a node.
+//! `hearth image`: imports container images, and shares them with all spaces.
 
 use std::fs::File;
 use std::io::{self, Seek};
@@ -18,11 +18,30 @@ use crate::options::Options;
 /// Longer than the node's own limit, `docker.pull_timeout`, usually is.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
 
+const SHARED_PATH: &[&str] = &["v1", "images", "shared"];
+
 /// Subcommands of `hearth image`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
     /// Import an archive of images on the node of --api
     Import(ImportArgs),
+
+    /// Let all spaces use an imported or private image
+    Share(ShareArgs),
+
+    /// Stop sharing an image; functions that use it keep running
+    Unshare(ShareArgs),
+
+    /// List the images that are shared with all spaces
+    Shared,
+}
+
+/// Arguments of `hearth image share` and `unshare`.
+#[derive(Debug, Clone, Args)]
+pub struct ShareArgs {
+    /// Image reference, as functions name it
+    #[arg(value_name = "IMAGE")]
+    image: String,
 }
 
 /// Arguments of `hearth image import`.
@@ -49,22 +68,84 @@ struct Image {
     digest: String,
 }
 
-/// Uploads an archive, and prints its images.
+#[derive(Deserialize)]
+struct SharedImages {
+    images: Vec<SharedImage>,
+}
+
+#[derive(Deserialize)]
+struct SharedImage {
+    name: String,
+}
+
+/// Runs one of the subcommands.
 ///
 /// # Errors
-/// When the file cannot be read, or the node refuses it.
+/// When a file cannot be read, or the node refuses the request.
 pub(crate) async fn run(
     options: &Options,
-    ImageCommand::Import(args): &ImageCommand,
+    command: &ImageCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    match command {
+        ImageCommand::Import(args) => import(options, args, console).await,
+        ImageCommand::Share(args) => share(options, &args.image, console).await,
+        ImageCommand::Unshare(args) => unshare(options, &args.image, console).await,
+        ImageCommand::Shared => list_shared(options, console).await,
+    }
+}
+
+async fn share(options: &Options, image: &str, console: &mut Console<'_>) -> Result<(), Failure> {
+    let query = name_query(image);
+    let call = Call::new(Method::PUT, SHARED_PATH, None).query(&query);
+    let answer = Api::config(options)?.call(call).await?.accept()?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let SharedImage { name } = answer.json()?;
+    Ok(console.text(&format!("shared {name} with all spaces"))?)
+}
+
+async fn unshare(options: &Options, image: &str, console: &mut Console<'_>) -> Result<(), Failure> {
+    let query = name_query(image);
+    let call = Call::delete(SHARED_PATH).query(&query);
+    Api::config(options)?.call(call).await?.accept()?;
+    if !options.json {
+        console.text(&format!("stopped sharing {image}"))?;
+    }
+    Ok(())
+}
+
+async fn list_shared(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    let call = Call::get(SHARED_PATH);
+    let answer = Api::config(options)?.call(call).await?.accept()?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let SharedImages { images } = answer.json()?;
+    for SharedImage { name } in images {
+        console.text(&name)?;
+    }
+    Ok(())
+}
+
+fn name_query(name: &str) -> String {
+    url::form_urlencoded::Serializer::new(String::new())
+        .append_pair("name", name)
+        .finish()
+}
+
+/// Uploads an archive, and prints its images.
+async fn import(
+    options: &Options,
+    args: &ImportArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let unreadable =
         |error: io::Error| Failure::usage(format!("cannot read {}: {error}", shown(&args.file)));
     let file = open(&args.file, console).map_err(unreadable)?;
     let length = HeaderValue::from(file.metadata().map_err(unreadable)?.len());
-    let query = url::form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(args.name.iter().map(|name| ("name", name)))
-        .finish();
+    let query = args.name.as_deref().map(name_query).unwrap_or_default();
     let mut call = Call::new(Method::POST, &["v1", "images"], None)
         .body("application/x-tar", tokio::fs::File::from_std(file).into())
         .header("content-length", &length)
@@ -105,6 +186,29 @@ fn open(path: &Path, console: &mut Console<'_>) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use crate::testing::{Server, check_ok};
+
+    #[test]
+    fn images_are_shared_listed_and_unshared() {
+        let (one, all) = (r#"{"name":"a:1"}"#, r#"{"images":[{"name":"a:1"}]}"#);
+        let server = Server::new(&[
+            ("200 OK", &[], one),
+            ("200 OK", &[], all),
+            ("204 No Content", &[], ""),
+        ]);
+        check_ok(
+            &server.run("image share a:1"),
+            "shared a:1 with all spaces\n",
+        );
+        check_ok(&server.run("image shared"), "a:1\n");
+        check_ok(&server.run("image unshare a:1"), "stopped sharing a:1\n");
+        let lines: Vec<_> = server.requests().into_iter().map(|it| it.line).collect();
+        let expected = [
+            "PUT /v1/images/shared?name=a%3A1",
+            "GET /v1/images/shared",
+            "DELETE /v1/images/shared?name=a%3A1",
+        ];
+        assert_eq!(lines, expected);
+    }
 
     #[test]
     fn archive_is_uploaded_with_its_name() {

@@ -22,6 +22,14 @@ interface Column<Row> {
   kind?: 'number' | 'actions' | 'wide' | 'select';
 }
 
+/** A line of "Needs attention". */
+interface Problem {
+  level: 'critical' | 'warning';
+  text: string;
+  detail?: string;
+  url: string;
+}
+
 /** The state of a GET request. */
 interface Resource<Body> {
   data?: Body;

@@ -28,6 +28,7 @@ mod access;
 mod activity;
 mod aliases;
 mod archives;
+mod attention;
 mod backup;
 mod cors;
 mod dead_letter_search;
@@ -45,6 +46,7 @@ mod scaling;
 mod schedules;
 mod secrets;
 mod selectors;
+mod shared_images;
 mod spaceless;
 mod spaces;
 mod subscriptions;
@@ -66,6 +68,8 @@ pub(crate) fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(backup::export))
         .routes(routes!(backup::import))
         .routes(routes!(images::import))
+        .merge(shared_images::routes())
+        .routes(routes!(attention::list))
         .routes(routes!(archives::download, archives::upload))
         .merge(accounts())
         .merge(all_records())

@@ -10,8 +10,7 @@ use std::net::SocketAddr;
 use accounts::{Accounts, Caller, Scope, Verdict};
 use config::settings::{AuthMode, AuthSettings, Secret};
 use http::{HeaderMap, HeaderValue, Request, header};
-use protocol::function::Provider;
-use protocol::{Failure, Function, Space};
+use protocol::{Failure, Space};
 use subtle::ConstantTimeEq;
 
 use crate::edge::Listener;
@@ -237,17 +236,6 @@ pub(crate) fn may(caller: &Caller, space: &Space, scope: Scope) -> Result<(), Er
     match caller.can_access(space, scope) {
         true => Ok(()),
         false => Err(Error::not_allowed(space, scope)),
-    }
-}
-
-/// Checks that a caller may register a function. A process runs as the node's own user, so only admins may register one.
-///
-/// # Errors
-/// When it may not.
-pub(crate) fn may_register(caller: &Caller, function: &Function) -> Result<(), Error> {
-    match &function.provider {
-        Provider::Process(_) if !caller.is_admin() => Err(Error::process_needs_admin()),
-        _ => Ok(()),
     }
 }
 

@@ -38,6 +38,9 @@ pub trait Node: events::Node {
     /// The cluster as this node sees it.
     fn cluster(&self) -> api::Cluster;
 
+    /// The names of the nodes that offer sign-up off loopback.
+    async fn nodes_exposing_sign_up(&self) -> Vec<String>;
+
     /// The node's actors.
     async fn actors(&self) -> api::Actors;
 
@@ -81,6 +84,10 @@ impl Node for actors::Control {
 
     fn cluster(&self) -> api::Cluster {
         self.view.cluster()
+    }
+
+    async fn nodes_exposing_sign_up(&self) -> Vec<String> {
+        self.queries.nodes_exposing_sign_up(&self.node_name).await
     }
 
     async fn actors(&self) -> api::Actors {

@@ -13,5 +13,5 @@ pub use archive::CheckedArchive;
 pub use error::Error;
 pub use record::{ArchiveRecord, archives_of};
 pub use remote::{ObjectStore, Peers};
-pub use runtimes::base_image;
+pub use runtimes::{base_image, base_images};
 pub use store::{Args, Packages, Unpacked};

@@ -1,5 +1,7 @@
 //! The managed runtimes of AWS Lambda, and their base images.
 
+use std::collections::BTreeMap;
+
 use config::settings::PackagesSettings;
 
 use crate::Error;
@@ -19,6 +21,17 @@ const LANGUAGES: [(&str, &str); 6] = [
 /// # Errors
 /// When neither AWS nor the settings have the runtime.
 pub fn base_image(settings: &PackagesSettings, runtime: &str) -> Result<String, Error> {
+    let mut images = base_images(settings);
+    images.remove(runtime).ok_or_else(|| {
+        let known = images.into_keys().collect::<Vec<_>>().join(", ");
+        Error::Invalid(format!(
+            "Runtime is {runtime:?}, expected one of {known}; packages.runtimes adds others"
+        ))
+    })
+}
+
+/// The base images of all runtimes, by runtime.
+pub fn base_images(settings: &PackagesSettings) -> BTreeMap<String, String> {
     let mut images = settings.runtimes.clone();
     for (language, versions) in LANGUAGES {
         for version in versions.split(' ') {
@@ -29,12 +42,7 @@ pub fn base_image(settings: &PackagesSettings, runtime: &str) -> Result<String, 
                 .or_insert(image);
         }
     }
-    images.remove(runtime).ok_or_else(|| {
-        let known = images.into_keys().collect::<Vec<_>>().join(", ");
-        Error::Invalid(format!(
-            "Runtime is {runtime:?}, expected one of {known}; packages.runtimes adds others"
-        ))
-    })
+    images
 }
 
 #[cfg(test)]

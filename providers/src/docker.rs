@@ -41,7 +41,7 @@ use protocol::{Failure, Function, Generation, InstanceId, Invocation, Phases, Re
 use tokio::sync::mpsc;
 
 use self::engine::{CallError, Engine};
-use self::image::Images;
+use self::image::{Images, unrestricted};
 use self::instances::{Instances, RunningContainer};
 use self::name::labels;
 use self::network::Networks;
@@ -287,6 +287,20 @@ impl Launch for Docker {
 
     async fn resolve_remote(&self, image: &str) -> Result<String, Error> {
         image::resolve_remote(self, image).await
+    }
+
+    async fn resolve_local(&self, image: &str) -> Result<Vec<String>, Error> {
+        // Adds it to the digests that peers learn.
+        if image::resolve_present(self, image).await?.is_none() {
+            return Ok(Vec::new());
+        }
+        unrestricted::resolve_local(&self.shared.engine, &self.shared.setup.settings, image).await
+    }
+
+    async fn resolve_public(&self, image: &str) -> Result<String, Error> {
+        let Shared { engine, setup, .. } = &*self.shared;
+        let registries = unrestricted::registry_options(&setup.settings, &setup.containers);
+        unrestricted::resolve_public(engine, &setup.settings, &registries, image).await
     }
 }
 

@@ -160,6 +160,26 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// [`Error::ImageNotFound`] when the registry does not have it, or does not answer within `docker.resolve_timeout`.
     async fn resolve_remote(&self, image: &str) -> Result<String, Error>;
 
+    /// The digests of an image in this node's engine that no registry credential of the node can have put there, such as one that
+    /// was built there. The first is the one to store. Empty for all other references.
+    ///
+    /// # Errors
+    /// When the provider does not answer.
+    async fn resolve_local(&self, _image: &str) -> Result<Vec<String>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Resolves an image reference by asking its registry without credentials.
+    ///
+    /// # Errors
+    /// [`Error::ImageNotFound`] when the registry does not serve it, or does not answer within `docker.resolve_timeout`.
+    async fn resolve_public(&self, image: &str) -> Result<String, Error> {
+        Err(Error::ImageNotFound {
+            image: image.to_owned(),
+            why: "this provider has no registry".into(),
+        })
+    }
+
     /// Imports the images of an archive, within `docker.image_disk_max` and `docker.pull_timeout`. `name` is one more tag, for
     /// an archive with one image. Returns the digests by tag; an image without a tag is listed by its id.
     ///

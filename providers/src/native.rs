@@ -225,6 +225,15 @@ impl Launch for Native {
         self.0.images.resolve_remote(image).await
     }
 
+    async fn resolve_local(&self, image: &str) -> Result<Vec<String>, Error> {
+        self.0.spares.request(Network::Open);
+        self.0.images.resolve_local(image).await
+    }
+
+    async fn resolve_public(&self, image: &str) -> Result<String, Error> {
+        self.0.images.resolve_public(image).await
+    }
+
     async fn import_image(
         &self,
         archive: BoxStream<'static, io::Result<Bytes>>,

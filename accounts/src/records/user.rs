@@ -54,6 +54,11 @@ impl UserId {
         space.expect("hexadecimal digits after u- are a space's name")
     }
 
+    /// The user whose own space has this name, whether or not that user exists.
+    pub fn of_own_space(space: &Space) -> Option<Self> {
+        space.as_str().strip_prefix("u-")?.parse().ok()
+    }
+
     /// The key of the user's record.
     pub(crate) fn record_key(&self) -> String {
         format!("{PREFIX}{}", self.0)

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use catalog::access::AccessRules;
 use catalog::registry::follow::Source;
 use catalog::snapshot::Publisher;
 use catalog::{Backup, Catalog, Quotas, Registry};
@@ -228,6 +229,7 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         settings.limits.apply_timeout,
         (settings.schedules.clone(), settings.secrets.clone()),
     )
+    .with_access(AccessRules::new(settings))
     .with_versions(settings.versions.clone())
     .with_packages(parts.packages.clone())
     .with_quotas(parts.quotas.clone());
@@ -252,6 +254,7 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
         packages: parts.packages,
         routes: routes.reader(),
         client: Arc::clone(&parts.client),
+        exposes_sign_up: settings.exposes_sign_up(),
         handler: Arc::default(),
     };
     let scaling = ScalingReports {

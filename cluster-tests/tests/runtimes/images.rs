@@ -1,12 +1,14 @@
 //! Where images come from: archives, engines and registries. Every name points to a port of the test on loopback.
 
+mod private;
+
 use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::api::send;
 use cluster_tests::ports::Ports;
 use cluster_tests::process::Process;
-use cluster_tests::{Answer, Engine, Node, NodeOptions, Record, Sandbox, until};
+use cluster_tests::{Answer, Builder, Engine, Node, NodeOptions, Record, Sandbox, until};
 use nix::sys::signal::Signal;
 use reqwest::Method;
 use serde_json::json;
@@ -26,7 +28,11 @@ struct Fixture {
 impl Fixture {
     /// Starts a node for each runtime and engine. Without the suite's engine, a node has none.
     async fn start(nodes: &[(&str, bool)]) -> Self {
-        let mut builder = Sandbox::builder()
+        Self::start_with(Sandbox::builder(), nodes).await
+    }
+
+    async fn start_with(builder: Builder, nodes: &[(&str, bool)]) -> Self {
+        let mut builder = builder
             .containers()
             .env("HEARTH_DOCKER__IMAGE_DISK_MAX", "8MiB")
             .env("HEARTH_DOCKER__RESOLVE_TIMEOUT", "30s")
@@ -86,10 +92,11 @@ impl Fixture {
         (id, std::fs::read(file).expect("docker wrote it"))
     }
 
-    /// Starts a registry and moves the image there. Also returns the engine's digest for it.
-    async fn push(&self, mut http: serde_json::Value) -> (Process, String) {
-        http["addr"] = json!(self.registry);
-        let settings = json!({"version": "0.1", "storage": {"filesystem": {"rootdirectory": self.path("registry")}}, "http": http});
+    /// Starts the registry, with these settings besides its address and storage.
+    async fn serve(&self, mut settings: serde_json::Value) -> Process {
+        settings["version"] = json!("0.1");
+        settings["http"]["addr"] = json!(self.registry);
+        settings["storage"] = json!({"filesystem": {"rootdirectory": self.path("registry")}});
         std::fs::write(self.path("registry.yml"), settings.to_string()).expect("write a file");
         let mut command = Command::new("docker-registry");
         command.args(["serve", &self.path("registry.yml")]);
@@ -98,6 +105,12 @@ impl Fixture {
             TcpStream::connect(&self.registry).await.is_ok()
         })
         .await;
+        registry
+    }
+
+    /// Starts a registry and moves the image there. Also returns the engine's digest for it.
+    async fn push(&self, http: serde_json::Value) -> (Process, String) {
+        let registry = self.serve(json!({ "http": http })).await;
         self.build("pushed").await;
         let output = self.docker(&["push", &self.image]).await;
         self.docker(&["rmi", &self.image]).await;

@@ -25,8 +25,22 @@ section! {
         pub address_pool: String = "10.213.0.0/16".into(),
         /// Registries that the native runtime calls without TLS, such as `["registry.internal:5000"]`. Registries on loopback need no entry.
         pub insecure_registries: Vec<String> = Vec::new(),
+        /// Linux capabilities that members may put into `sandbox.capabilities`, with `auth.mode = "required"`. Only admins grant others. `ALL` lets members grant any, which makes them root on the machine.
+        pub member_capabilities: Vec<String> = HARMLESS_CAPABILITIES.map(str::to_owned).into(),
     }
 }
+
+/// What a server such as nginx needs to prepare its files, change its user and signal its workers. They act only on the files and
+/// processes of the container.
+const HARMLESS_CAPABILITIES: [&str; 7] = [
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "KILL",
+    "NET_BIND_SERVICE",
+    "SETGID",
+    "SETUID",
+];
 
 /// What runs containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +84,14 @@ impl ContainersSettings {
                 "containers.insecure_registries",
                 format!("{registry:?}"),
                 "HOST or HOST:PORT",
+            )?;
+        }
+        for name in &self.member_capabilities {
+            require(
+                !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || c == '_'),
+                "containers.member_capabilities",
+                format!("{name:?}"),
+                "a name such as NET_RAW",
             )?;
         }
         require(

@@ -49,6 +49,8 @@ section! {
         pub credentials_file: Option<PathBuf> = None,
         /// Credentials by registry host. Docker Hub is `docker.io`.
         pub registries: BTreeMap<String, RegistrySettings> = BTreeMap::new(),
+        /// Spaces that may use imported images and the node's registry credentials, with `auth.mode = "required"`; `*` means all. Without it, all spaces except the personal spaces of users who are not admins.
+        pub spaces: Vec<String> = Vec::new(),
     }
 }
 
@@ -86,6 +88,14 @@ impl DockerSettings {
                 "docker.host_ports",
                 format!("{port:?}"),
                 "a port from 1 to 65535",
+            )?;
+        }
+        for space in &self.spaces {
+            require(
+                space == "*" || space.parse::<protocol::Space>().is_ok(),
+                "docker.spaces",
+                format!("{space:?}"),
+                "the name of a space, or *",
             )?;
         }
         if let Some(host) = &self.host {

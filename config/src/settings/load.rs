@@ -177,6 +177,11 @@ impl Settings {
             .collect()
     }
 
+    /// Whether anyone on another machine can create an account.
+    pub fn exposes_sign_up(&self) -> bool {
+        self.auth.sign_up == super::SignUp::Open && !self.listen.functions.ip().is_loopback()
+    }
+
     /// Checks that all listeners that other machines can reach require a credential.
     fn check_exposure(&self) -> Result<(), Error> {
         let exposed = self

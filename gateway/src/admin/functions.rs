@@ -17,7 +17,6 @@ use utoipa::IntoParams;
 
 use super::filter::MetadataFilter;
 use super::{JsonLine, Query, Segments, gone, read_body, refused, tags, with_warning};
-use crate::auth;
 use crate::error::Error;
 use crate::surface::Shared;
 
@@ -43,8 +42,8 @@ pub(super) async fn create(
 ) -> Result<Response, Error> {
     let (_, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse(&space, None, &body)?;
-    auth::may_register(&caller, &function)?;
-    let stored = shared.catalog().create(function).await?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let stored = catalog.create(function).await?;
     let created = (StatusCode::CREATED, tags::record(&stored)).into_response();
     Ok(with_warning(created, &unknown))
 }
@@ -117,9 +116,9 @@ pub(super) async fn replace(
 ) -> Result<Response, Error> {
     let (fields, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse(&space, Some(&id), &body)?;
-    auth::may_register(&caller, &function)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
-    let replaced = tags::record(&shared.catalog().update(function, expected).await?);
+    let replaced = tags::record(&catalog.update(function, expected).await?);
     Ok(with_warning(replaced, &unknown))
 }
 

@@ -71,12 +71,11 @@ pub(super) async fn import(
     let mut body = request.into_body();
     let (sender, mut chunks) = mpsc::channel(1);
     let archive = stream::poll_fn(move |context| chunks.poll_recv(context)).boxed();
-    let runtime = shared.node.catalog().capabilities();
     let imported = tokio::select! {
         // A failed upload drops the import before it sees the stream's end.
         biased;
         Err(error) = forward(&mut body, sender, shared.limits.body_timeout) => return Err(error),
-        imported = runtime.import_image(archive, query.name.as_deref()) => imported,
+        imported = shared.catalog().import_image(archive, query.name.as_deref()) => imported,
     };
     if imported.is_err() {
         // Without the request's `Expect`: the client was told to continue, and may still be sending.

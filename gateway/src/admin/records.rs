@@ -42,11 +42,6 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
     /// Reads and checks a record. `id` comes from the path of an update.
     fn read(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Error>;
 
-    /// Checks that a caller who may write to the space may also store this record.
-    fn authorize(&self, _caller: &Caller) -> Result<(), Error> {
-        Ok(())
-    }
-
     /// The metadata that its owner sets.
     fn metadata(&self) -> Option<&BTreeMap<String, String>>;
 
@@ -118,8 +113,8 @@ async fn create<R: ApiRecord>(
 ) -> Result<Response, Error> {
     let (_, body) = read_body(&shared, request).await?;
     let record = R::read(&space, None, &body)?;
-    record.authorize(&caller)?;
-    let stored = shared.catalog().create(record).await?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let stored = catalog.create(record).await?;
     Ok((StatusCode::CREATED, answer(&shared, stored).await?).into_response())
 }
 
@@ -139,9 +134,9 @@ async fn replace<R: ApiRecord>(
 ) -> Result<Response, Error> {
     let (fields, body) = read_body(&shared, request).await?;
     let record = R::read(&space, Some(&id), &body)?;
-    record.authorize(&caller)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
-    let stored = shared.catalog().update(record, expected).await?;
+    let stored = catalog.update(record, expected).await?;
     answer(&shared, stored).await
 }
 

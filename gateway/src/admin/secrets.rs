@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use accounts::Caller;
+use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
@@ -52,12 +54,14 @@ pub(super) struct Sent {
 pub(super) async fn set(
     State(shared): State<Arc<Shared>>,
     Segments((space, name)): Segments<(String, String)>,
+    Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
     let (space, name) = (parse_id(&space)?, parse_id(&name)?);
     let (_, body) = read_body(&shared, request).await?;
     let value = read(&body).map_err(Error::invalid)?;
-    let written = shared.catalog().set_secret(&space, &name, &value).await?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let written = catalog.set_secret(&space, &name, &value).await?;
     let status = match written.is_new {
         true => StatusCode::CREATED,
         false => StatusCode::OK,

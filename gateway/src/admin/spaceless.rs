@@ -18,9 +18,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::filter::MetadataFilter;
-use super::records::ApiRecord;
 use super::{JsonLine, Segments, gone, read_body, tags, with_warning};
-use crate::auth;
 use crate::error::Error;
 use crate::surface::Shared;
 
@@ -80,8 +78,8 @@ async fn create_function(
 ) -> Result<Response, Spaceless> {
     let (_, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse_function(None, &body)?;
-    auth::may_register(&caller, &function)?;
-    let stored = shared.catalog().create(function).await?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let stored = catalog.create(function).await?;
     let created = tags::tagged(function_record(&stored.record), stored.revision);
     Ok(with_warning(created, &unknown))
 }
@@ -157,9 +155,9 @@ async fn replace_function(
     // As in Event Gateway, a missing function is reported before an invalid body.
     shared.catalog().get::<Function>(SPACE, &id).await?;
     let (function, unknown) = parse_function(Some(&id), &body)?;
-    auth::may_register(&caller, &function)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = tags::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
-    let stored = shared.catalog().update(function, expected).await?;
+    let stored = catalog.update(function, expected).await?;
     let replaced = tags::tagged(function_record(&stored.record), stored.revision);
     Ok(with_warning(replaced, &unknown))
 }
@@ -212,9 +210,9 @@ async fn create_subscription(
         why @ (subscription::Invalid::UnknownFunction(_)
         | subscription::Invalid::UnknownAuthorizer(_)) => Error::invalid_subscription(&why),
     })?;
-    subscription.authorize(&caller)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
     let id = spaceless_id(&subscription);
-    match shared.catalog().create(subscription).await {
+    match catalog.create(subscription).await {
         Ok(stored) => {
             let record = subscription_record(&stored.record);
             Ok(tags::tagged(record, stored.revision))

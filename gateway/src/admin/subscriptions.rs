@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use accounts::Caller;
 use catalog::{Catalog, Versioned};
 use protocol::api::Subscriptions;
 use protocol::{Subscription, SubscriptionId};
@@ -32,14 +31,6 @@ impl ApiRecord for Subscription {
             subscription.subscription_id = SubscriptionId::from_url(id);
         }
         Ok(subscription)
-    }
-
-    /// System events carry the requests and results of all spaces. No pattern matches them unless it has their prefix.
-    fn authorize(&self, caller: &Caller) -> Result<(), Error> {
-        match self.is_system() && !caller.is_admin() {
-            true => Err(Error::system_events_need_admin(self.event.as_str())),
-            false => Ok(()),
-        }
     }
 
     fn metadata(&self) -> Option<&BTreeMap<String, String>> {

@@ -20,7 +20,6 @@ use super::name::{Named, invalid};
 use super::sent::{Sent, mismatch};
 use super::{Context, configuration::revision_id, versions};
 use crate::admin::{Query, Segments};
-use crate::auth;
 use crate::error::{AwsKind, Error};
 use crate::surface::Shared;
 
@@ -109,10 +108,10 @@ pub(super) async fn change(
         edit(&mut function)?;
         configuration::note_change(&mut function);
         let function = validate(context, function)?;
-        auth::may_register(&context.caller, &function)?;
+        let catalog = shared.catalog().on_behalf_of(&context.caller);
         let written = match image {
-            Image::Keep => shared.catalog().adjust(function, revision).await,
-            Image::Resolve => shared.catalog().update(function, Some(revision)).await,
+            Image::Keep => catalog.adjust(function, revision).await,
+            Image::Resolve => catalog.update(function, Some(revision)).await,
         };
         match written {
             Ok(stored) => return Ok(stored),

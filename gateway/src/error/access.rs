@@ -62,20 +62,6 @@ impl Error {
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
-    /// Only administrators may register functions of type `process`.
-    pub(crate) fn process_needs_admin() -> Self {
-        let message = "type is process, expected another one such as container: functions of type process are for admins";
-        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
-    }
-
-    /// Only administrators may subscribe to system events.
-    pub(crate) fn system_events_need_admin(event: &str) -> Self {
-        let message = format!(
-            "event is {event:?}, expected another one: system events report the calls of all spaces, and are for admins"
-        );
-        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
-    }
-
     /// The call is about a user's own account, and the caller is not a user, or sent a key where that is not enough.
     pub(crate) fn no_account() -> Self {
         let message = "this needs the token of a user: log in with POST /api/v1/users/login";

@@ -84,7 +84,8 @@ async fn create(
     let body = body::plain(&fields, body, &shared.limits)?;
     let function = sent::parse(space, &body)?;
     let function_id = function.function_id.clone();
-    let created = shared.catalog().create(function).await;
+    let catalog = shared.catalog().on_behalf_of(&owner.caller);
+    let created = catalog.create(function).await;
     created.map_err(|error| match error {
         catalog::Error::Exists { id, .. } => Error::taken(&id),
         error => Error::from(error),

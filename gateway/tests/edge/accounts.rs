@@ -338,6 +338,71 @@ async fn only_admins_register_process_functions() {
 }
 
 #[tokio::test]
+async fn every_api_refuses_capabilities_to_members() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let (member, default) = (&scene.member.0.id, Space::default_space());
+    scene.accounts.join_space(member, &default).await.unwrap();
+    let key = scene.key(&Scope::ALL[..4]).await;
+    let (addresses, sandbox) = (
+        scene.sandbox.addresses,
+        json!({"capabilities": ["SYS_ADMIN"]}),
+    );
+    let provider = json!({"image": "missing"});
+    let record =
+        json!({"functionId": "f", "type": "container", "provider": provider, "sandbox": sandbox});
+    let provider = json!({"type": "container", "image": "missing"});
+    let spaceless = json!({"functionId": "f", "provider": provider, "sandbox": sandbox});
+    let owned = json!({"name": "f", "image": "missing", "sandbox": sandbox});
+    for (address, method, path, body) in [
+        (
+            addresses.config,
+            "POST",
+            "/v1/spaces/team/functions",
+            &record,
+        ),
+        (
+            addresses.config,
+            "PUT",
+            "/v1/spaces/team/functions/f",
+            &record,
+        ),
+        (addresses.config, "POST", "/v1/functions", &spaceless),
+        (addresses.functions, "POST", "/api/v1/functions", &owned),
+    ] {
+        let call = || Call::new(method, path).body(body.to_string());
+        for token in [scene.member.1.token.expose(), &key] {
+            let refused = check(address, call(), token, 403, path).await;
+            assert!(refused.text().contains("SYS_ADMIN"), "{}", refused.text());
+        }
+        // An admin gets as far as the missing image or function.
+        check(address, call(), scene.admin.1.token.expose(), 404, path).await;
+    }
+}
+
+#[tokio::test]
+async fn attention_lists_system_subscriptions_in_spaces_with_members() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let config = scene.sandbox.addresses.config;
+    let function = r#"{"functionId":"f","type":"http","provider":{"url":"http://a.example"}}"#;
+    let subscription = r#"{"functionId":"f","event":"gateway.function.invoked"}"#;
+    for space in ["ops", "team"] {
+        for (kind, body) in [("functions", function), ("subscriptions", subscription)] {
+            let create = Call::post(&format!("/v1/spaces/{space}/{kind}"), body);
+            check(config, create, OPERATOR, 201, kind).await;
+        }
+    }
+    let list = || Call::get("/v1/cluster/attention");
+    let member = scene.member.1.token.expose();
+    check(config, list(), member, 403, "a member").await;
+    let attention = check(config, list(), OPERATOR, 200, "an admin")
+        .await
+        .json();
+    let records = attention["records"].as_array().unwrap().iter();
+    let found: Vec<_> = records.map(|it| [&it["reason"], &it["space"]]).collect();
+    assert_eq!(json!(found), json!([["system_events", "team"]]));
+}
+
+#[tokio::test]
 async fn without_auth_token_still_identifies_account() {
     let scene = Scene::start(AuthMode::Off).await;
     let addresses = scene.sandbox.addresses;

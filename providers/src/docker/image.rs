@@ -5,6 +5,7 @@ mod import;
 mod index;
 pub(crate) mod lookup;
 mod pull;
+pub(crate) mod unrestricted;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};

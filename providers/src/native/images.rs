@@ -23,11 +23,10 @@ use tokio_util::task::TaskTracker;
 use self::engine::LocalEngine;
 use crate::Error;
 use crate::containers::micros;
+use crate::docker::image::unrestricted::registry_options;
 use crate::docker::registry::Reference;
 use crate::launch::import_failure;
 
-/// Where Docker looks for the certificate authorities of registries.
-const CERTIFICATES_DIR: &str = "/etc/docker/certs.d";
 /// How often the engine's images are listed and unused images are removed.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// Concurrent fetches and imports; each needs disk space beyond the store's limit.
@@ -71,11 +70,7 @@ impl Images {
             store: Store::open(&data_dir.join("images"), docker.image_disk_max.as_u64())?,
             engine: LocalEngine::new(docker),
             settings: docker.clone(),
-            registries: RegistryOptions {
-                insecure: containers.insecure_registries.clone(),
-                certificates_dir: CERTIFICATES_DIR.into(),
-                timeout: docker.resolve_timeout,
-            },
+            registries: registry_options(docker, containers),
             fetches: Mutex::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),
             present: Mutex::default(),
@@ -168,6 +163,22 @@ impl Images {
         }
         let image = image.to_owned();
         Err(Error::ImageNotFound { image, why })
+    }
+
+    /// See [`crate::Launch::resolve_local`]. The store is not asked: its own images were imported or pulled.
+    pub(super) async fn resolve_local(&self, image: &str) -> Result<Vec<String>, Error> {
+        self.0.engine.resolve_local(&self.0.settings, image).await
+    }
+
+    /// See [`crate::Launch::resolve_public`].
+    pub(super) async fn resolve_public(&self, image: &str) -> Result<String, Error> {
+        let Shared {
+            engine,
+            settings,
+            registries,
+            ..
+        } = &*self.0;
+        engine.resolve_public(settings, registries, image).await
     }
 
     /// See [`crate::Launch::import_image`].

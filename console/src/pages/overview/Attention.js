@@ -11,10 +11,11 @@ const MEMORY_SHARE_MAX = 0.9;
 
 /**
  * What is wrong, the worst first, each with a link to where it can be fixed.
- * @param {{ space: string, activity: Api['Activity'] }} props
+ * @param {{ space: string, activity: Api['Activity'], more?: Problem[] }} props
  */
-export function Attention({ space, activity }) {
-  const problems = [...findProblems(space, activity)].sort((left, right) => left.level.localeCompare(right.level));
+export function Attention({ space, activity, more = [] }) {
+  const problems = [...findProblems(space, activity), ...more];
+  problems.sort((left, right) => left.level.localeCompare(right.level));
   if (problems.length === 0) return html`<p class="notice good">Nothing needs attention.</p>`;
   const items = problems.map(
     ({ level, text, detail, url }) => html`
@@ -29,7 +30,7 @@ export function Attention({ space, activity }) {
 /**
  * @param {string} space
  * @param {Api['Activity']} activity
- * @returns {Generator<{ level: 'critical' | 'warning', text: string, detail?: string, url: string }>}
+ * @returns {Generator<Problem>}
  */
 function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
   for (const node of nodes) {

@@ -7,7 +7,7 @@ import { useLive } from '../../lib/live.js';
 import { pageUrl, widestPath } from '../../lib/paths.js';
 import { isAdmin } from '../../lib/session.js';
 import { FunctionTable } from '../functions/FunctionTable.js';
-import { Attention } from './Attention.js';
+import { ClusterAttention } from './ClusterAttention.js';
 import { NodeTable } from './NodeTable.js';
 import { SpaceAttention } from './SpaceAttention.js';
 
@@ -20,7 +20,7 @@ export function OverviewPage({ space }) {
   const { activity } = live;
   const busiest = activity?.functions.toSorted((left, right) => right.callsLastHour - left.callsLastHour).slice(0, 5);
   const attention = isAdmin()
-    ? html`<${Attention} space=${space} activity=${activity} />`
+    ? html`<${ClusterAttention} space=${space} activity=${activity} />`
     : html`<${SpaceAttention} space=${space} activity=${activity} />`;
   return html`
     <${Page} title="Overview" about=${isAdmin() ? 'All nodes and spaces' : `Space ${space}`} live=${live}>

@@ -13,7 +13,6 @@ use protocol::function::LAMBDA_HOPS_MAX;
 use serde_json::{Value, json};
 
 use super::{check_architectures, parse, publish_stored, validate};
-use crate::auth;
 use crate::aws::Context;
 use crate::aws::code::Code;
 use crate::aws::configuration::{self, Changes};
@@ -46,8 +45,8 @@ pub(in crate::aws) async fn create(
     let (function, code) = new_function(&shared, &context, &mut sent).await?;
     let should_publish = sent.flag("Publish")?;
     sent.finish("")?;
-    auth::may_register(&context.caller, &function)?;
-    let (catalog, id) = (shared.catalog(), function.function_id.clone());
+    let catalog = shared.catalog().on_behalf_of(&context.caller);
+    let id = function.function_id.clone();
     catalog.check_package_size(&function)?;
     let exists = || {
         Error::aws(

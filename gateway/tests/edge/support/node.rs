@@ -122,6 +122,10 @@ impl Capabilities for NoProcesses {
         ))
     }
 
+    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
+        self.resolve_image(image).await
+    }
+
     fn allows_processes(&self) -> bool {
         false
     }
@@ -243,6 +247,10 @@ impl Node for ScriptedNode {
             store_staleness_seconds: 0.0,
             nodes: Vec::new(),
         }
+    }
+
+    async fn nodes_exposing_sign_up(&self) -> Vec<String> {
+        Vec::new()
     }
 
     async fn actors(&self) -> api::Actors {

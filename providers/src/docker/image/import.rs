@@ -41,7 +41,7 @@ pub(crate) async fn import(
         let count = digests.values().collect::<BTreeSet<_>>().len();
         if count > 1 {
             let why = format!(
-                "the archive has {count} images, expected one for the name {name:?}; the engine keeps them under their own names"
+                "the archive has {count} images, expected one for the name {name:?}; the engine keeps them under their own names, for all spaces until you import the archive without a name"
             );
             return Err(import_failure(ErrorCode::InvalidRequest, why));
         }

@@ -7,12 +7,12 @@ use std::time::{Duration, SystemTime};
 use bollard::query_parameters::RemoveImageOptions;
 use config::settings::DockerSettings;
 use futures_util::{StreamExt, TryStreamExt};
-use images::{Image, Origin, Store};
+use images::{Image, Origin, RegistryOptions, Store};
 
 use super::lock;
 use crate::Error;
 use crate::docker::engine::Engine;
-use crate::docker::image::{Index, lookup, pull};
+use crate::docker::image::{Index, lookup, pull, unrestricted};
 use crate::docker::registry::Reference;
 
 /// How long a hung engine delays a lookup. A missing one fails at once.
@@ -84,6 +84,26 @@ impl LocalEngine {
         image: &str,
     ) -> Result<String, Error> {
         lookup::resolve_remote(&self.engine, settings, image).await
+    }
+
+    pub(super) async fn resolve_local(
+        &self,
+        settings: &DockerSettings,
+        image: &str,
+    ) -> Result<Vec<String>, Error> {
+        if self.resolve(image).await?.is_none() {
+            return Ok(Vec::new());
+        }
+        unrestricted::resolve_local(&self.engine, settings, image).await
+    }
+
+    pub(super) async fn resolve_public(
+        &self,
+        settings: &DockerSettings,
+        registries: &RegistryOptions,
+        image: &str,
+    ) -> Result<String, Error> {
+        unrestricted::resolve_public(&self.engine, settings, registries, image).await
     }
 
     /// Copies an image into the store; `None` if the engine does not have it.

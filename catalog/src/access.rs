@@ -1,0 +1,186 @@
+//! Decides who may store what reaches the machine, other spaces or a credential of the node. Every API writes through the catalog,
+//! so none has a check of its own. See docs/adr/0054.
+
+mod audit;
+#[cfg(test)]
+mod fields;
+mod images;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use accounts::Caller;
+use config::Settings;
+use config::settings::AuthMode;
+use protocol::function::Provider;
+use protocol::{Function, FunctionId, SecretName, Space, Subscription};
+
+pub(crate) use self::audit::ImageChecks;
+pub use self::audit::{Audit, Finding};
+pub(crate) use self::images::IMAGES_PREFIX;
+use crate::{Catalog, Error, Rules};
+
+/// What the operator's settings allow to members and spaces.
+#[derive(Debug)]
+pub struct AccessRules {
+    /// Without auth, every caller is the operator.
+    is_open: bool,
+    member_capabilities: Vec<String>,
+    /// `docker.spaces`.
+    image_spaces: Vec<String>,
+    base_images: BTreeSet<String>,
+}
+
+/// Something that only admins grant, worded as the refusal that others get.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Privilege {
+    /// A process runs as the node's own user.
+    #[error(
+        "type is process, expected another one such as container: functions of type process are for admins"
+    )]
+    Process,
+    /// A capability that is not in `containers.member_capabilities`.
+    #[error(
+        "sandbox.capabilities has \"{name}\", expected only [{allowed}] (containers.member_capabilities): only admins grant others, or change the provider or sandbox of a function that has them"
+    )]
+    Capability {
+        /// The capability.
+        name: String,
+        /// Those that members may grant.
+        allowed: String,
+    },
+    /// System events carry the requests and results of all spaces.
+    #[error(
+        "event is {0:?}, expected another one: system events report the calls of all spaces, and are for admins"
+    )]
+    SystemEvents(String),
+    /// The value of a secret can be code, or a variable such as `LD_PRELOAD`.
+    #[error(
+        "secret \"{name}\" is used by function {function}, which has privileges that only admins grant, so only admins change it"
+    )]
+    Secret {
+        /// The secret.
+        name: SecretName,
+        /// A privileged function that uses it, or one of whose versions does.
+        function: FunctionId,
+    },
+}
+
+impl AccessRules {
+    /// Reads the rules from a node's settings.
+    pub fn new(settings: &Settings) -> Self {
+        Self {
+            is_open: settings.auth.mode == AuthMode::Off,
+            member_capabilities: settings.containers.member_capabilities.clone(),
+            image_spaces: settings.docker.spaces.clone(),
+            base_images: packages::base_images(&settings.packages)
+                .into_values()
+                .collect(),
+        }
+    }
+
+    /// The privilege that a function gains, or that other code gains in its place.
+    pub(crate) fn granted_by_function(
+        &self,
+        function: &Function,
+        previous: Option<&Function>,
+    ) -> Option<Privilege> {
+        if matches!(function.provider, Provider::Process(_)) {
+            return Some(Privilege::Process);
+        }
+        let runs_same_code = previous.is_some_and(|previous| {
+            previous.provider == function.provider && previous.sandbox() == function.sandbox()
+        });
+        let name = self.admin_capability(function)?;
+        (!runs_same_code).then(|| Privilege::Capability {
+            name: name.to_owned(),
+            allowed: self.member_capabilities.join(", "),
+        })
+    }
+
+    /// The first capability of a container that members may not grant. Other types ignore the sandbox.
+    fn admin_capability<'a>(&self, function: &'a Function) -> Option<&'a str> {
+        fn short(name: &str) -> &str {
+            name.strip_prefix("CAP_").unwrap_or(name)
+        }
+        if !matches!(function.provider, Provider::Container(_)) {
+            return None;
+        }
+        let names = function.sandbox.as_ref()?.capabilities.as_ref()?;
+        names.iter().map(String::as_str).find(|name| {
+            let mut allowed = self.member_capabilities.iter();
+            !allowed.any(|allowed| allowed == "ALL" || short(allowed) == short(name))
+        })
+    }
+}
+
+/// The default settings, with auth.
+impl Default for AccessRules {
+    fn default() -> Self {
+        Self {
+            is_open: false,
+            ..Self::new(&Settings::default())
+        }
+    }
+}
+
+impl Privilege {
+    /// No pattern matches system events unless it has their prefix.
+    pub(crate) fn of_subscription(subscription: &Subscription) -> Option<Self> {
+        let event = || Self::SystemEvents(subscription.event.as_str().to_owned());
+        subscription.is_system().then(event)
+    }
+}
+
+impl Catalog {
+    /// Enforces these rules.
+    #[must_use]
+    pub fn with_access(self, rules: AccessRules) -> Self {
+        let access = Arc::new(rules);
+        Self { access, ..self }
+    }
+
+    /// A catalog whose changes have the rights of a caller. Without this, they have those of a member.
+    #[must_use]
+    pub fn on_behalf_of(&self, caller: &Caller) -> Self {
+        Self {
+            is_admin: caller.is_admin(),
+            ..self.clone()
+        }
+    }
+
+    /// Checks that the caller may store a record.
+    pub(crate) fn authorize<R: Rules>(
+        &self,
+        record: &R,
+        previous: Option<&R>,
+    ) -> Result<(), Error> {
+        self.require_admin_for(record.grants(previous, &self.access))
+    }
+
+    /// Checks that the caller may set a secret.
+    pub(crate) fn authorize_secret(&self, space: &Space, name: &SecretName) -> Result<(), Error> {
+        let registry = self.registry.load();
+        let current = registry.functions.of_space(space.as_str());
+        let versions = registry.versions.get(space).into_iter();
+        let versions = versions.flat_map(|functions| functions.values());
+        let published = versions.flat_map(|versions| versions.versions.values());
+        let mut functions = current.chain(published).map(|found| &*found.function);
+        let privileged = functions.find(|function| {
+            function.has_secret(name.as_str()) && function.grants(None, &self.access).is_some()
+        });
+        self.require_admin_for(privileged.map(|function| Privilege::Secret {
+            name: name.clone(),
+            function: function.function_id.clone(),
+        }))
+    }
+
+    fn require_admin_for(&self, privilege: Option<Privilege>) -> Result<(), Error> {
+        match privilege {
+            Some(privilege) if !self.is_admin && !self.access.is_open => Err(privilege.into()),
+            _ => Ok(()),
+        }
+    }
+}

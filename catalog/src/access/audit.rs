@@ -1,0 +1,154 @@
+//! Lists the stored records that the access rules would refuse today. They keep working until an admin changes them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use protocol::function::Provider;
+use protocol::{ErrorCode, Function, Space, Subscription};
+use tokio::time::{Instant, timeout_at};
+
+use crate::registry::Registry;
+use crate::{Catalog, Error};
+
+/// How long one audit looks up images. The next audit continues with the rest.
+const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(15);
+/// Concurrent lookups of images.
+const LOOKUPS_MAX: usize = 8;
+/// How long an image counts as usable without another lookup. Registries count each one against their rate limit.
+const USABLE_TTL: Duration = Duration::from_secs(6 * 3600);
+/// How long it counts as refused; its registry may only have been down.
+const REFUSED_TTL: Duration = Duration::from_secs(300);
+
+/// The result of [`Catalog::audit`].
+#[derive(Debug, Default)]
+pub struct Audit {
+    /// What an admin should look at.
+    pub findings: Vec<Finding>,
+    /// The number of images whose lookup did not end.
+    pub unchecked_images: usize,
+}
+
+/// A stored record that needs attention. A function may be a published version.
+#[derive(Debug)]
+pub enum Finding {
+    /// A function in a space with members has this capability, which only admins grant.
+    Capability(Arc<Function>, String),
+    /// The space of a function may not use this image.
+    Image(Arc<Function>, String),
+    /// A subscription in a space with members gets system events.
+    SystemEvents(Arc<Subscription>),
+}
+
+/// Recent lookups by image reference: whether all spaces may use it, and until when that result holds.
+#[derive(Debug, Default)]
+pub(crate) struct ImageChecks(Mutex<HashMap<String, (bool, Instant)>>);
+
+impl ImageChecks {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, (bool, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Catalog {
+    /// Checks the records of this node's registry. `member_spaces` are the spaces that users who are not admins can change.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn audit(&self, member_spaces: &BTreeSet<Space>) -> Result<Audit, Error> {
+        let mut audit = Audit::default();
+        if self.access.is_open {
+            return Ok(audit);
+        }
+        let registry = self.registry.get();
+        let functions = all_functions(&registry);
+        for function in &functions {
+            if member_spaces.contains(&function.space)
+                && let Some(name) = self.access.admin_capability(function)
+            {
+                let finding = Finding::Capability(Arc::clone(function), name.to_owned());
+                audit.findings.push(finding);
+            }
+        }
+        for subscribed in registry.subscriptions.iter() {
+            let subscription = &subscribed.subscription;
+            if subscription.is_system() && member_spaces.contains(&subscription.space) {
+                let finding = Finding::SystemEvents(Arc::clone(subscription));
+                audit.findings.push(finding);
+            }
+        }
+        self.audit_images(functions, &mut audit).await?;
+        Ok(audit)
+    }
+
+    async fn audit_images(
+        &self,
+        functions: Vec<Arc<Function>>,
+        audit: &mut Audit,
+    ) -> Result<(), Error> {
+        let mut is_trusted = BTreeMap::new();
+        let mut users: BTreeMap<String, Vec<Arc<Function>>> = BTreeMap::new();
+        for function in functions {
+            let (Provider::Container(container), space) = (&function.provider, &function.space)
+            else {
+                continue;
+            };
+            if !is_trusted.contains_key(space) {
+                is_trusted.insert(space.clone(), self.uses_private_images(space).await?);
+            }
+            if !is_trusted[space] {
+                let image = container.image.clone();
+                users.entry(image).or_default().push(function);
+            }
+        }
+        let now = Instant::now();
+        self.image_checks
+            .lock()
+            .retain(|image, (_, until)| now < *until && users.contains_key(image));
+        let lookups = stream::iter(users).map(|(image, functions)| async move {
+            let lookup = Box::pin(self.is_usable(&functions[0].space, &image));
+            let is_usable = timeout_at(now + LOOKUPS_TIMEOUT, lookup).await;
+            (image, functions, is_usable)
+        });
+        let lookups: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
+        for (image, functions, is_usable) in lookups {
+            match is_usable {
+                Ok(Ok(true)) => {}
+                Ok(Ok(false)) => {
+                    let finding = |function| Finding::Image(function, image.clone());
+                    audit.findings.extend(functions.into_iter().map(finding));
+                }
+                Ok(Err(_)) | Err(_) => audit.unchecked_images += 1,
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a space that is not in `docker.spaces` may use an image. The result is the same for all such spaces.
+    async fn is_usable(&self, space: &Space, image: &str) -> Result<bool, Error> {
+        let known = self.image_checks.lock().get(image).map(|(is, _)| *is);
+        if known == Some(true) || self.name_for_all(image).await?.is_some() {
+            return Ok(true);
+        }
+        if known == Some(false) {
+            return Ok(false);
+        }
+        let (is_usable, ttl) = match self.resolve_unrestricted(space, image).await {
+            Ok(_) => (true, USABLE_TTL),
+            Err(error) if error.code() == ErrorCode::ImageNotFound => (false, REFUSED_TTL),
+            Err(error) => return Err(error),
+        };
+        let check = (is_usable, Instant::now() + ttl);
+        self.image_checks.lock().insert(image.to_owned(), check);
+        Ok(is_usable)
+    }
+}
+
+/// All functions and their versions, in a stable order.
+fn all_functions(registry: &Registry) -> Vec<Arc<Function>> {
+    let all = registry.iter().chain(registry.published());
+    let mut all: Vec<_> = all.map(|found| Arc::clone(&found.function)).collect();
+    all.sort_by_cached_key(|it| (it.space.clone(), it.function_id.clone(), it.version));
+    all
+}

@@ -1,0 +1,201 @@
+//! Which images a space may use. Imported images and the node's registry credentials serve the spaces of `docker.spaces`. All
+//! spaces may use base images, shared images, local images of an engine, and public images.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use accounts::records::user;
+use accounts::{Role, UserId};
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use protocol::{ErrorCode, Failure, Space};
+use serde::Deserialize;
+
+use crate::{Catalog, Change, Error};
+
+/// The prefix of both kinds of entries about images. Their values are empty objects.
+pub(crate) const IMAGES_PREFIX: &str = "images/";
+/// Followed by a reference that all spaces may use.
+const SHARED_PREFIX: &str = "images/shared/";
+/// Followed by the digest of an imported image that an engine has. An engine does not tell it from one that was built there.
+const IMPORTED_PREFIX: &str = "images/imported/";
+
+/// The part of a user's record that decides about its personal space.
+#[derive(Deserialize)]
+struct Owner {
+    #[serde(default)]
+    role: Role,
+}
+
+impl Catalog {
+    /// Imports the images of an archive on this node, and returns their digests by tag. `name` is one more tag.
+    ///
+    /// # Errors
+    /// When the archive or the name is invalid, this node cannot store images, or the store does not answer.
+    pub async fn import_image(
+        &self,
+        archive: BoxStream<'static, io::Result<Bytes>>,
+        name: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        let images = self.cluster.import_image(archive, name).await?;
+        for (name, digest) in &images {
+            let marked = self.mark_imported(name, digest).await;
+            marked.map_err(|failure| Failure {
+                message: format!(
+                    "image {name} is imported, but every space may use it until you import it again: {}",
+                    failure.message
+                ),
+                ..failure
+            })?;
+        }
+        Ok(images)
+    }
+
+    /// The references that all spaces may use.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn shared_images(&self) -> Result<Vec<String>, Error> {
+        let entries = self.entries(SHARED_PREFIX).await?.entries;
+        let keys = entries.iter().map(|entry| &entry.key);
+        let names = keys.filter_map(|key| key.strip_prefix(SHARED_PREFIX));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// Lets all spaces use whatever a reference resolves to. Returns the reference as it is stored.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn share_image(&self, image: &str) -> Result<String, Error> {
+        let image = with_tag(image);
+        self.store
+            .put(&shared_key(&image), "{}".into(), None)
+            .await?;
+        Ok(image)
+    }
+
+    /// Ends the sharing of a reference. Stored functions keep running.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] when it is not shared.
+    pub async fn unshare_image(&self, image: &str) -> Result<(), Error> {
+        let (noun, id) = ("Shared image", with_tag(image));
+        let key = shared_key(&id);
+        let mut change = Change::default();
+        change.require(key.clone(), Error::NotFound { noun, id });
+        change.delete(key);
+        self.commit(change).await.map(drop)
+    }
+
+    /// Resolves an image reference to the digest that a function of a space runs.
+    pub(crate) async fn resolve_image(&self, space: &Space, image: &str) -> Result<String, Error> {
+        let resolved = if self.uses_private_images(space).await? {
+            self.cluster.resolve_image(image).await
+        } else if let Some(name) = self.name_for_all(image).await? {
+            self.cluster.resolve_image(&name).await
+        } else {
+            return self.resolve_unrestricted(space, image).await;
+        };
+        resolved.map_err(Error::Image)
+    }
+
+    /// Checks that a space may use an image reference.
+    pub(crate) async fn check_image(&self, space: &Space, image: &str) -> Result<(), Error> {
+        if self.uses_private_images(space).await? || self.name_for_all(image).await?.is_some() {
+            return Ok(());
+        }
+        self.resolve_unrestricted(space, image).await.map(drop)
+    }
+
+    /// Whether a space may use imported images and the node's credentials.
+    pub(super) async fn uses_private_images(&self, space: &Space) -> Result<bool, Error> {
+        let named = &self.access.image_spaces;
+        if self.access.is_open || !named.is_empty() {
+            let is_named = |name: &String| name == "*" || name == space.as_str();
+            return Ok(self.access.is_open || named.iter().any(is_named));
+        }
+        let Some(owner) = UserId::of_own_space(space) else {
+            return Ok(true);
+        };
+        let entry = self.entry(&format!("{}{owner}", user::PREFIX)).await?;
+        let owner = entry.and_then(|entry| serde_json::from_slice::<Owner>(&entry.value).ok());
+        Ok(owner.is_some_and(|owner| owner.role == Role::Admin))
+    }
+
+    /// The reference to resolve, if it is a base image or shared. The whole reference must be equal: a digest beside a shared name
+    /// would find any image that is present.
+    pub(super) async fn name_for_all(&self, image: &str) -> Result<Option<String>, Error> {
+        if self.access.base_images.contains(image) {
+            return Ok(Some(image.to_owned()));
+        }
+        let image = with_tag(image);
+        Ok(self.entry(&shared_key(&image)).await?.map(|_| image))
+    }
+
+    /// Resolves a reference to a local image of an engine, or else to a public one. The error is the same for a private image and
+    /// for a missing one.
+    pub(super) async fn resolve_unrestricted(
+        &self,
+        space: &Space,
+        image: &str,
+    ) -> Result<String, Error> {
+        let here = self.cluster.resolve_local_image(image).await;
+        let digests = match &here {
+            Ok(digests) if !digests.is_empty() => digests.clone(),
+            _ => self.cluster.resolve_local_image_at_peers(image).await,
+        };
+        if let Some(digest) = digests.first()
+            && !self.is_imported(&digests).await?
+        {
+            return Ok(digest.clone());
+        }
+        let mut failure = match self.cluster.resolve_public_image(image).await {
+            Ok(digest) => return Ok(digest),
+            // An engine that does not answer may have the image.
+            Err(failure) => here.err().unwrap_or(failure),
+        };
+        if failure.code == ErrorCode::ImageNotFound {
+            failure.message.push_str(&format!(
+                "; space {space} may not use imported images or the node's registry credentials (docker.spaces), but an admin can share an image with `hearth image share`"
+            ));
+        }
+        Err(Error::Image(failure))
+    }
+
+    async fn is_imported(&self, digests: &[String]) -> Result<bool, Error> {
+        for digest in digests {
+            if self.entry(&imported_key(digest)).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Marks an imported image, if it would otherwise count as a local image of the engine.
+    async fn mark_imported(&self, name: &str, digest: &str) -> Result<(), Failure> {
+        let digests = self.cluster.resolve_local_image(name).await?;
+        if digests.iter().any(|local| local == digest) {
+            let key = imported_key(digest);
+            let stored = self.store.put(&key, "{}".into(), None).await;
+            stored.map_err(|error| Failure::from(&error))?;
+        }
+        Ok(())
+    }
+}
+
+/// Adds the tag that a reference without a tag or digest stands for.
+fn with_tag(image: &str) -> String {
+    let name = image.rsplit('/').next().unwrap_or(image);
+    match name.contains(':') {
+        true => image.to_owned(),
+        false => format!("{image}:latest"),
+    }
+}
+
+fn shared_key(image: &str) -> String {
+    format!("{SHARED_PREFIX}{image}")
+}
+
+fn imported_key(digest: &str) -> String {
+    format!("{IMPORTED_PREFIX}{digest}")
+}

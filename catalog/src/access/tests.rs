@@ -1,0 +1,334 @@
+//! What members and spaces may store, and what the audit reports.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use accounts::UserId;
+use async_trait::async_trait;
+use bytes::Bytes;
+use config::Store;
+use config::store::MemoryStore;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use protocol::{Component, Effect, ErrorCode, Failure};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::Capabilities;
+use crate::testing::TestCatalog;
+
+/// Finds every image with the node's credentials. The first word of a name says where else it is.
+#[derive(Debug)]
+struct Images;
+
+fn digests_if(image: &str, prefixes: &[&str]) -> Vec<String> {
+    let is_there = prefixes.iter().any(|prefix| image.starts_with(prefix));
+    Vec::from_iter(is_there.then(|| format!("digest-of-{image}")))
+}
+
+#[async_trait]
+impl Capabilities for Images {
+    async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
+        Ok(match image {
+            "moving" => format!("digest-{}", rand::random::<u64>()),
+            _ => format!("digest-of-{image}"),
+        })
+    }
+
+    async fn resolve_local_image(&self, image: &str) -> Result<Vec<String>, Failure> {
+        Ok(digests_if(image, &["built", "loaded"]))
+    }
+
+    async fn resolve_local_image_at_peers(&self, image: &str) -> Vec<String> {
+        digests_if(image, &["peer"])
+    }
+
+    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
+        let code = ErrorCode::ImageNotFound;
+        let denied = || Failure::new(code, Component::Provider, Effect::Refused, "denied");
+        digests_if(image, &["public"]).pop().ok_or_else(denied)
+    }
+
+    async fn import_image(
+        &self,
+        _: BoxStream<'static, io::Result<Bytes>>,
+        name: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        let names = name.into_iter();
+        Ok(names
+            .map(|name| (name.to_owned(), format!("digest-of-{name}")))
+            .collect())
+    }
+
+    fn allows_processes(&self) -> bool {
+        true
+    }
+}
+
+struct Scene {
+    admin: Catalog,
+    member: Catalog,
+    node: TestCatalog,
+}
+
+impl Scene {
+    fn start(change: impl FnOnce(&mut Settings)) -> Self {
+        let node = TestCatalog::start_with(Arc::new(MemoryStore::new()), Arc::new(Images));
+        let mut settings = Settings::default();
+        settings.auth.mode = AuthMode::Required;
+        change(&mut settings);
+        let admin = node.catalog.clone();
+        let admin = admin.with_access(AccessRules::new(&settings));
+        Self {
+            member: admin.on_behalf_of(&Caller::instance(Space::default_space())),
+            admin,
+            node,
+        }
+    }
+
+    /// Stores a user, and returns its own space.
+    async fn user(&self, role: &str) -> String {
+        let (id, record) = (UserId::random(), json!({ "role": role }).to_string());
+        let store: &dyn Store = &*self.admin.store;
+        let key = format!("users/{id}");
+        store.put(&key, record.into(), None).await.unwrap();
+        id.own_space().to_string()
+    }
+
+    async fn may_use(&self, space: &str, image: &str) -> bool {
+        let id = format!("f{}", rand::random::<u64>());
+        let function = container(space, &id, json!({ "image": image }), &[]);
+        match self.admin.create(function).await {
+            Ok(_) => true,
+            Err(error) => {
+                assert!(error.to_string().contains("docker.spaces"), "{error}");
+                false
+            }
+        }
+    }
+}
+
+fn parse(space: &str, record: &Value) -> Function {
+    Function::parse(space, None, record.to_string().as_bytes()).unwrap()
+}
+
+fn container(space: &str, id: &str, provider: Value, capabilities: &[&str]) -> Function {
+    let mut record = json!({"functionId": id, "type": "container"});
+    record["provider"] = provider;
+    record["sandbox"] = json!({ "capabilities": capabilities });
+    parse(space, &record)
+}
+
+fn with_capabilities(id: &str, capabilities: &[&str]) -> Function {
+    container("team", id, json!({"image": "app"}), capabilities)
+}
+
+fn system_subscription(space: &str) -> Subscription {
+    let record = json!({"event": "gateway.function.invoked", "functionId": "f"});
+    Subscription::parse(space, record.to_string().as_bytes()).unwrap()
+}
+
+#[track_caller]
+fn check_refused<T: std::fmt::Debug>(result: Result<T, Error>, expected: &str) {
+    let error = result.unwrap_err();
+    assert_eq!(error.code(), ErrorCode::Forbidden, "{error}");
+    assert!(error.to_string().contains(expected), "{error}");
+}
+
+#[tokio::test]
+async fn members_grant_only_harmless_capabilities() {
+    let Scene { admin, member, .. } = &Scene::start(|_| {});
+    let nginx = ["CHOWN", "CAP_SETUID", "SETGID", "NET_BIND_SERVICE", "KILL"];
+    member.create(with_capabilities("f", &nginx)).await.unwrap();
+    for name in ["SYS_ADMIN", "CAP_SYS_ADMIN", "ALL", "NET_RAW", "MKNOD"] {
+        let function = |id| with_capabilities(id, &["CHOWN", name]);
+        check_refused(member.create(function(name)).await, name);
+        check_refused(member.update(function("f"), None).await, name);
+        admin.create(function(name)).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn settings_let_members_grant_more() {
+    let changes: [fn(&mut Settings); 3] = [
+        |settings| settings.containers.member_capabilities = vec!["CAP_NET_RAW".into()],
+        |settings| settings.containers.member_capabilities = vec!["ALL".into()],
+        |settings| settings.auth.mode = AuthMode::Off,
+    ];
+    for change in changes {
+        let (scene, function) = (Scene::start(change), with_capabilities("f", &["NET_RAW"]));
+        scene.member.create(function).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn members_cannot_change_what_a_privileged_function_runs() {
+    let Scene { admin, member, .. } = &Scene::start(|_| {});
+    let granted = |provider| container("team", "f", provider, &["SYS_ADMIN"]);
+    let original = granted(json!({"image": "app"}));
+    let stored = admin.create(original.clone()).await.unwrap();
+    for provider in [
+        json!({"image": "other"}),
+        json!({"image": "app", "command": ["sh"]}),
+        json!({"image": "app", "env": {"LD_PRELOAD": "/tmp/a"}}),
+    ] {
+        let changed = granted(provider);
+        check_refused(member.update(changed.clone(), None).await, "SYS_ADMIN");
+        check_refused(member.adjust(changed, stored.revision).await, "SYS_ADMIN");
+    }
+    let more = with_capabilities("f", &["SYS_ADMIN", "SYS_MODULE"]);
+    check_refused(member.update(more, None).await, "SYS_ADMIN");
+
+    let mut scaled = original.clone();
+    scaled.scaling.get_or_insert_default().max = Some(3);
+    member.update(scaled, None).await.unwrap();
+    member.publish("team", "f", None, None).await.unwrap();
+    let dropped = with_capabilities("f", &[]);
+    member.update(dropped, None).await.unwrap();
+    // Restores the published version.
+    check_refused(member.update(original, None).await, "SYS_ADMIN");
+
+    let moving = granted(json!({"image": "moving"}));
+    admin.update(moving.clone(), None).await.unwrap();
+    check_refused(member.update(moving, None).await, "SYS_ADMIN");
+}
+
+#[tokio::test]
+async fn members_cannot_set_secrets_of_privileged_functions() {
+    let Scene { admin, member, .. } = &Scene::start(|_| {});
+    let (space, name) = ("team".parse().unwrap(), "s".parse().unwrap());
+    let value = b"value".to_vec().into();
+    let set = || member.set_secret(&space, &name, &value);
+    set().await.unwrap();
+    let provider = json!({"image": "app", "secrets": [{"name": "s", "env": "S"}]});
+    let function = |capabilities| container("team", "f", provider.clone(), capabilities);
+    admin.create(function(&["SYS_ADMIN"])).await.unwrap();
+    check_refused(set().await, "function f");
+    admin.set_secret(&space, &name, &value).await.unwrap();
+
+    admin.publish("team", "f", None, None).await.unwrap();
+    member.update(function(&[]), None).await.unwrap();
+    check_refused(set().await, "function f");
+    let first = protocol::Version::new(1).unwrap();
+    member.delete_version("team", "f", first).await.unwrap();
+    set().await.unwrap();
+}
+
+#[tokio::test]
+async fn processes_and_system_events_are_for_admins() {
+    let Scene { admin, member, .. } = &Scene::start(|_| {});
+    let record = json!({"functionId": "f", "type": "process", "provider": {"command": ["a"]}});
+    let (process, subscription) = (parse("team", &record), system_subscription("team"));
+    check_refused(member.create(process.clone()).await, "process");
+    admin.create(process.clone()).await.unwrap();
+    check_refused(member.update(process, None).await, "process");
+    check_refused(member.create(subscription.clone()).await, "system events");
+    admin.create(subscription.clone()).await.unwrap();
+    check_refused(member.update(subscription, None).await, "system events");
+}
+
+#[tokio::test]
+async fn private_images_serve_only_the_named_spaces() {
+    for (named, expected) in [
+        (&[][..], [true, true, true, false, false]),
+        (&["team"], [true, false, false, false, false]),
+        (&["*"], [true; 5]),
+    ] {
+        let named: Vec<_> = named.iter().map(ToString::to_string).collect();
+        let scene = Scene::start(|settings| settings.docker.spaces.clone_from(&named));
+        let (of_admin, of_member) = (scene.user("admin").await, scene.user("member").await);
+        let of_nobody = UserId::random().own_space().to_string();
+        let spaces = ["team", "u-boat", &of_admin, &of_member, &of_nobody];
+        for (space, expected) in spaces.into_iter().zip(expected) {
+            let may_use = scene.may_use(space, "private").await;
+            assert_eq!(may_use, expected, "{named:?} {space}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn every_space_uses_public_local_base_and_shared_images() {
+    let scene = Scene::start(|settings| settings.packages.image_prefix = "base/".into());
+    let (admin, space) = (&scene.admin, scene.user("member").await);
+    let imported = admin.import_image(stream::empty().boxed(), Some("loaded"));
+    imported.await.unwrap();
+    assert_eq!(admin.share_image("tool").await.unwrap(), "tool:latest");
+    for (image, expected) in [
+        ("public", true),
+        ("built", true),
+        ("peer", true),
+        ("base/python:3.12", true),
+        ("tool", true),
+        ("tool:latest", true),
+        ("loaded", false),
+        ("base/payroll:1", false),
+        ("base/python:3.12@sha256:12", false),
+        ("tool:2", false),
+        ("tool:latest@sha256:12", false),
+    ] {
+        assert_eq!(scene.may_use(&space, image).await, expected, "{image}");
+    }
+    assert_eq!(admin.shared_images().await.unwrap(), ["tool:latest"]);
+    admin.unshare_image("tool").await.unwrap();
+    assert!(!scene.may_use(&space, "tool").await);
+    let again = admin.unshare_image("tool").await.unwrap_err();
+    assert_eq!(again.code(), ErrorCode::NotFound);
+}
+
+#[tokio::test]
+async fn stored_function_keeps_private_image_until_its_provider_changes() {
+    let scene = Scene::start(|_| {});
+    let space = scene.user("member").await;
+    let function = container(&space, "f", json!({"image": "private"}), &[]);
+    scene.admin.share_image("private").await.unwrap();
+    let stored = scene.member.create(function).await.unwrap();
+    scene.admin.unshare_image("private").await.unwrap();
+
+    let mut function = Function::clone(&stored.record);
+    function.scaling.get_or_insert_default().max = Some(3);
+    let adjusted = scene.member.adjust(function.clone(), stored.revision);
+    let revision = adjusted.await.unwrap().revision;
+    if let Provider::Container(container) = &mut function.provider {
+        container.command = vec!["sh".into()];
+    }
+    let refused = scene.member.adjust(function, revision).await.unwrap_err();
+    assert_eq!(refused.code(), ErrorCode::ImageNotFound);
+}
+
+#[tokio::test]
+async fn audit_lists_what_would_be_refused() {
+    let scene = Scene::start(|_| {});
+    let own = scene.user("member").await;
+    let open = AccessRules::new(&Settings::default());
+    let earlier = scene.node.catalog.clone().with_access(open);
+    for (space, id, image, capabilities) in [
+        ("ops", "f", "private", &["SYS_ADMIN"][..]),
+        ("team", "f", "private", &["SYS_ADMIN"]),
+        ("team", "g", "private", &["CHOWN"]),
+        (&own, "h", "private", &[]),
+        (&own, "i", "public", &[]),
+    ] {
+        let function = container(space, id, json!({ "image": image }), capabilities);
+        earlier.create(function).await.unwrap();
+    }
+    earlier.publish("team", "f", None, None).await.unwrap();
+    for space in ["ops", "team"] {
+        earlier.create(system_subscription(space)).await.unwrap();
+    }
+    let with_members = BTreeSet::from(["team", &own].map(|name| name.parse().unwrap()));
+    let findings = async || {
+        let audit = scene.admin.audit(&with_members).await.unwrap();
+        assert_eq!(audit.unchecked_images, 0);
+        let describe = |finding| match finding {
+            Finding::Capability(it, value) | Finding::Image(it, value) => {
+                let version = it.version.map_or(0, protocol::Version::number);
+                format!("{}:{version} {value}", it.function_id)
+            }
+            Finding::SystemEvents(it) => it.space.to_string(),
+        };
+        audit.findings.into_iter().map(describe).collect::<Vec<_>>()
+    };
+    let expected = ["f:0 SYS_ADMIN", "f:1 SYS_ADMIN", "team", "h:0 private"];
+    assert_eq!(findings().await, expected);
+    scene.admin.share_image("private").await.unwrap();
+    assert_eq!(findings().await, expected[..3]);
+}

@@ -1,0 +1,61 @@
+import { formatCount } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+import { pageUrl } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+import { Attention } from './Attention.js';
+
+const INTERVAL_MS = 30_000;
+const RECORDS_MAX = 20;
+
+/**
+ * What needs attention in the cluster, including access that an admin may not have intended.
+ * @param {{ space: string, activity: Api['Activity'] }} props
+ */
+export function ClusterAttention({ space, activity }) {
+  /** @type {Resource<Api['Attention']>} */
+  const access = useResource('/v1/cluster/attention', INTERVAL_MS);
+  return html`<${Attention} space=${space} activity=${activity} more=${[...findProblems(space, access)]} />`;
+}
+
+/**
+ * @param {string} space
+ * @param {Resource<Api['Attention']>} access
+ * @returns {Generator<Problem>}
+ */
+function* findProblems(space, { data, error }) {
+  const url = pageUrl(space, ['spaces']);
+  if (error) yield { level: 'warning', text: 'Privileges were not checked', detail: error.message, url };
+  if (!data) return;
+  const { openSignUp, records, uncheckedImages } = data;
+  if (openSignUp.length > 0) {
+    yield {
+      level: 'warning',
+      text: 'Anyone can sign up and run containers',
+      detail: `set auth.sign_up to "admin" on ${openSignUp.join(', ')}`,
+      url: pageUrl(space, ['users']),
+    };
+  }
+  yield* records.slice(0, RECORDS_MAX).map(describeRecord);
+  if (records.length > RECORDS_MAX) {
+    const text = `${formatCount(records.length - RECORDS_MAX, 'more record')} would be refused`;
+    yield { level: 'warning', text, detail: 'GET /v1/cluster/attention lists all', url };
+  }
+  if (uncheckedImages > 0) {
+    yield { level: 'warning', text: `${formatCount(uncheckedImages, 'image')} could not be checked yet`, url };
+  }
+}
+
+/**
+ * @param {Api['AttentionRecord']} record
+ * @returns {Problem}
+ */
+function describeRecord({ reason, value, space, functionId, version }) {
+  const name = `${space}/${functionId}${version ? `:${version}` : ''}`;
+  const tab = reason === 'system_events' ? 'subscriptions' : version ? 'versions' : 'settings';
+  const [text, detail] = {
+    capability: [`${name} has the capability ${value}`, 'only admins grant it, and the space has members'],
+    image: [`${name} runs ${value}`, 'its space may not use this image'],
+    system_events: [`${name} gets ${value} of all spaces`, 'members of its space can read these events'],
+  }[reason];
+  return { level: 'warning', text, detail, url: pageUrl(space, ['functions', functionId, tab]) };
+}

@@ -16,6 +16,8 @@ x-node: &node
   user: ${HEARTH_USER:-65532:65532}
   group_add: ["${DOCKER_GROUP:-0}"]
   restart: unless-stopped
+  environment:
+    HEARTH_AUTH__SIGN_UP: admin
   # A node that is told to stop drains first, for at most 30 s.
   stop_grace_period: 40s
   depends_on: [etcd]

@@ -175,6 +175,13 @@ impl Node {
                  set tls.cert_file and tls.key_file, unless a proxy with TLS is in front"
             );
         }
+        if settings.exposes_sign_up() {
+            tracing::warn!(
+                listener = %settings.listen.functions,
+                "sign-up is open: anyone who reaches this listener can create an account and run containers; set auth.sign_up to \
+                 \"admin\", unless that is intended"
+            );
+        }
         // All ports are bound first, so that nothing has to be undone if one is taken.
         let listeners = Listeners::bind(&settings)?.with_files_max(open_files::limit());
         let inner = InnerListener::bind(settings.listen.inner_port, identity.node_id())

@@ -8,6 +8,7 @@ use super::*;
 use crate::settings::Secret;
 
 mod as_written;
+mod sign_up;
 
 /// Loads from a file's text, variables and flags.
 fn load(

@@ -32,6 +32,8 @@ pub(crate) struct SyncProgress {
     listed: [bool; Kind::ALL.len()],
     /// Whether the records were read from the disk.
     is_from_disk: bool,
+    /// How many listings were applied.
+    pub(crate) listings: u64,
 }
 
 impl SyncProgress {
@@ -125,6 +127,7 @@ fn on_listing(accounts: &Accounts, kind: Kind, listing: &Listing) {
         accounts.update_replica(|replica| replica.on_listing(kind, listing));
         progress.revisions[kind as usize] = listing.revision;
         progress.listed[kind as usize] = true;
+        progress.listings += 1;
     });
 }
 

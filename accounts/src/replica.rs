@@ -141,6 +141,8 @@ impl Replica {
     pub(crate) fn on_listing(&mut self, kind: Kind, listing: &Listing) {
         match kind {
             Kind::Users => {
+                // The listing may be of a restored store, into which the records of these users are imported.
+                self.deleted_users.clear();
                 let listed: BTreeSet<_> = keys(listing, kind).collect();
                 let gone = self.users.keys().filter(|id| !listed.contains(id.as_str()));
                 for id in gone.cloned().collect::<Vec<_>>() {
@@ -254,7 +256,10 @@ impl Replica {
             Kind::Users => {
                 if let Ok(id) = name.parse() {
                     self.invalidate_credentials(&id);
-                    if let Some((id, _)) = self.users.remove_entry(&id) {
+                    // Without the mark nobody deleted the user: the store lost the record.
+                    if let Some((id, member)) = self.users.remove_entry(&id)
+                        && member.state == UserState::Deleting
+                    {
                         self.deleted_users.truncate(DELETED_USERS_MAX - 1);
                         self.deleted_users.push_front(id);
                     }

@@ -26,7 +26,12 @@ pub(crate) async fn run_maintenance(accounts: Accounts) {
     }
     let mut failures = FailureLog::default();
     let mut has_logged_token = false;
+    let history = accounts.inner.store.history();
+    let mut epoch = history.epoch();
     loop {
+        let listings = progress.borrow().listings;
+        // The token of the log is not in another history.
+        has_logged_token &= std::mem::replace(&mut epoch, history.epoch()) == epoch;
         let pause = match accounts.sweep(&mut has_logged_token).await {
             Ok(()) => {
                 failures.reset(Instant::now());
@@ -39,7 +44,9 @@ pub(crate) async fn run_maintenance(accounts: Accounts) {
                 RETRY_DELAY
             }
         };
-        tokio::time::sleep(pause).await;
+        // A store that was listed again may be empty, and nobody can log in without a signing key.
+        let listed_again = progress.wait_for(|progress| progress.listings != listings);
+        let _ = tokio::time::timeout(pause, listed_again).await;
     }
 }
 

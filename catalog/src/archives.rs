@@ -34,7 +34,7 @@ impl Catalog {
     ) -> Result<Vec<u8>, Error> {
         let grant =
             serde_json::to_vec(&(space, archive, until_ms)).expect("it has string keys only");
-        Ok(self.vault.key().await?.seal(TOKEN_CONTEXT, &grant))
+        Ok(self.vault.cached_key().await?.seal(TOKEN_CONTEXT, &grant))
     }
 
     /// The archive of a download token; `None` if the token is invalid or expired.
@@ -45,7 +45,7 @@ impl Catalog {
         &self,
         token: &[u8],
     ) -> Result<Option<(Space, Archive)>, Error> {
-        let grant = self.vault.key().await?.open(TOKEN_CONTEXT, token);
+        let grant = self.vault.cached_key().await?.open(TOKEN_CONTEXT, token);
         let grant: Option<(Space, Archive, u64)> =
             grant.and_then(|grant| serde_json::from_slice(&grant).ok());
         let valid = grant.filter(|(_, _, until_ms)| config::clock::now_ms() < *until_ms);

@@ -37,7 +37,7 @@ impl Person {
             node: sandbox.node(0),
             token: String::new(),
         };
-        let account = json!({"email": "ada@example.com", "password": "password123"});
+        let account = Self::login();
         person.call(Method::POST, "/api/v1/users", &account).await;
         let tokens = person.call(Method::POST, "/api/v1/users/login", &account);
         person.token = text(&tokens.await, "token");
@@ -49,6 +49,23 @@ impl Person {
             .await;
         assert!(joined.is_ok(), "{}", joined.summary());
         person
+    }
+
+    /// The email and the password, as the body of a login.
+    pub fn login() -> Value {
+        json!({"email": "ada@example.com", "password": "password123"})
+    }
+
+    /// Creates an API key.
+    ///
+    /// # Panics
+    /// When a request fails.
+    pub async fn api_key(&self, scopes: &[&str]) -> String {
+        let request = json!({"name": "script", "scopes": scopes});
+        text(
+            &self.call(Method::POST, "/api/v1/keys", &request).await,
+            "key",
+        )
     }
 
     /// Creates an access key of [`SPACE`].

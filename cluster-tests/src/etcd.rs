@@ -71,6 +71,30 @@ impl Etcd {
         self.wait_healthy().await;
     }
 
+    /// Replaces its data with a snapshot of `etcdctl snapshot save`, or with none, and waits until it is healthy.
+    ///
+    /// # Panics
+    /// When the snapshot cannot be restored.
+    pub async fn replace(&mut self, snapshot: Option<&Path>) {
+        self.process.kill9();
+        let data_dir = self.dir.join("etcd");
+        std::fs::remove_dir_all(&data_dir).expect("remove the data of etcd");
+        if let Some(snapshot) = snapshot {
+            let peer = format!("http://{}:{}", self.host, self.peer_port);
+            self.etcdctl(&[
+                "snapshot",
+                "restore",
+                &snapshot.display().to_string(),
+                "--name=only",
+                &format!("--data-dir={}", data_dir.display()),
+                &format!("--initial-cluster=only={peer}"),
+                &format!("--initial-advertise-peer-urls={peer}"),
+            ])
+            .await;
+        }
+        self.restart().await;
+    }
+
     /// Compacts the history before the current revision.
     pub async fn compact(&self) {
         let status = self.etcdctl(&["endpoint", "status", "-w", "json"]).await;

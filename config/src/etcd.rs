@@ -24,6 +24,7 @@ pub mod server;
 mod urls;
 
 pub use attempts::{Attempt, Attempts};
+pub(crate) use fault::is_revision_gone;
 pub use fault::{Fault, FaultKind};
 pub use listing::Listed;
 pub use member::Member;

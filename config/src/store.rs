@@ -12,12 +12,14 @@ use tokio::sync::mpsc;
 pub mod conformance;
 pub mod embedded;
 pub mod etcd;
+mod history;
 pub mod memory;
 mod records;
 pub mod retry;
 
 pub use embedded::EmbeddedStore;
 pub use etcd::EtcdStore;
+pub use history::{Checkpoint, Comparison, Epoch, History};
 pub use memory::MemoryStore;
 
 /// The store's version: grows with every commit, and orders all changes.
@@ -104,7 +106,7 @@ impl Change {
     }
 }
 
-/// An event of a watch. Revisions only increase, and no change is lost or repeated.
+/// An event of a watch. No change is lost or repeated, and revisions only increase, except at a `Reset`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchEvent {
     /// The changes of one commit under the prefix, in the order of the keys.
@@ -114,7 +116,8 @@ pub enum WatchEvent {
         /// The changes.
         changes: Vec<Change>,
     },
-    /// All records under the prefix, which replace the known ones. Sent when the single changes are not available (compaction).
+    /// All records under the prefix, which replace the known ones. Sent when the single changes are not available: the store
+    /// compacted them, or has another [`History`].
     Reset(Listing),
 }
 
@@ -186,6 +189,24 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
 
     /// How long ago the watch last got an answer from the store; zero for a store within the process.
     fn staleness(&self) -> Duration;
+
+    /// What this node knows of the store's history. By default nothing, which suits a store that ends with the process.
+    fn history(&self) -> History {
+        History::default()
+    }
+
+    /// Reads the current checkpoint, and whether the store's history contains a known one. For [`History`].
+    ///
+    /// # Errors
+    /// When the store does not answer in time.
+    async fn compare_history(&self, known: Option<Checkpoint>) -> Result<Comparison, Error> {
+        // No record has this prefix: only the revision is needed.
+        let current = Checkpoint {
+            revision: self.list(".").await?.revision,
+            ..Checkpoint::default()
+        };
+        Ok(Comparison::new(known.as_ref(), current))
+    }
 
     /// Stores one record under a precondition.
     ///

@@ -200,7 +200,8 @@ impl ConcurrencyLimit {
             } else {
                 match self.write(store, entry.as_ref(), &shares).await {
                     Ok(written) => {
-                        self.written.fetch_max(written.0, Ordering::Relaxed);
+                        // Not the maximum: a restored store has lower revisions.
+                        self.written.store(written.0, Ordering::Relaxed);
                     }
                     Err(store::Error::Precondition { .. }) => continue,
                     Err(error) => return Err(error.into()),

@@ -196,13 +196,14 @@ impl Node {
             None => wire::store(&settings).await?,
         };
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
+        tracker.spawn(store.history().run(Arc::clone(&store), stop.clone()));
         let vault = Vault::with_copy(
             Arc::clone(&store),
             &settings.cluster.id,
             keyring.subscribe(),
             &settings.node.data_dir,
         );
-        tracker.spawn(vault.clone().rewrap_on_change(stop.clone()));
+        tracker.spawn(vault.clone().follow(stop.clone()));
         let base = wire::local_state(&settings, listeners.addresses());
         let advertise = wire::advertise(&settings, sockets.address.port()).await?;
         let membership = Membership::start(cluster::membership::Args {

@@ -12,7 +12,7 @@ use catalog::Quotas;
 use cluster::identity::Identity;
 use cluster::{LocalState, Membership, PeerClient};
 use config::settings::PluginsSettings;
-use config::store::{embedded::EmbeddedStore, etcd::EtcdStore};
+use config::store::{History, embedded::EmbeddedStore, etcd::EtcdStore};
 use config::{Settings, Store};
 use gateway::UnknownCaller;
 use limits::Limits;
@@ -103,14 +103,17 @@ pub(crate) fn identity(settings: &Settings) -> Result<Identity, StartError> {
 }
 
 pub(crate) async fn store(settings: &Settings) -> Result<Arc<dyn Store>, StartError> {
+    let history = History::open(&settings.node.data_dir).await;
     if settings.store.etcd.endpoints.is_empty() {
         let path = settings.node.data_dir.join("store.redb");
         let opened = tokio::task::spawn_blocking(move || EmbeddedStore::open(path)).await;
         let store = opened.map_err(|error| StartError::Cluster(error.to_string()))??;
         tracing::info!("using the embedded config store: this node shares no records with others");
-        return Ok(Arc::new(store));
+        return Ok(Arc::new(store.with_history(history).await?));
     }
-    let store = EtcdStore::connect(&settings.store.etcd, &settings.cluster.id).await?;
+    let store =
+        EtcdStore::connect_with_history(&settings.store.etcd, &settings.cluster.id, history)
+            .await?;
     store.check_access().await?;
     Ok(Arc::new(store))
 }

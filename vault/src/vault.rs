@@ -1,26 +1,25 @@
-//! The data key in the store: made once for the cluster, wrapped once for each secret of the keyring, and wrapped again when that
-//! changes.
+//! The data key in the store: made once for the cluster, wrapped once for each secret of the keyring, wrapped again when that
+//! changes, and written back when the store has lost it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use config::store::{self, Entry, Precondition};
+use config::store::retry::STORE_TIMEOUT;
+use config::store::{self, Entry, Epoch, Precondition};
 use config::{Keyring, Store};
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OnceCell, watch};
-use tokio::time;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{Mutex, watch};
 use zeroize::Zeroizing;
 
 use crate::data_key::DataKey;
 use crate::plaintext::Plaintext;
 use key_copy::KeyCopy;
 
+mod follow;
 mod key_copy;
 #[cfg(test)]
 mod tests;
@@ -31,9 +30,6 @@ pub const RECORD: &str = "vault/key";
 /// How often a change of the record is tried while other nodes change it too.
 const ATTEMPTS_MAX: usize = 8;
 
-/// How long to wait after a failed change of the wraps.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
-
 /// Access to the key that seals the cluster's records, which is read when it is needed; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Vault(Arc<Inner>);
@@ -43,7 +39,10 @@ struct Inner {
     store: Arc<dyn Store>,
     cluster_id: String,
     keyring: watch::Receiver<Keyring>,
-    key: OnceCell<DataKey>,
+    /// The key as the store last had it, and the epoch in which it was read.
+    known: RwLock<Option<(DataKey, Epoch)>>,
+    /// Locked while the key is read, so that an older answer never replaces a newer one.
+    loading: Mutex<()>,
     copy: Option<KeyCopy>,
 }
 
@@ -116,7 +115,8 @@ impl Vault {
             store,
             cluster_id: cluster_id.to_owned(),
             keyring,
-            key: OnceCell::new(),
+            known: RwLock::default(),
+            loading: Mutex::default(),
             copy: None,
         }))
     }
@@ -134,21 +134,36 @@ impl Vault {
             store,
             cluster_id: cluster_id.to_owned(),
             keyring,
-            key: OnceCell::new(),
+            known: RwLock::default(),
+            loading: Mutex::default(),
             copy: Some(KeyCopy::new(data_dir)),
         }))
     }
 
-    /// Returns the data key. The first call reads it, or makes it if no node has done so yet.
+    /// Returns the data key that the store has, so that nothing is sealed with a key that it lost. While the store does not
+    /// answer, this is the key that it had last.
     ///
     /// # Errors
-    /// When the store does not answer, or the key is wrapped for other secrets.
+    /// When the store has never answered, or the key is wrapped for other secrets.
     ///
     /// # Cancel safety
     /// Safe: the next call starts again.
-    pub async fn key(&self) -> Result<&DataKey, Error> {
-        let opened = self.0.key.get_or_try_init(|| self.open());
-        opened.await
+    pub async fn key(&self) -> Result<DataKey, Error> {
+        match self.load().await {
+            Err(error @ Error::Store(_)) => self.known().map(|(key, _)| key).ok_or(error),
+            loaded => loaded.map(|(key, _)| key),
+        }
+    }
+
+    /// Returns the key without asking the store, if this node has it. For what is not stored, and for checking what clients send.
+    ///
+    /// # Errors
+    /// As [`Vault::key`], where there is no copy.
+    pub async fn cached_key(&self) -> Result<DataKey, Error> {
+        match self.local_key().await {
+            Some(key) => Ok(key),
+            None => self.key().await,
+        }
     }
 
     /// Opens the value of a record; an error names the record.
@@ -156,9 +171,8 @@ impl Vault {
     /// # Errors
     /// As [`Vault::key`], and [`Error::Altered`].
     pub async fn open_record(&self, record: &str, sealed: &[u8]) -> Result<Plaintext, Error> {
-        // A value that the copied key opens was sealed with it, so the store need not be asked.
-        if !self.0.key.initialized()
-            && let Some(key) = self.read_copy().await
+        // A value that this key opens was sealed with it, so the store need not be asked.
+        if let Some(key) = self.local_key().await
             && let Some(opened) = key.open(record, sealed)
         {
             return Ok(opened.into());
@@ -176,12 +190,7 @@ impl Vault {
     /// # Errors
     /// As [`Vault::key`], where there is no copy.
     pub async fn derive(&self, purpose: &str) -> Result<Zeroizing<[u8; 32]>, Error> {
-        if !self.0.key.initialized()
-            && let Some(key) = self.read_copy().await
-        {
-            return Ok(Zeroizing::new(key.derive(purpose)));
-        }
-        let key = self.key().await?;
+        let key = self.cached_key().await?;
         Ok(Zeroizing::new(key.derive(purpose)))
     }
 
@@ -198,90 +207,73 @@ impl Vault {
         key.ok_or(Error::UnknownBackupSecret)
     }
 
-    /// Wraps the key for the node's secrets, at first and each time that they change, until `stop`. So a node that has only the
-    /// new one of two secrets can open it, and a node that has only the old one no longer can once the new one is alone.
-    pub async fn rewrap_on_change(self, stop: CancellationToken) {
-        let mut keyring = self.0.keyring.clone();
-        loop {
-            keyring.borrow_and_update();
-            if let Err(error) = self.rewrap().await {
-                tracing::warn!(%error, "data key not wrapped for this node's secrets, trying again");
-                if stop
-                    .run_until_cancelled(time::sleep(RETRY_DELAY))
-                    .await
-                    .is_none()
-                {
-                    return;
-                }
-                continue;
-            }
-            match stop.run_until_cancelled(keyring.changed()).await {
-                Some(Ok(())) => {}
-                Some(Err(_)) | None => return,
-            }
-        }
-    }
-
-    async fn open(&self) -> Result<DataKey, Error> {
+    /// Reads the key and its record. A store without one gets this node's key, so that access keys and the secrets of backups
+    /// stay valid, or else a new one.
+    async fn load(&self) -> Result<(DataKey, Entry), Error> {
+        let (store, _loading) = (&self.0.store, self.0.loading.lock().await);
         for _ in 0..ATTEMPTS_MAX {
-            if let Some(entry) = self.0.store.get(RECORD).await? {
-                let key = self.unwrap(&read(&entry)?).ok_or(Error::UnknownSecret)?;
-                return Ok(key);
-            }
-            let key = DataKey::random();
-            let value = serde_json::to_vec(&self.wrap(&key)).expect("texts have a JSON form");
-            let put = self
-                .0
-                .store
-                .put(RECORD, value.into(), Some(Precondition::Absent));
-            match put.await {
-                Ok(_) => return Ok(key),
-                // Another node was first, or this one was and did not get the answer.
-                Err(store::Error::Precondition { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let key = RECORD.to_owned();
-        Err(store::Error::Precondition { key }.into())
-    }
-
-    async fn rewrap(&self) -> Result<(), Error> {
-        let key = self.key().await?;
-        for _ in 0..ATTEMPTS_MAX {
-            let Some(entry) = self.0.store.get(RECORD).await? else {
-                return Err(Error::Altered {
-                    record: RECORD.to_owned(),
-                });
+            let epoch = store.history().epoch();
+            let entry = match self.known() {
+                Some(_) => store.get_within(RECORD, STORE_TIMEOUT).await?,
+                None => store.get(RECORD).await?,
             };
-            let wrapped = self.wrap(key);
-            let stored = read(&entry)?;
-            if stored.wraps.keys().eq(wrapped.wraps.keys()) {
-                self.write_copy(&stored).await;
-                return Ok(());
-            }
-            let value = serde_json::to_vec(&wrapped).expect("texts have a JSON form");
-            let unchanged = Some(Precondition::At(entry.revision));
-            match self.0.store.put(RECORD, value.into(), unchanged).await {
-                Ok(_) => {
-                    self.write_copy(&wrapped).await;
-                    return Ok(());
-                }
-                Err(store::Error::Precondition { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
+            let Some(entry) = entry else {
+                self.create_record().await?;
+                continue;
+            };
+            let key = match self.unwrap(&read(&entry)?) {
+                Some(key) => key,
+                None => self.unchanged_key().await?,
+            };
+            let known = self.0.known.write();
+            *known.unwrap_or_else(PoisonError::into_inner) = Some((key.clone(), epoch));
+            return Ok((key, entry));
         }
         let key = RECORD.to_owned();
         Err(store::Error::Precondition { key }.into())
     }
 
-    async fn write_copy(&self, wrapped: &Wrapped) {
-        if let Some(copy) = &self.0.copy {
-            copy.write(wrapped).await;
+    async fn create_record(&self) -> Result<(), Error> {
+        let local = self.local_key().await;
+        let is_written_back = local.is_some();
+        let key = local.unwrap_or_else(DataKey::random);
+        let absent = Some(Precondition::Absent);
+        match self
+            .0
+            .store
+            .put(RECORD, self.wrap(&key).encode(), absent)
+            .await
+        {
+            Ok(_) if is_written_back => {
+                tracing::warn!(
+                    "the config store had lost the data key; wrote this node's copy back"
+                );
+                Ok(())
+            }
+            // Another node may have been first, or this one was and did not get the answer.
+            Ok(_) | Err(store::Error::Precondition { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 
-    /// The key of the copy.
-    async fn read_copy(&self) -> Option<DataKey> {
+    /// The known key, for a record that no secret of this node opens. Within one history, only its wraps change.
+    async fn unchanged_key(&self) -> Result<DataKey, Error> {
+        let (key, read_in) = self.known().ok_or(Error::UnknownSecret)?;
+        let store = &*self.0.store;
+        let is_unchanged = store.history().verify(store).await? == read_in;
+        is_unchanged.then_some(key).ok_or(Error::UnknownSecret)
+    }
+
+    fn known(&self) -> Option<(DataKey, Epoch)> {
+        let known = self.0.known.read();
+        known.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The key that the store had last, or that of the copy until the store has returned one.
+    async fn local_key(&self) -> Option<DataKey> {
+        if let Some((key, _)) = self.known() {
+            return Some(key);
+        }
         let wrapped = self.0.copy.as_ref()?.read().await?;
         self.unwrap(&wrapped)
     }
@@ -313,6 +305,13 @@ impl Vault {
                 (secret.id(cluster_id), key)
             })
             .collect()
+    }
+}
+
+impl Wrapped {
+    fn encode(&self) -> bytes::Bytes {
+        let value = serde_json::to_vec(self);
+        value.expect("texts have a JSON form").into()
     }
 }
 

@@ -5,6 +5,7 @@
 mod keys;
 mod logins;
 mod recovery;
+mod restore;
 mod roles;
 
 use std::net::{IpAddr, Ipv4Addr};

@@ -44,7 +44,7 @@ impl Backup {
                 key: key.clone(),
                 source,
             })?;
-            let is_known = reseal_access_key(key, value, exported.as_ref().ok(), own);
+            let is_known = reseal_access_key(key, value, exported.as_ref().ok(), &own);
             let stored = existing.get(key);
             if let Some(stored) = stored.filter(|stored| is_same_key(stored, value)) {
                 let resealed = std::mem::replace(value, stored.clone());

@@ -3,6 +3,7 @@
 
 mod credentials;
 mod http;
+mod recovery;
 mod sqs;
 mod takeover;
 mod zip;

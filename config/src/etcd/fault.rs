@@ -134,7 +134,7 @@ pub(super) fn is_answer_too_large(error: &etcd_client::Error) -> bool {
 }
 
 /// Whether the revision of a read does not exist: it was compacted, or belongs to another history.
-pub(super) fn is_revision_gone(error: &etcd_client::Error) -> bool {
+pub(crate) fn is_revision_gone(error: &etcd_client::Error) -> bool {
     let etcd_client::Error::GRpcStatus(status) = error else {
         return false;
     };

@@ -167,6 +167,22 @@ impl Etcd {
         std::fs::remove_dir_all(self.dir.path().join("data")).unwrap();
     }
 
+    /// Copies its data for [`Etcd::restore`].
+    pub fn back_up(&self) {
+        self.stop();
+        self.copy("data", "backup");
+        self.go_on();
+    }
+
+    /// Restarts it with the data of [`Etcd::back_up`], and so with the same id.
+    pub async fn restore(&mut self) {
+        self.kill();
+        self.wipe();
+        self.copy("backup", "data");
+        self.run();
+        self.ready().await;
+    }
+
     /// Stops the process with signal 19, and waits until all its threads have stopped.
     pub fn stop(&self) {
         kill(self.pid(), Signal::SIGSTOP).unwrap();
@@ -177,6 +193,12 @@ impl Etcd {
     /// Resumes a stopped process.
     pub fn go_on(&self) {
         kill(self.pid(), Signal::SIGCONT).unwrap();
+    }
+
+    fn copy(&self, from: &str, to: &str) {
+        let mut copy = Command::new("cp");
+        copy.args(["-aT", from, to]).current_dir(self.dir.path());
+        assert!(copy.status().unwrap().success());
     }
 
     fn pid(&self) -> Pid {

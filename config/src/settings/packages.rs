@@ -45,6 +45,9 @@ section! {
         /// Time after which an archive that no function, version or layer uses is removed. It must be longer than a deployment or an import takes.
         #[serde(with = "humantime_serde")]
         pub keep_unused: Duration = Duration::from_secs(3600),
+        /// Time for which the node removes no archive after it found the config store restored, wiped or replaced, so that another backup still finds its code. `0s` ends the wait.
+        #[serde(with = "humantime_serde")]
+        pub keep_after_restore: Duration = Duration::from_secs(7 * 24 * 3600),
     }
 }
 

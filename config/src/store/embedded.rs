@@ -14,7 +14,7 @@ use protocol::Effect;
 use self::file::File;
 use self::group::CommitQueue;
 use super::records::LocalRecords;
-use super::{Entry, Error, Listing, Revision, Store, Transaction, Watch};
+use super::{Entry, Error, History, Listing, Revision, Store, Transaction, Watch};
 
 mod disk;
 mod file;
@@ -26,6 +26,7 @@ pub struct EmbeddedStore {
     records: LocalRecords,
     file: Arc<Mutex<File>>,
     queue: Arc<CommitQueue>,
+    history: History,
 }
 
 impl EmbeddedStore {
@@ -39,7 +40,18 @@ impl EmbeddedStore {
             records: LocalRecords::new(records),
             file: Arc::new(Mutex::new(file)),
             queue: Arc::default(),
+            history: History::default(),
         })
+    }
+
+    /// Compares the file with what the node knew before its start. Call it before the first commit.
+    ///
+    /// # Errors
+    /// As [`History::verify`].
+    pub async fn with_history(mut self, history: History) -> Result<Self, Error> {
+        history.verify(&self).await?;
+        self.history = history;
+        Ok(self)
     }
 }
 
@@ -86,6 +98,10 @@ impl Store for EmbeddedStore {
 
     fn staleness(&self) -> Duration {
         Duration::ZERO
+    }
+
+    fn history(&self) -> History {
+        self.history.clone()
     }
 }
 

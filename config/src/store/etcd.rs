@@ -1,7 +1,7 @@
 //! The etcd store: the records of a cluster, shared by its nodes.
 //!
 //! Every key begins with `<prefix>/<cluster id>/`, which callers never see. The members of etcd are in `crate::etcd`, writes that
-//! happen exactly once in `commit`, and the watch in `watcher`.
+//! happen exactly once in `commit`, the watch in `watcher`, and the comparison of histories in `checkpoint`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -16,10 +16,14 @@ use tokio_util::task::TaskTracker;
 
 use self::silence::Silence;
 use self::watcher::{LastAnswer, WatchTimeouts, Watcher};
-use super::{Entry, Error, Listing, Revision, Store, Transaction, WATCH_BUFFER, Watch};
+use super::{
+    Checkpoint, Comparison, Entry, Error, History, Listing, Revision, Store, Transaction,
+    WATCH_BUFFER, Watch,
+};
 use crate::etcd::{Member, Members, range_end};
 use crate::settings::EtcdSettings;
 
+mod checkpoint;
 mod commit;
 mod silence;
 mod watcher;
@@ -48,14 +52,7 @@ struct Cluster {
     /// When each running watch last got an answer.
     watches: Mutex<Vec<Weak<LastAnswer>>>,
     silence: Silence,
-}
-
-/// The state of the server, from the header of an answer.
-#[derive(Debug, Clone, Copy, Default)]
-struct Head {
-    revision: Revision,
-    cluster_id: u64,
-    raft_term: u64,
+    history: History,
 }
 
 impl EtcdStore {
@@ -65,6 +62,18 @@ impl EtcdStore {
     /// # Errors
     /// When there is no endpoint, or a file of the TLS settings cannot be read.
     pub async fn connect(settings: &EtcdSettings, cluster_id: &str) -> Result<Self, Error> {
+        Self::connect_with_history(settings, cluster_id, History::default()).await
+    }
+
+    /// Like [`EtcdStore::connect`], with what the node knew before its start.
+    ///
+    /// # Errors
+    /// As [`EtcdStore::connect`].
+    pub async fn connect_with_history(
+        settings: &EtcdSettings,
+        cluster_id: &str,
+        history: History,
+    ) -> Result<Self, Error> {
         let stop = CancellationToken::new();
         Ok(Self {
             cluster: Arc::new(Cluster {
@@ -73,6 +82,7 @@ impl EtcdStore {
                 newest: AtomicI64::new(0),
                 watches: Mutex::default(),
                 silence: Silence::default(),
+                history,
             }),
             timeouts: WatchTimeouts {
                 progress_interval: settings.watch_progress_interval,
@@ -113,8 +123,7 @@ impl Store for EtcdStore {
 
     async fn list(&self, prefix: &str) -> Result<Listing, Error> {
         let time = self.cluster.members.operation_timeout();
-        let listed = self.cluster.list(prefix, time).await;
-        listed.map(|(listing, _)| listing)
+        self.cluster.list(prefix, time).await
     }
 
     async fn list_within(&self, prefix: &str, timeout: Duration) -> Result<Listing, Error> {
@@ -122,7 +131,7 @@ impl Store for EtcdStore {
         let answer = self.cluster.list(prefix, timeout).await;
         match self.is_only_slow(started_at, timeout, &answer) {
             true => self.list(prefix).await,
-            false => answer.map(|(listing, _)| listing),
+            false => answer,
         }
     }
 
@@ -164,6 +173,14 @@ impl Store for EtcdStore {
     fn staleness(&self) -> Duration {
         self.cluster.staleness()
     }
+
+    fn history(&self) -> History {
+        self.cluster.history.clone()
+    }
+
+    async fn compare_history(&self, known: Option<Checkpoint>) -> Result<Comparison, Error> {
+        self.cluster.compare_history(known).await
+    }
 }
 
 impl Cluster {
@@ -194,17 +211,11 @@ impl Cluster {
         })
     }
 
-    /// Records the header of an answer.
-    fn record_header(&self, header: Option<&ResponseHeader>) -> Head {
-        let Some(header) = header else {
-            return Head::default();
-        };
-        self.newest.fetch_max(header.revision(), Ordering::Relaxed);
-        Head {
-            revision: Revision(u64::try_from(header.revision()).unwrap_or_default()),
-            cluster_id: header.cluster_id(),
-            raft_term: header.raft_term(),
-        }
+    /// Records the header of an answer, and returns its revision.
+    fn record_header(&self, header: Option<&ResponseHeader>) -> Revision {
+        let revision = header.map_or(0, ResponseHeader::revision);
+        self.newest.fetch_max(revision, Ordering::Relaxed);
+        Revision(u64::try_from(revision).unwrap_or_default())
     }
 
     fn new_watch(&self) -> Arc<LastAnswer> {
@@ -249,17 +260,16 @@ impl Cluster {
     }
 
     /// All records under a prefix at one revision. `time` is the timeout of each page.
-    async fn list(&self, prefix: &str, time: Duration) -> Result<(Listing, Head), Error> {
+    async fn list(&self, prefix: &str, time: Duration) -> Result<Listing, Error> {
         let from = self.full_key(prefix).into_bytes();
         let end = range_end(&from);
         let listed = self.members.list(&from, &end, usize::MAX, time).await?;
-        let head = self.record_header(listed.header.as_ref());
+        let revision = self.record_header(listed.header.as_ref());
         let entries = listed.records.into_iter();
-        let listing = Listing {
+        Ok(Listing {
             entries: entries.filter_map(|record| self.entry(record)).collect(),
-            revision: head.revision,
-        };
-        Ok((listing, head))
+            revision,
+        })
     }
 
     async fn list_page(
@@ -284,8 +294,8 @@ impl Cluster {
         Ok(entries.filter_map(|record| self.entry(record)).collect())
     }
 
-    /// The current state of the cluster, not only of one member.
-    async fn head(&self) -> Result<Head, Error> {
+    /// The current revision of the cluster, not only of one member.
+    async fn revision(&self) -> Result<Revision, Error> {
         let head = async |member: Arc<Member>| {
             let options = GetOptions::new().with_count_only();
             let response = member

@@ -1,8 +1,10 @@
 //! Copies the archives that this node lacks, and removes unused archives and trees. Every node sweeps by itself.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Duration;
 
 use config::Revision;
+use config::clock::now_ms;
 use config::failure_log::{FailureLog, FailureSummary};
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::package::LayerVersion;
@@ -15,6 +17,9 @@ use crate::record::decode;
 use crate::unused::UnusedSince;
 use crate::{ArchiveRecord, Error};
 
+/// How often the log says that archives are kept after a restore.
+const KEPT_LOG_INTERVAL: Duration = Duration::from_secs(3600);
+
 /// The names of the files and trees that records use.
 #[derive(Default)]
 struct InUse {
@@ -26,8 +31,10 @@ impl Packages {
     /// Sweeps until it is dropped.
     pub async fn run_maintenance(self) {
         let (mut unused, mut failing) = (UnusedSince::default(), FailureLog::default());
+        let mut keeping = FailureLog::every(KEPT_LOG_INTERVAL);
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
+            self.log_keeping(&mut keeping);
             let Err(error) = self.sweep(&mut unused).await else {
                 failing.reset(Instant::now());
                 continue;
@@ -63,6 +70,13 @@ impl Packages {
                 missing.push(record);
             }
         }
+        // After the reads, so that none of them was answered by a history that this node has not noticed yet.
+        let store = &*self.0.args.store;
+        store.history().verify(store).await?;
+        if self.keeps_all_for().is_some() {
+            kept = present;
+            unused.clear();
+        }
         let keep = self.settings().keep_unused;
         let removal = self.blocking(move |shared| {
             let trees = shared.trees.remove_unused(&in_use.trees, keep);
@@ -83,6 +97,27 @@ impl Packages {
             outcome = outcome.and(self.open(&record.space, record.archive).await.map(drop));
         }
         outcome
+    }
+
+    /// How much longer no archive is removed, because the store's history changed. Trees are, since archives restore them.
+    fn keeps_all_for(&self) -> Option<Duration> {
+        let changed_at_ms = self.0.args.store.history().epoch().began_at_ms?;
+        let passed = Duration::from_millis(now_ms().saturating_sub(changed_at_ms));
+        let left = self.settings().keep_after_restore.saturating_sub(passed);
+        (!left.is_zero()).then_some(left)
+    }
+
+    fn log_keeping(&self, log: &mut FailureLog) {
+        match self.keeps_all_for() {
+            Some(left) if log.record(Instant::now()).is_some() => tracing::warn!(
+                hours_left = left.as_secs().div_ceil(3600),
+                "unused archives are kept, because the config store was restored, wiped or replaced; once the recovery is complete, packages.keep_after_restore = \"0s\" ends this"
+            ),
+            None if log.reset(Instant::now()).is_some() => {
+                tracing::info!("unused archives are removed again");
+            }
+            _ => {}
+        }
     }
 
     async fn read_uses(&self, spaces: BTreeSet<Space>) -> Result<InUse, Error> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use bytesize::ByteSize;
-use config::store::MemoryStore;
+use config::store::{EmbeddedStore, History, MemoryStore};
 use protocol::NodeId;
 use protocol::package::Package;
 use serde_json::json;
@@ -274,4 +274,24 @@ async fn full_space_refuses_only_new_archives() {
     ));
     node.upload("1").await.unwrap();
     assert_eq!(node.counts(), [1, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn archives_outlast_a_wiped_store_until_the_operator_ends_that() {
+    let [mut node] = nodes(&PackagesSettings::default());
+    let package = node.deploy("1").await;
+    let history = History::default();
+    history.verify(&*node.store).await.unwrap();
+    let dir = TempDir::new().unwrap();
+    let empty = EmbeddedStore::open(dir.path().join("store")).unwrap();
+    let empty: Arc<dyn Store> = Arc::new(empty.with_history(history).await.unwrap());
+    Arc::get_mut(&mut node.packages.0).unwrap().args.store = empty;
+    node.sweep(4).await;
+    assert_eq!(node.counts(), [1, 0]);
+    assert_eq!(node.read(&package).await, "1");
+
+    let settings = &mut Arc::get_mut(&mut node.packages.0).unwrap().args.settings;
+    settings.keep_after_restore = Duration::ZERO;
+    node.sweep(4).await;
+    assert_eq!(node.counts(), [0, 0]);
 }

@@ -187,3 +187,20 @@ async fn a_queue_is_opened_while_etcd_is_down() {
     })
     .await;
 }
+
+/// The node writes nothing after the restore, so no failed transaction tells it.
+#[tokio::test]
+async fn restored_deliveries_of_an_idle_node_are_delivered() {
+    let mut etcd = Etcd::start().await;
+    let queue = Cluster::on(&etcd).node("n1").await;
+    let ids = enqueue(&queue, 3).await;
+    etcd.back_up();
+    for leased in lease_all(&queue, &ids).await {
+        let settled = queue.settle(&leased.lease, Outcome::Delivered);
+        settled.await.unwrap();
+    }
+    // Returns when all earlier changes are written.
+    super::dead::listed(&queue).await;
+    etcd.restore().await;
+    lease_all(&queue, &ids).await;
+}

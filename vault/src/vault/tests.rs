@@ -1,4 +1,8 @@
+use std::time::Duration;
+
 use config::store::MemoryStore;
+use tokio::time;
+use tokio_util::sync::CancellationToken;
 
 use super::*;
 
@@ -26,7 +30,7 @@ async fn nodes_that_start_together_share_one_key() {
     let vaults: Vec<_> = (0..8).map(|_| vault(&store, &[OLD]).0).collect();
     let keys = vaults.iter().map(|vault| vault.key());
     let keys = futures_util::future::join_all(keys).await;
-    let keys: Vec<&DataKey> = keys.into_iter().map(Result::unwrap).collect();
+    let keys: Vec<DataKey> = keys.into_iter().map(Result::unwrap).collect();
     let sealed = keys[0].seal("a/record", b"x");
     assert!(
         keys.iter()
@@ -57,7 +61,7 @@ async fn key_is_rewrapped_when_secrets_change() {
     let sealed = nodes[0].0.key().await.unwrap().seal("a/record", b"x");
     let tasks = tokio_util::task::TaskTracker::new();
     for (vault, _) in &nodes {
-        tasks.spawn(vault.clone().rewrap_on_change(stop.clone()));
+        tasks.spawn(vault.clone().follow(stop.clone()));
     }
     for (secrets, old_opens, new_opens) in [
         (&[OLD, NEW][..], true, true),
@@ -127,4 +131,41 @@ async fn foreign_key_opens_only_with_its_secret() {
     assert!(importing.open_backup_key("elsewhere", &record).is_err());
     let key = importing.open_backup_key("hearth", &record).unwrap();
     assert_eq!(key.open("a/record", &sealed).as_deref(), Some(&b"x"[..]));
+}
+
+#[tokio::test]
+async fn wiped_store_gets_the_key_of_a_running_or_restarted_node() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), store());
+    let (running, _keyring) = copying(&store, &[OLD], dir.path());
+    let sealed = running.key().await.unwrap().seal("a/record", b"x");
+    running.rewrap().await.unwrap();
+    let (restarted, _keyring) = copying(&store, &[OLD], dir.path());
+    for node in [running, restarted] {
+        store.delete(RECORD, None).await.unwrap();
+        node.key().await.unwrap();
+        assert!(opens(&store, &[OLD], &sealed).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_follows_a_store_that_has_another_key() {
+    let (store, backup) = (store(), store());
+    let other = vault(&backup, &[OLD]).0.key().await.unwrap();
+    let record = backup.get(RECORD).await.unwrap().unwrap().value;
+    let (node, _keyring) = vault(&store, &[OLD]);
+    let replace = async {
+        while node.known().is_none() {
+            time::sleep(Duration::from_millis(10)).await;
+        }
+        store.put(RECORD, record, None).await.unwrap();
+        while *node.derive("a purpose").await.unwrap() != other.derive("a purpose") {
+            time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = node.clone().follow(CancellationToken::new()) => panic!("it was not stopped"),
+        replaced = time::timeout(Duration::from_secs(10), replace) => replaced.unwrap(),
+    }
+    let sealed = node.key().await.unwrap().seal("a/record", b"x");
+    assert!(other.open("a/record", &sealed).is_some());
 }

@@ -129,7 +129,7 @@ impl Cluster {
         transaction: &Transaction,
     ) -> Result<Answer, etcd_client::Error> {
         let response = member.kv().await?.txn(request).await?;
-        let head = self.record_header(response.header());
+        let revision = self.record_header(response.header());
         let answers = response.op_responses();
         if response.succeeded() {
             // An earlier attempt's revision is the marker's; our own is that of the answer.
@@ -140,7 +140,7 @@ impl Cluster {
                 _ => None,
             };
             return Ok(Answer::Written(
-                earlier.map_or(head.revision, |marker| revision_of(&marker)),
+                earlier.map_or(revision, |marker| revision_of(&marker)),
             ));
         }
         let marker = answers.first().and_then(first_record);
@@ -185,7 +185,7 @@ fn too_large(transaction: &Transaction, why: String) -> Error {
     }
 }
 
-fn first_record(answer: &TxnOpResponse) -> Option<KeyValue> {
+pub(super) fn first_record(answer: &TxnOpResponse) -> Option<KeyValue> {
     match answer {
         TxnOpResponse::Get(found) => found.kvs().first().cloned(),
         _ => None,

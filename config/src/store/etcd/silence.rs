@@ -62,7 +62,7 @@ impl EtcdStore {
         if self.cluster.silence.begin(started_at) {
             let cluster = Arc::clone(&self.cluster);
             let probe = async move {
-                while cluster.head().await.is_err() {
+                while cluster.revision().await.is_err() {
                     sleep(PAUSE).await;
                 }
                 cluster.silence.end();

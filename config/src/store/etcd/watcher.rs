@@ -13,10 +13,10 @@ use tokio::time::{
     Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout, timeout_at,
 };
 
-use super::{Cluster, Head};
+use super::Cluster;
 use crate::etcd::{Fault, FaultKind, Member, range_end};
 use crate::failure_log::{FailureLog, FailureSummary};
-use crate::store::{Change, Entry, Revision, WatchEvent};
+use crate::store::{Change, Entry, Epoch, Error, Revision, WatchEvent};
 
 /// The first pause after a failure; it doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -65,8 +65,10 @@ pub(super) struct Watcher {
     after: Revision,
     sender: mpsc::Sender<WatchEvent>,
     last_answer: Arc<LastAnswer>,
-    /// The last known state of the cluster.
-    known: Head,
+    /// The epoch in which `after` was read.
+    epoch: Epoch,
+    /// A change that was reported at `after`.
+    last_change: Option<Change>,
     failures: u32,
     outage: FailureLog,
 }
@@ -91,13 +93,14 @@ impl Watcher {
         last_answer: Arc<LastAnswer>,
     ) -> Self {
         Self {
+            epoch: cluster.history.epoch(),
             cluster,
             timeouts,
             prefix,
             after,
             sender,
             last_answer,
-            known: Head::default(),
+            last_change: None,
             failures: 0,
             outage: FailureLog::default(),
         }
@@ -144,6 +147,10 @@ impl Watcher {
             }
             Err(_) => return StreamEnd::Server(format!("no answer within {silence_max:?}")),
         };
+        // Only now, since etcd cannot be replaced without ending the stream.
+        if let Err(error) = self.verify_history().await {
+            return StreamEnd::Server(error.to_string());
+        }
         let (mut requests, mut responses) = stream.split();
         let mut assembly = Assembly::default();
         let mut deadline = Instant::now() + silence_max;
@@ -154,6 +161,8 @@ impl Watcher {
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let response = tokio::select! {
+                biased;
+                () = self.cluster.history.ended(self.epoch) => return StreamEnd::HistoryLost("etcd has another history".to_owned()),
                 response = message(&mut responses) => match response {
                     Ok(response) => response,
                     Err(why) => return StreamEnd::Server(why),
@@ -179,9 +188,8 @@ impl Watcher {
     }
 
     async fn open(&self, member: &Member) -> Result<WatchStream, etcd_client::Error> {
-        let start = i64::try_from(self.after.0)
-            .unwrap_or(i64::MAX)
-            .saturating_add(1);
+        // Not the next revision: etcd 3.5 sends no progress while the start is in the future. 0 would mean the current one.
+        let start = i64::try_from(self.after.0).unwrap_or(i64::MAX).max(1);
         let key = self.cluster.full_key(&self.prefix);
         let options = WatchOptions::new()
             .with_range(range_end(key.as_bytes()))
@@ -211,8 +219,7 @@ impl Watcher {
                 response.cancel_reason()
             )));
         }
-        let head = self.cluster.record_header(response.header());
-        self.check_history(head).await?;
+        self.cluster.record_header(response.header());
         if let Some(seconds) = self.outage.reset(Instant::now()) {
             tracing::info!(
                 member = member.url,
@@ -242,6 +249,7 @@ impl Watcher {
         for (revision, changes) in commits {
             // A commit is never reported twice, whatever the server sends.
             if revision > self.after {
+                self.last_change = changes.last().cloned();
                 self.send_event(WatchEvent::Changes { revision, changes })
                     .await?;
                 self.after = revision;
@@ -250,33 +258,21 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that the server's history is still the known one. A member that lags behind has an old revision, too, so the cluster
-    /// itself is asked before the history counts as lost.
-    async fn check_history(&mut self, head: Head) -> Result<(), StreamEnd> {
-        if !self.is_other_history(head) {
-            self.known = head;
-            return Ok(());
-        }
-        let head = self
-            .cluster
-            .head()
-            .await
-            .map_err(|error| StreamEnd::Server(error.to_string()))?;
-        if self.is_other_history(head) {
-            return Err(StreamEnd::HistoryLost(format!(
-                "the history of etcd changed: revision {} after {}, cluster {:x} after {:x}",
-                head.revision.0, self.after.0, head.cluster_id, self.known.cluster_id
-            )));
+    /// Ends the epoch if etcd lacks what the node knows. This watch may know more than the node's last checkpoint.
+    async fn verify_history(&self) -> Result<(), Error> {
+        let (cluster, history) = (&self.cluster, &self.cluster.history);
+        let compare = |known| cluster.compare_history(known);
+        let revision = history.verify_with(compare).await?;
+        let is_kept = match &self.last_change {
+            _ if revision < self.after => false,
+            Some(change) => cluster.has_change(self.after, change).await?,
+            None => true,
+        };
+        if !is_kept {
+            let why = format!("it lacks what it reported at revision {}", self.after.0);
+            history.end_epoch(self.epoch, &why);
         }
         Ok(())
-    }
-
-    fn is_other_history(&self, head: Head) -> bool {
-        let known = self.known.cluster_id != 0;
-        head.revision < self.after
-            || (known
-                && (head.cluster_id != self.known.cluster_id
-                    || head.raft_term < self.known.raft_term))
     }
 
     /// Reads and reports all records. Retries until that succeeds.
@@ -284,10 +280,11 @@ impl Watcher {
         metrics::counter!("hearth_store_watch_relists_total").increment(1);
         let time = self.cluster.members.operation_timeout();
         loop {
+            self.epoch = self.cluster.history.epoch();
             match self.cluster.list(&self.prefix, time).await {
-                Ok((listing, head)) => {
+                Ok(listing) => {
                     self.last_answer.renew();
-                    self.known = head;
+                    self.last_change = None;
                     self.after = listing.revision;
                     return self.send_event(WatchEvent::Reset(listing)).await;
                 }

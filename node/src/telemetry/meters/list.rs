@@ -287,6 +287,11 @@ pub const METERS: &[Meter] = &[
         "how often all records were read again",
     ),
     counter(
+        "hearth_store_history_changes_total",
+        &[],
+        "how often the node found the config store restored, wiped or replaced",
+    ),
+    counter(
         "hearth_gossip_dropped_total",
         &[("reason", DROPPED)],
         "dropped datagrams: `key` means a wrong secret, `replay` and `stale` mean old ones (`stale` is normal after a restart)",

@@ -39,6 +39,8 @@ pub(super) struct SeenSession {
     pub(super) id: SessionId,
     pub(super) status: SessionStatus,
     pub(super) created: i64,
+    /// The revision of its last transaction.
+    written_at: i64,
     lease: i64,
 }
 
@@ -107,7 +109,7 @@ impl Shared {
                 _ = tick.tick() => {}
                 () = self.refresh.notified() => {}
             }
-            let asked_at = Instant::now();
+            let (asked_at, written_at) = (Instant::now(), self.state().cluster.written_at);
             let view = match self.view().await {
                 Ok(view) => view,
                 Err(error) => {
@@ -117,6 +119,10 @@ impl Shared {
             };
             if !view.has(session) {
                 return "others declared this node dead, or its session in etcd expired".to_owned();
+            }
+            let is_behind = |seen: &SeenSession| seen.id == session && seen.written_at < written_at;
+            if view.sessions.iter().any(is_behind) {
+                return "etcd was restored, and lacks its last transactions".to_owned();
             }
             self.record_view(&view, session, asked_at);
             self.answer_cancel_requests(&view, session).await;
@@ -183,6 +189,7 @@ impl Shared {
             id: self.keys.session_of(record.key())?,
             status: SessionStatus::read(record.value())?,
             created: record.create_revision(),
+            written_at: record.mod_revision(),
             lease: record.lease(),
         })
     }

@@ -81,6 +81,8 @@ pub(super) struct Cluster {
     pub(super) bytes_elsewhere: u64,
     /// Why nothing is accepted, when etcd lacks space.
     pub(super) storage: Option<String>,
+    /// The revision of the last transaction of this node's session.
+    pub(super) written_at: i64,
     /// The number of dead letters as of a revision.
     dead: i64,
     dead_at: i64,
@@ -193,6 +195,8 @@ impl Shared {
         let lost = held.lease_table.stats().leased;
         state.ledger.note(Change::GivenUp, held.len());
         state.session = None;
+        // The next session may be in a restored etcd, whose revisions are lower.
+        state.cluster.forget_revisions();
         state.is_writing = false;
         for job in std::mem::take(&mut state.jobs) {
             job.refuse("the session of this node ended");
@@ -348,6 +352,7 @@ impl State {
             }
         }
         self.cluster.note_dead(revision, dead);
+        self.cluster.written_at = revision;
     }
 
     /// Refuses a job that was not written, and releases its room.
@@ -397,6 +402,11 @@ impl Cluster {
     fn dead(&self) -> i64 {
         let since: i64 = self.dead_since.iter().map(|(_, more)| more).sum();
         self.dead + since
+    }
+
+    fn forget_revisions(&mut self) {
+        (self.dead, self.dead_at, self.written_at) = (self.dead(), 0, 0);
+        self.dead_since.clear();
     }
 
     fn note_dead(&mut self, revision: i64, more: i64) {

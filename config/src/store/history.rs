@@ -1,0 +1,255 @@
+//! Decides whether the store still has the history that this node knows, or was restored, wiped or replaced. See docs/adr/0055.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::retry::STORE_TIMEOUT;
+use super::{Error, Revision, Store};
+use crate::clock::now_ms;
+use crate::failure_log::FailureLog;
+
+#[cfg(test)]
+mod tests;
+
+/// The name of its file in the data directory.
+const FILE: &str = "store.history";
+
+/// The pause between two comparisons with the store.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// What a node knows of the history of its store; cheap to clone. The default is not kept across a restart.
+#[derive(Debug, Clone, Default)]
+pub struct History(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    file: Option<PathBuf>,
+    /// Locked during a comparison.
+    known: Mutex<Known>,
+    /// How many comparisons have begun.
+    comparisons: AtomicU64,
+    epoch: watch::Sender<Epoch>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    checkpoint: Option<Checkpoint>,
+    /// The number of the comparison that returned it.
+    comparison: u64,
+}
+
+/// The time between two changes of the history. What was read in another epoch may not be true any more.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Epoch {
+    number: u64,
+    /// When this node last found another history, also before its start, in milliseconds since 1970.
+    pub began_at_ms: Option<u64>,
+}
+
+/// A point in the history of a store.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Checkpoint {
+    /// The id of the etcd cluster; 0 for a store within the process.
+    pub(super) store_id: u64,
+    pub(super) revision: Revision,
+    /// The last commits up to the revision, newest first. Only etcd has them.
+    pub(super) commits: Vec<CommitMarker>,
+}
+
+/// The record that a commit left in etcd, whose random number no other history has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CommitMarker {
+    pub(super) key: String,
+    pub(super) number: String,
+    pub(super) created: i64,
+    pub(super) written: i64,
+}
+
+/// The answer of [`Store::compare_history`].
+#[derive(Debug)]
+pub struct Comparison {
+    /// Where the store is now.
+    pub(super) current: Checkpoint,
+    /// Why its history does not contain the known checkpoint, if so.
+    pub(super) difference: Option<String>,
+}
+
+/// The content of the file.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Saved {
+    checkpoint: Option<Checkpoint>,
+    changed_at_ms: Option<u64>,
+}
+
+impl History {
+    /// Reads what the node knew before its start. [`History::run`] keeps the file up to date.
+    pub async fn open(data_dir: &Path) -> Self {
+        let file = data_dir.join(FILE);
+        let saved = match read(&file).await {
+            Ok(saved) => saved,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Saved::default(),
+            Err(error) => {
+                tracing::warn!(%error, file = FILE, "the known history of the config store cannot be read; assuming that it changed");
+                Saved {
+                    checkpoint: None,
+                    changed_at_ms: Some(now_ms()),
+                }
+            }
+        };
+        Self(Arc::new(Inner {
+            file: Some(file),
+            known: Mutex::new(Known {
+                checkpoint: saved.checkpoint,
+                comparison: 0,
+            }),
+            comparisons: AtomicU64::new(0),
+            epoch: watch::Sender::new(Epoch {
+                number: 0,
+                began_at_ms: saved.changed_at_ms,
+            }),
+        }))
+    }
+
+    /// The epoch as of the last comparison.
+    pub fn epoch(&self) -> Epoch {
+        *self.0.epoch.borrow()
+    }
+
+    /// Compares with the store now. Call it after reading that a record is absent, and before deleting anything for that reason.
+    ///
+    /// # Errors
+    /// When the store does not answer in time.
+    pub async fn verify(&self, store: &dyn Store) -> Result<Epoch, Error> {
+        let compare = |known| store.compare_history(known);
+        self.verify_with(compare).await?;
+        Ok(self.epoch())
+    }
+
+    /// Compares with the store regularly and saves the result, for the last time at `stop`.
+    pub async fn run(self, store: Arc<dyn Store>, stop: CancellationToken) {
+        let (mut saved, mut failures) = (Saved::default(), FailureLog::default());
+        // The watches report a store that does not answer.
+        let verify_and_pause = async {
+            loop {
+                let _ = self.verify(&*store).await;
+                self.save(&mut saved, &mut failures).await;
+                sleep(INTERVAL).await;
+            }
+        };
+        stop.run_until_cancelled(verify_and_pause).await;
+        let last = async {
+            let _ = timeout(STORE_TIMEOUT, self.verify(&*store)).await;
+            self.save(&mut saved, &mut failures).await;
+        };
+        let _ = timeout(INTERVAL, last).await;
+    }
+
+    /// Returns the store's revision. Concurrent callers share a comparison that begins after their calls.
+    pub(super) async fn verify_with<F>(
+        &self,
+        compare: impl FnOnce(Option<Checkpoint>) -> F,
+    ) -> Result<Revision, Error>
+    where
+        F: Future<Output = Result<Comparison, Error>>,
+    {
+        let begun_before = self.0.comparisons.load(Ordering::SeqCst);
+        let mut known = self.0.known.lock().await;
+        if known.comparison > begun_before
+            && let Some(checkpoint) = &known.checkpoint
+        {
+            return Ok(checkpoint.revision);
+        }
+        let comparison = self.0.comparisons.fetch_add(1, Ordering::SeqCst) + 1;
+        let compared = compare(known.checkpoint.clone()).await?;
+        if let Some(why) = &compared.difference {
+            self.end_epoch(self.epoch(), why);
+        }
+        let revision = compared.current.revision;
+        *known = Known {
+            checkpoint: Some(compared.current),
+            comparison,
+        };
+        Ok(revision)
+    }
+
+    /// Records that the store lacks what was read in this epoch, unless the epoch has ended already.
+    pub(super) fn end_epoch(&self, ended: Epoch, why: &str) {
+        let is_new = self.0.epoch.send_if_modified(|epoch| {
+            let is_current = *epoch == ended;
+            if is_current {
+                epoch.number += 1;
+                epoch.began_at_ms = Some(now_ms());
+            }
+            is_current
+        });
+        if is_new {
+            metrics::counter!("hearth_store_history_changes_total").increment(1);
+            tracing::warn!(
+                why,
+                "the config store has another history: it was restored, wiped or replaced; this node serves what the store has now"
+            );
+        }
+    }
+
+    /// Resolves when this epoch has ended.
+    pub(super) async fn ended(&self, epoch: Epoch) {
+        let mut current = self.0.epoch.subscribe();
+        // Never an error, since `self` has the sender.
+        let _ = current.wait_for(|current| *current != epoch).await;
+    }
+
+    async fn save(&self, saved: &mut Saved, failures: &mut FailureLog) {
+        let Some(file) = self.0.file.clone() else {
+            return;
+        };
+        let checkpoint = self.0.known.lock().await.checkpoint.clone();
+        let current = Saved {
+            checkpoint,
+            changed_at_ms: self.epoch().began_at_ms,
+        };
+        if current == *saved {
+            return;
+        }
+        let value = serde_json::to_vec(&current).expect("numbers and texts have a JSON form");
+        let written = tokio::task::spawn_blocking(move || files::replace(&file, &value)).await;
+        match written.map_err(std::io::Error::other).flatten() {
+            Ok(()) => *saved = current,
+            Err(error) => {
+                if failures.record(Instant::now()).is_some() {
+                    tracing::warn!(%error, file = FILE, "writing the known history of the config store failed; a restore while this node is down could go unnoticed");
+                }
+            }
+        }
+    }
+}
+
+impl Comparison {
+    /// Compares the identities of the stores and their revisions.
+    pub(super) fn new(known: Option<&Checkpoint>, current: Checkpoint) -> Self {
+        let difference = known.and_then(|known| {
+            if known.store_id != current.store_id {
+                let (before, now) = (known.store_id, current.store_id);
+                return Some(format!("its id is {now:x}, and was {before:x}"));
+            }
+            let (before, now) = (known.revision.0, current.revision.0);
+            (now < before).then(|| format!("its revision is {now}, and was {before}"))
+        });
+        Self {
+            current,
+            difference,
+        }
+    }
+}
+
+async fn read(file: &Path) -> std::io::Result<Saved> {
+    Ok(serde_json::from_slice(&tokio::fs::read(file).await?)?)
+}

@@ -1,0 +1,89 @@
+//! Keeps the node's data key and its copy equal to the store's, and the store's record wrapped for the node's secrets.
+
+use std::time::Duration;
+
+use config::store::retry::list_with_retries;
+use config::store::{self, Precondition, WatchEvent};
+use tokio::time;
+use tokio_util::sync::CancellationToken;
+
+use super::{ATTEMPTS_MAX, Error, RECORD, Vault, Wrapped, read};
+
+/// How long to wait after a failed change of the wraps.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+impl Vault {
+    /// Follows the record and the node's secrets until `stop`. The key is wrapped for the secrets at first, when they change, and
+    /// when the store is listed again. So a node that has only the new one of two secrets can open it, and a node that has only the
+    /// old one no longer can once the new one is alone.
+    pub async fn follow(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.follow_record()).await;
+    }
+
+    async fn follow_record(&self) {
+        let mut keyring = self.0.keyring.clone();
+        let listing = list_with_retries(&*self.0.store, RECORD).await;
+        let mut watch = self.0.store.watch(RECORD, listing.revision);
+        let mut must_rewrap = true;
+        loop {
+            must_rewrap |= keyring.borrow_and_update().has_changed();
+            let result = match must_rewrap {
+                true => self.rewrap().await,
+                // Nodes whose secrets differ would answer each other's wraps without end.
+                false => self.reload().await,
+            };
+            match &result {
+                Ok(()) => must_rewrap = false,
+                Err(error) => {
+                    tracing::warn!(%error, "data key not wrapped for this node's secrets, trying again");
+                }
+            }
+            tokio::select! {
+                () = time::sleep(RETRY_DELAY), if result.is_err() => {}
+                Ok(()) = keyring.changed() => must_rewrap = true,
+                event = watch.recv() => match event {
+                    Some(event) => must_rewrap |= matches!(event, WatchEvent::Reset(_)),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    async fn reload(&self) -> Result<(), Error> {
+        let (_, entry) = self.load().await?;
+        let stored = read(&entry)?;
+        // The copy must open at the next start.
+        if self.unwrap(&stored).is_some() {
+            self.write_copy(&stored).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn rewrap(&self) -> Result<(), Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (key, entry) = self.load().await?;
+            let (wrapped, stored) = (self.wrap(&key), read(&entry)?);
+            if stored.wraps.keys().eq(wrapped.wraps.keys()) {
+                self.write_copy(&stored).await;
+                return Ok(());
+            }
+            let unchanged = Some(Precondition::At(entry.revision));
+            match self.0.store.put(RECORD, wrapped.encode(), unchanged).await {
+                Ok(_) => {
+                    self.write_copy(&wrapped).await;
+                    return Ok(());
+                }
+                Err(store::Error::Precondition { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let key = RECORD.to_owned();
+        Err(store::Error::Precondition { key }.into())
+    }
+
+    async fn write_copy(&self, wrapped: &Wrapped) {
+        if let Some(copy) = &self.0.copy {
+            copy.write(wrapped).await;
+        }
+    }
+}

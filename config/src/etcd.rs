@@ -16,6 +16,7 @@ use crate::settings::EtcdSettings;
 use crate::store::Error;
 
 mod attempts;
+mod compaction;
 mod fault;
 mod listing;
 mod member;
@@ -24,6 +25,7 @@ pub mod server;
 mod urls;
 
 pub use attempts::{Attempt, Attempts};
+pub use compaction::{CompactionSchedule, Storage};
 pub(crate) use fault::is_revision_gone;
 pub use fault::{Fault, FaultKind};
 pub use listing::Listed;

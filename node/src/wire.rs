@@ -11,7 +11,7 @@ use bytesize::ByteSize;
 use catalog::Quotas;
 use cluster::identity::Identity;
 use cluster::{LocalState, Membership, PeerClient};
-use config::settings::PluginsSettings;
+use config::settings::{PluginsSettings, QueueBackend};
 use config::store::{History, embedded::EmbeddedStore, etcd::EtcdStore};
 use config::{Settings, Store};
 use gateway::UnknownCaller;
@@ -115,6 +115,12 @@ pub(crate) async fn store(settings: &Settings) -> Result<Arc<dyn Store>, StartEr
         EtcdStore::connect_with_history(&settings.store.etcd, &settings.cluster.id, history)
             .await?;
     store.check_access().await?;
+    let compact_after = settings.queue.compact_after_for(&settings.store);
+    if compact_after.is_zero() {
+        store.start_growth_warnings(settings.queue.storage_max.as_u64());
+    } else if settings.queue.backend_for(&settings.store) != QueueBackend::Etcd {
+        store.start_compaction(compact_after);
+    }
     Ok(Arc::new(store))
 }
 

@@ -11,6 +11,8 @@ use super::{Error, JetStreamSettings, StoreSettings};
 
 /// The shortest lease that etcd grants with its default settings.
 const SESSION_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// The default of `compact_after` for the queue in etcd.
+const COMPACT_AFTER: Duration = Duration::from_secs(60);
 /// The allowed sizes of a journal file.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (64 << 10)..=(1 << 30);
 
@@ -70,12 +72,12 @@ section! {
         /// `etcd`: maximum size of the queued deliveries of all nodes together, counted as for `bytes_max`. Each node learns the sum within a second. Further events get 503.
         #[serde(with = "size")]
         pub cluster_bytes_max: ByteSize = ByteSize::mib(256),
-        /// `etcd`: storage quota of etcd, as in its `--quota-backend-bytes`. When half of it is in use, events get 503.
+        /// Storage quota of etcd, as in its `--quota-backend-bytes`. With the backend `etcd`, events get 503 when half of it is in use.
         #[serde(with = "size")]
         pub storage_max: ByteSize = ByteSize::gib(2),
-        /// `etcd`: age after which one of the nodes compacts etcd's history, because finished deliveries use space until then. `0s` disables this.
+        /// Age after which the nodes compact the history of the whole etcd, in which finished deliveries and changed records use space. `0s` disables this. The default is `1m` with the backend `etcd`. With other backends it is `0s`, and nodes warn as etcd grows.
         #[serde(with = "humantime_serde")]
-        pub compact_after: Duration = Duration::from_secs(60),
+        pub compact_after: Option<Duration> = None,
         /// NATS, for the backend `jetstream`.
         pub jetstream: JetStreamSettings = JetStreamSettings::default(),
         /// Interval between audits, which compare the node's delivery counts with the content of the queue, and time limit for an audit. The metric `hearth_queue_drift` has the result.
@@ -126,6 +128,15 @@ impl QueueSettings {
             false => QueueBackend::Etcd,
         };
         self.backend.unwrap_or(default)
+    }
+
+    /// The age after which etcd's history is compacted; zero for never. Other programs may need it, so only the queue in etcd has a default.
+    pub fn compact_after_for(&self, store: &StoreSettings) -> Duration {
+        let default = match self.backend_for(store) {
+            QueueBackend::Etcd => COMPACT_AFTER,
+            _ => Duration::ZERO,
+        };
+        self.compact_after.unwrap_or(default)
     }
 
     pub(super) fn check(&self, store: &StoreSettings) -> Result<(), Error> {

@@ -25,6 +25,7 @@ use crate::settings::EtcdSettings;
 
 mod checkpoint;
 mod commit;
+mod growth;
 mod silence;
 mod watcher;
 

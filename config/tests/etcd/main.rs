@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use config::etcd::server::{Etcd, Proxy, settings};
 
 mod access;
+mod growth;
 mod history;
 mod members;
 mod silence;

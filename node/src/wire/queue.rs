@@ -117,7 +117,7 @@ async fn in_etcd(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
         operation_timeout: store.etcd.operation_timeout,
         cluster_bytes_max: settings.cluster_bytes_max.as_u64(),
         storage_max: settings.storage_max.as_u64(),
-        compact_after: settings.compact_after,
+        compact_after: settings.compact_after_for(store),
         dead_len_max: settings.dead_len_max,
         dead_bytes_max: settings.dead_bytes_max.as_u64(),
         dead_age_max: settings.dead_age_max,

@@ -18,6 +18,9 @@ use crate::store::{Error, Precondition, Revision, Transaction, Write};
 /// The number of marker records of one cluster; more of them make collisions rarer.
 const MARKERS: u32 = 1024;
 
+/// The most bytes that a deletion may write to other records, such as guards, and still work while etcd is out of space.
+const DELETION_PUT_BYTES_MAX: usize = 4096;
+
 /// The result of an attempt.
 enum Answer {
     /// This attempt or an earlier one wrote.
@@ -115,10 +118,15 @@ impl Cluster {
             .when([Compare::value(marker, CompareOp::Equal, number)])
             .and_then([TxnOp::get(marker, None)])
             .or_else(writes);
-        Ok(Txn::new()
+        let guarded = Txn::new()
             .when(compares)
             .and_then([TxnOp::txn(once)])
-            .or_else(reads))
+            .or_else(reads);
+        // etcd applies its quota only to transactions with a put at their top level. Without a comparison, this one never runs.
+        let counted = (!is_deletion(transaction)).then(|| TxnOp::put(marker, "", None));
+        Ok(Txn::new()
+            .and_then([TxnOp::txn(guarded)])
+            .or_else(Vec::from_iter(counted)))
     }
 
     async fn send(
@@ -130,6 +138,10 @@ impl Cluster {
     ) -> Result<Answer, etcd_client::Error> {
         let response = member.kv().await?.txn(request).await?;
         let revision = self.record_header(response.header());
+        let Some(TxnOpResponse::Txn(response)) = response.op_responses().pop() else {
+            let why = "etcd answered a transaction without its result".to_owned();
+            return Err(etcd_client::Error::InvalidArgs(why));
+        };
         let answers = response.op_responses();
         if response.succeeded() {
             // An earlier attempt's revision is the marker's; our own is that of the answer.
@@ -170,6 +182,18 @@ fn refused_key(transaction: &Transaction, found: &[TxnOpResponse]) -> String {
             }
         });
     refused.map_or_else(String::new, |((key, _), _)| key.clone())
+}
+
+/// Whether a transaction removes records, and writes little else.
+fn is_deletion(transaction: &Transaction) -> bool {
+    let (mut deletes, mut put_bytes) = (false, 0);
+    for write in &transaction.writes {
+        match write {
+            Write::Put(_, value) => put_bytes += value.len(),
+            Write::Delete(_) => deletes = true,
+        }
+    }
+    deletes && put_bytes <= DELETION_PUT_BYTES_MAX
 }
 
 fn too_large(transaction: &Transaction, why: String) -> Error {

@@ -1,6 +1,6 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build pgo demo test test-all test-vm bench chaos lint shellcheck examples images package
+.PHONY: help deps build pgo demo test test-all test-new-etcd test-vm bench chaos lint shellcheck examples images package
 
 help: ## Lists these recipes
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -21,12 +21,16 @@ demo: ## Shows three nodes that share their work, and one of them killed
 test: ## Runs the whole suite, on its own container engine and etcd
 	scripts/test.sh
 
-test-all: ## Runs the suite with its long tests, then test-vm
+test-all: ## Runs the suite with its long tests, then test-new-etcd and test-vm
 	scripts/test.sh --all
+	scripts/test-new-etcd.sh
 	scripts/test-vm.sh
 
 test-vm: ## Installs the package in a virtual machine with systemd, cgroups v2 and firewalls: make test-vm HEARTH_BIN=FILE
 	scripts/test-vm.sh
+
+test-new-etcd: ## Runs the tests of the store and the queue on the etcd of Debian unstable
+	scripts/test-new-etcd.sh
 
 bench: ## Measures against nginx and the container engine, prints a table
 	scripts/bench.sh $(ARGS)

@@ -341,7 +341,8 @@ async fn calls_of_a_timed_out_call_end_on_every_node() {
 async fn loop_of_events_across_nodes_ends_as_dead_letters() {
     let builder = Sandbox::builder().env("HEARTH_QUEUE__BACKEND", "etcd");
     let sandbox = builder.nodes(2).start().await;
-    let record = |name: &str| Record::process(name, "chain").concurrency(16);
+    // One call at a time, so that each request is attributed exactly.
+    let record = |name: &str| Record::process(name, "chain").max(1);
     let [first, second] = chains_on_two_nodes(&sandbox, record).await;
     assert_eq!(sandbox.stored(&first).await["delivery"]["hopsMax"], 1_000);
     // Each run calls `first`, which calls `second` on the other node, and both emit the event again.

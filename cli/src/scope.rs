@@ -41,7 +41,8 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "dead-letter list", "dead-letter show", "dead-letter redrive", "dead-letter purge", "key list", "admin users", "space list",
     ]),
     (SpaceUse::Refused, &[
-        "node", "cluster", "cluster rotate-secret", "export", "import", "image import", "user delete", "key revoke",
+        "node", "cluster", "cluster rotate-secret", "export", "import", "user delete", "key revoke",
+        "image import", "image share", "image unshare", "image shared",
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
         "admin delete-user",
     ]),

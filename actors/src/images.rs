@@ -170,6 +170,10 @@ impl Capabilities for Images {
         launch.import_image(archive, name).await
     }
 
+    fn nodes_without(&self, feature: protocol::Feature) -> Vec<String> {
+        self.routes.load().nodes_without(feature)
+    }
+
     fn allows_processes(&self) -> bool {
         let routes = self.routes.load();
         let mut peers = routes.peers.values();

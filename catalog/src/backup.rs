@@ -15,7 +15,9 @@ use protocol::{Component, Effect, ErrorCode, Failure, Record, SecretRecord};
 use serde_json::Value;
 use vault::Vault;
 
+use crate::features::require_features;
 use crate::kinds::BACKUP_KINDS;
+use crate::{Capabilities, Catalog, Unsupported};
 
 pub(crate) mod kinds;
 mod seal;
@@ -23,7 +25,7 @@ mod seal;
 mod tests;
 mod users;
 
-use kinds::{check, guards_of, is_of_user};
+use kinds::{check, features_of, guards_of, is_of_user};
 
 /// Records that are read or written at once; etcd takes 128 in a transaction.
 const AT_ONCE: usize = 100;
@@ -42,6 +44,7 @@ pub type Records = BTreeMap<String, Value>;
 pub struct Backup {
     store: Arc<dyn Store>,
     vault: Vault,
+    cluster: Option<Arc<dyn Capabilities>>,
 }
 
 /// The result of an import.
@@ -75,6 +78,9 @@ pub enum Error {
     /// Two accounts would have one email.
     #[error(transparent)]
     Email(#[from] EmailConflict),
+    /// Some nodes lack a feature that the document uses.
+    #[error(transparent)]
+    Unsupported(#[from] Unsupported),
     /// The cluster has other records than the document.
     #[error(
         "the cluster is not empty: it has {count} records that the document does not have, or has with another value, such as {}; import into an empty cluster", .named.join(", ")
@@ -110,7 +116,9 @@ impl From<Error> for Failure {
                 Effect::Refused,
             ),
             Error::Secret { source, .. } => (source.code(), Component::Store, source.effect()),
-            Error::NotEmpty { .. } | Error::Email(EmailConflict::NotAdmin { .. }) => {
+            Error::NotEmpty { .. }
+            | Error::Unsupported(_)
+            | Error::Email(EmailConflict::NotAdmin { .. }) => {
                 (ErrorCode::Conflict, Component::Gateway, Effect::Refused)
             }
             Error::Broken { source, .. } => (source.code(), Component::Store, Effect::Interrupted),
@@ -123,7 +131,18 @@ impl From<Error> for Failure {
 impl Backup {
     /// A backup of what is in this store, whose secrets this vault seals.
     pub fn new(store: Arc<dyn Store>, vault: Vault) -> Self {
-        Self { store, vault }
+        Self {
+            store,
+            vault,
+            cluster: None,
+        }
+    }
+
+    /// Imports only what all nodes of a catalog's cluster support.
+    #[must_use]
+    pub fn with_nodes_of(self, catalog: &Catalog) -> Self {
+        let cluster = Some(Arc::clone(&catalog.cluster));
+        Self { cluster, ..self }
     }
 
     /// Reads the whole configuration. Concurrent changes may or may not be included.
@@ -215,6 +234,10 @@ impl Backup {
             .reseal_access_keys(&mut records, backup_key.as_ref(), from, &existing)
             .await?;
         require_empty(&records, &existing, importer)?;
+        if let Some(cluster) = &self.cluster {
+            let features: BTreeSet<_> = records.iter().flat_map(features_of).collect();
+            require_features(&**cluster, features)?;
+        }
         let all = records.len();
         let replacement = match importer {
             Some(importer) => Replacement::take(&mut records, &existing, importer)?,

@@ -56,6 +56,11 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         ))
     }
 
+    /// Names the nodes that do not support a feature.
+    fn nodes_without(&self, _feature: protocol::Feature) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Whether some node runs functions of type `process`.
     fn allows_processes(&self) -> bool;
 }

@@ -122,6 +122,9 @@ pub enum Error {
     /// Concurrent changes came first in every attempt.
     #[error("too many concurrent changes of {0}")]
     Contended(String),
+    /// Some nodes lack a feature that the record uses.
+    #[error(transparent)]
+    Unsupported(#[from] crate::Unsupported),
     /// No node may run functions of type `process`.
     #[error("type process is off: no node of the cluster was started with --allow-process")]
     ProcessesOff,
@@ -172,6 +175,7 @@ impl Error {
             | Self::Changed { .. }
             | Self::InUse { .. }
             | Self::Path { .. }
+            | Self::Unsupported(_)
             | Self::Full { .. } => ErrorCode::Conflict,
             Self::NotFound { noun, .. } if *noun == Function::NOUN => ErrorCode::FunctionNotFound,
             Self::NotFound { .. } | Self::UnknownEventType(_) => ErrorCode::NotFound,

@@ -16,6 +16,7 @@ impl Catalog {
     /// [`Error`]; nothing is stored then.
     pub async fn create<R: Rules>(&self, mut record: R) -> Result<Versioned<R>, Error> {
         self.authorize(&record, None)?;
+        self.require_new_features(&record, None)?;
         record.fill_defaults(None);
         let key = record.key();
         let permit = match record.is_exclusive() {
@@ -86,6 +87,7 @@ impl Catalog {
             }
             // A copy, since the next attempt may find another previous record.
             let mut record = record.clone();
+            self.require_new_features(&record, previous.record())?;
             record.fill_defaults(Some(&previous));
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&previous.entry));

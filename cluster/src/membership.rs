@@ -70,6 +70,8 @@ pub struct LocalState {
     pub version: String,
     /// The peer protocol's version.
     pub protocol_version: u32,
+    /// The names of the [features](protocol::Feature) that it supports.
+    pub features: Vec<String>,
     /// The address of its functions API.
     pub functions_address: SocketAddr,
     /// The address of its config API.

@@ -184,6 +184,7 @@ pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) ->
         name: settings.node.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         protocol_version: PROTOCOL_VERSION,
+        features: protocol::Feature::supported(),
         functions_address: addresses.functions,
         config_address: addresses.config,
         is_draining: false,

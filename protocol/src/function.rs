@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::destination::Destination;
+use crate::feature::Feature;
 use crate::id::{FunctionId, InstanceKey, SecretName, Space};
 use crate::package::Package;
 use crate::quota::RateSpec;
@@ -369,6 +370,12 @@ impl Record for Function {
 
     fn id(&self) -> FunctionId {
         self.function_id.clone()
+    }
+
+    fn features(&self) -> Vec<Feature> {
+        let disk = self.limits().disk_mb.map(|_| Feature::DiskLimit);
+        let hops = self.has_own_hops_max().then_some(Feature::LoopLimit);
+        disk.into_iter().chain(hops).collect()
     }
 }
 

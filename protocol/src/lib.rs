@@ -10,6 +10,7 @@ pub mod event;
 pub mod event_source;
 pub mod event_type;
 pub mod execution;
+pub mod feature;
 pub mod function;
 pub mod function_url;
 pub mod id;
@@ -39,6 +40,7 @@ pub use event::Event;
 pub use event_source::{EventSourceMapping, QueueArn};
 pub use event_type::EventTypeRecord;
 pub use execution::{Execution, ExecutionId};
+pub use feature::Feature;
 pub use function::Function;
 pub use function_url::FunctionUrl;
 pub use id::{

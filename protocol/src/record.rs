@@ -6,6 +6,7 @@ use std::fmt::{Debug, Display};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::feature::Feature;
 use crate::id::Space;
 
 /// A record of the cluster's configuration. The store has it as JSON.
@@ -28,6 +29,11 @@ pub trait Record: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + '
     /// Whether its id matches its other fields, for kinds of records that derive the id from them.
     fn has_derived_id(&self) -> bool {
         true
+    }
+
+    /// The features that it uses.
+    fn features(&self) -> Vec<Feature> {
+        Vec::new()
     }
 
     /// The key of the record with this id. The id may come from a client, so an invalid one has a key, too.

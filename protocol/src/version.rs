@@ -76,6 +76,10 @@ impl Record for PublishedVersion {
     fn has_derived_id(&self) -> bool {
         self.function.version == Some(self.version)
     }
+
+    fn features(&self) -> Vec<crate::Feature> {
+        self.function.features()
+    }
 }
 
 impl PublishedVersion {

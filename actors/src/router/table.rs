@@ -11,7 +11,7 @@ use cluster::peer::Peer;
 use config::failure_log::{FailureLog, FailureSummary};
 use foldhash::{HashMap, HashSet};
 use protocol::time::duration_ms;
-use protocol::{Generation, InstanceKey, NodeId};
+use protocol::{Feature, Generation, InstanceKey, NodeId};
 use tokio::time::Instant;
 
 use super::pick::rank;
@@ -30,6 +30,8 @@ pub struct RouteTable {
     pub version: u64,
     /// The peers.
     pub peers: BTreeMap<NodeId, Arc<PeerRoute>>,
+    /// The members that are dead and not yet forgotten.
+    dead: Vec<Arc<Member>>,
 }
 
 /// What happened to a peer.
@@ -105,10 +107,26 @@ impl RouteTable {
                     Arc::new(PeerRoute::new(member, known, misses_max, now)),
                 )
             });
+        let dead = members.values().filter(|member| !member.is_alive);
         Self {
             version: self.version + 1,
             peers: peers.collect(),
+            dead: dead.cloned().collect(),
         }
+    }
+
+    /// Names the other nodes that lack a feature. A dead one counts, since it may be restarting.
+    pub(crate) fn nodes_without(&self, feature: Feature) -> Vec<String> {
+        let alive = self.peers.values().map(|route| (&route.state, ""));
+        let note = " (down; it counts until cluster.dead_node_grace has passed)";
+        let dead = self.dead.iter().map(|member| (&member.state, note));
+        let lacks = |state: &LocalState| state.features.iter().all(|name| name != feature.name());
+        let nodes = alive.chain(dead).filter(|(state, _)| lacks(state));
+        let mut names: Vec<_> = nodes
+            .map(|(state, note)| format!("{}{note}", state.name))
+            .collect();
+        names.sort();
+        names
     }
 
     /// The peers that changed since the previous table.

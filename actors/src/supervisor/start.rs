@@ -233,7 +233,7 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
     .with_versions(settings.versions.clone())
     .with_packages(parts.packages.clone())
     .with_quotas(parts.quotas.clone());
-    let backup = Backup::new(Arc::clone(&parts.store), parts.vault);
+    let backup = Backup::new(Arc::clone(&parts.store), parts.vault).with_nodes_of(&catalog);
     let view = View::new(view::Parts {
         cluster_id: settings.cluster.id.clone(),
         node_name: Arc::clone(&node_name),

@@ -56,7 +56,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("function::ContainerProvider", IMAGE, "image digest"),
     ("function::ContainerProvider", ARCHIVE, "package"),
     ("function::ContainerProvider", Harmless, "contract port entrypoint command working_directory env secrets"),
-    ("function::DeliverySpec", Harmless, "idempotent attempts max_age_seconds hops_max on_success on_failure"),
+    ("function::DeliverySpec", Harmless, "idempotent attempts max_age_seconds on_success on_failure hops_max"),
     ("function::Function", Harmless, "space function_id version provider limits scaling delivery sandbox event_format metadata"),
     ("function::HttpProvider", URL, "url"),
     ("function::LimitsSpec", Harmless, "memory_mb disk_mb cpus timeout_ms concurrency body_bytes rate concurrent"),

@@ -1,7 +1,7 @@
 //! The kinds of records that a configuration has, how each is checked, and the guards that come with it.
 
 use protocol::json::read_exported;
-use protocol::{Record, SecretRecord};
+use protocol::{Feature, Record, SecretRecord};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -21,6 +21,8 @@ pub(crate) struct Kind {
     check: Check,
     /// The guards that move with a record.
     guards: fn(&Value) -> Vec<String>,
+    /// The features that a record uses.
+    features: fn(&Value) -> Vec<Feature>,
 }
 
 impl Kind {
@@ -33,6 +35,10 @@ impl Kind {
                 let read = R::deserialize(value);
                 read.map_or_else(|_| Vec::new(), |record| record.guards())
             },
+            features: |value| {
+                let read = R::deserialize(value);
+                read.map_or_else(|_| Vec::new(), |record| record.features())
+            },
         }
     }
 
@@ -42,6 +48,7 @@ impl Kind {
             is_account: false,
             check,
             guards: |_| Vec::new(),
+            features: |_| Vec::new(),
         }
     }
 
@@ -51,6 +58,10 @@ impl Kind {
             is_account: true,
             check,
             guards: |_| Vec::new(),
+            features: |value| {
+                let secret = value.get(accounts::backup::SEALED_SECRET);
+                Vec::from_iter(secret.map(|_| Feature::ImportedAccessKey))
+            },
         }
     }
 }
@@ -91,6 +102,13 @@ pub(super) fn guards_of((key, value): (&String, &Value)) -> Vec<String> {
         .iter()
         .find(|kind| key.starts_with(kind.prefix));
     kind.map_or_else(Vec::new, |kind| (kind.guards)(value))
+}
+
+pub(super) fn features_of((key, value): (&String, &Value)) -> Vec<Feature> {
+    let kind = BACKUP_KINDS
+        .iter()
+        .find(|kind| key.starts_with(kind.prefix));
+    kind.map_or_else(Vec::new, |kind| (kind.features)(value))
 }
 
 fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {

@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `about` | JSON: name, version, protocol version, certificate fingerprint; constant while the node runs |
+//! | `about` | JSON: name, version, protocol version, features, certificate fingerprint; constant while the node runs |
 //! | `addresses` | JSON: addresses of its APIs |
 //! | `status` | JSON: draining, engine, processes, ids of the cluster's secrets |
 //! | `load` | JSON: its load |
@@ -47,6 +47,8 @@ struct About {
     #[serde(default)]
     version: String,
     protocol: u32,
+    #[serde(default)]
+    features: Vec<String>,
     fingerprint: String,
 }
 
@@ -95,6 +97,7 @@ pub(super) fn write(
                 name: state.name.clone(),
                 version: state.version.clone(),
                 protocol: state.protocol_version,
+                features: state.features.clone(),
                 fingerprint: hex::encode(fingerprint.0),
             }),
         ),
@@ -181,6 +184,7 @@ pub(super) fn read<'a>(
         name: about.name,
         version: about.version,
         protocol_version: about.protocol,
+        features: about.features,
         functions_address: addresses.functions,
         config_address: addresses.config,
         is_draining: status.draining,

@@ -129,6 +129,7 @@ fn state(name: &str) -> LocalState {
         name: name.into(),
         version: "0.1.0".into(),
         protocol_version: 1,
+        features: protocol::Feature::supported(),
         functions_address: ([127, 0, 0, 1], 3000).into(),
         config_address: ([127, 0, 0, 1], 4001).into(),
         is_draining: false,

@@ -107,6 +107,7 @@ impl From<catalog::Error> for Error {
             | catalog::Error::SecretSize { .. }
             | catalog::Error::Contended(_)
             | catalog::Error::ProcessesOff
+            | catalog::Error::Unsupported(_)
             | catalog::Error::Privileged(_)
             | catalog::Error::Version(_) => {
                 return Failure::new(code, Component::Gateway, Effect::Refused, message).into();

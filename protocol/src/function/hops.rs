@@ -16,6 +16,12 @@ impl Function {
         self.delivery.as_ref()?.hops_max.filter(|max| *max > 0)
     }
 
+    /// Whether `delivery.hopsMax` is a limit other than the defaults, which functions get without asking for them.
+    pub(super) fn has_own_hops_max(&self) -> bool {
+        let is_own = |max| ![HOPS_MAX, LAMBDA_HOPS_MAX].contains(&max);
+        self.hops_max().is_some_and(is_own)
+    }
+
     /// Sets `delivery.hopsMax`; 0 allows loops.
     pub fn set_hops_max(&mut self, hops_max: u32) {
         self.delivery.get_or_insert_default().hops_max = Some(hops_max);

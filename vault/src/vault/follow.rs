@@ -68,7 +68,8 @@ impl Vault {
                 return Ok(());
             }
             let unchanged = Some(Precondition::At(entry.revision));
-            match self.0.store.put(RECORD, wrapped.encode(), unchanged).await {
+            let value = protocol::stored::rewrite(&entry.value, &wrapped);
+            match self.0.store.put(RECORD, value.into(), unchanged).await {
                 Ok(_) => {
                     self.write_copy(&wrapped).await;
                     return Ok(());

@@ -12,6 +12,7 @@ fn state() -> LocalState {
         name: "n1".into(),
         version: "0.1.0".into(),
         protocol_version: 1,
+        features: protocol::Feature::supported(),
         functions_address: ([127, 0, 0, 1], 3000).into(),
         config_address: ([127, 0, 0, 1], 4001).into(),
         is_draining: true,
@@ -46,6 +47,15 @@ fn reread(entries: &BTreeMap<String, String>) -> Option<(LocalState, Fingerprint
 fn state_round_trips() {
     let entries = write(&state(), Fingerprint([7; 32]), ALL);
     assert_eq!(reread(&entries), Some((state(), Fingerprint([7; 32]))));
+}
+
+#[test]
+fn node_that_names_no_features_has_none() {
+    let mut entries = write(&state(), Fingerprint([7; 32]), ALL);
+    let mut about: serde_json::Value = serde_json::from_str(&entries[ABOUT]).unwrap();
+    about.as_object_mut().unwrap().remove("features").unwrap();
+    entries.insert(ABOUT.to_owned(), about.to_string());
+    assert!(reread(&entries).unwrap().0.features.is_empty());
 }
 
 #[test]

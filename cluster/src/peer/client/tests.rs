@@ -166,6 +166,7 @@ fn member(peer: &Peer, is_alive: bool) -> Arc<Members> {
         name: peer.name.clone(),
         version: "0.1.0".into(),
         protocol_version: 1,
+        features: protocol::Feature::supported(),
         functions_address: peer.address,
         config_address: peer.address,
         is_draining: false,

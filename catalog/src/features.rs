@@ -1,0 +1,135 @@
+//! Refuses a feature until all nodes support it.
+
+use protocol::{Feature, Record};
+
+use crate::{Capabilities, Catalog};
+
+/// Some nodes are of a version without a feature.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{} needs a later version of Hearth on {}: upgrade all nodes first",
+    .feature.name(),
+    .nodes.join(", ")
+)]
+pub struct Unsupported {
+    feature: Feature,
+    nodes: Vec<String>,
+}
+
+/// Checks that all nodes support the features.
+pub(crate) fn require_features(
+    cluster: &dyn Capabilities,
+    features: impl IntoIterator<Item = Feature>,
+) -> Result<(), Unsupported> {
+    features.into_iter().try_for_each(|feature| {
+        let nodes = cluster.nodes_without(feature);
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        Err(Unsupported { feature, nodes })
+    })
+}
+
+impl Catalog {
+    /// Checks the features that a record begins to use. One that has a feature stays changeable when an earlier version joins.
+    pub(crate) fn require_new_features<R: Record>(
+        &self,
+        record: &R,
+        previous: Option<&R>,
+    ) -> Result<(), Unsupported> {
+        let mut features = record.features();
+        let used = previous.map(R::features).unwrap_or_default();
+        features.retain(|feature| !used.contains(feature));
+        require_features(&*self.cluster, features)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use async_trait::async_trait;
+    use config::Store;
+    use config::store::MemoryStore;
+    use protocol::{ErrorCode, Failure, Function};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::Backup;
+    use crate::testing::{TestCatalog, vault};
+
+    #[derive(Debug, Default)]
+    struct Nodes {
+        are_upgraded: AtomicBool,
+    }
+
+    #[async_trait]
+    impl Capabilities for Nodes {
+        async fn resolve_image(&self, _: &str) -> Result<String, Failure> {
+            Ok("sha256:0".to_owned())
+        }
+
+        async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
+            self.resolve_image(image).await
+        }
+
+        fn nodes_without(&self, _: Feature) -> Vec<String> {
+            let is_mixed = !self.are_upgraded.load(Ordering::Relaxed);
+            let names = ["n2", "n3"].into_iter().filter(|_| is_mixed);
+            names.map(str::to_owned).collect()
+        }
+
+        fn allows_processes(&self) -> bool {
+            false
+        }
+    }
+
+    fn start() -> (TestCatalog, Arc<Nodes>, Arc<dyn Store>) {
+        let (nodes, store) = (Arc::new(Nodes::default()), Arc::new(MemoryStore::new()));
+        let node = TestCatalog::start_with(store.clone(), nodes.clone());
+        (node, nodes, store)
+    }
+
+    fn function(limits: &Value, delivery: &Value) -> Function {
+        let body = json!({"type": "container", "provider": {"image": "a"}, "limits": limits, "delivery": delivery});
+        Function::parse("default", Some("f"), body.to_string().as_bytes()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn feature_is_refused_until_all_nodes_support_it() {
+        let (node, nodes, _) = start();
+        let (catalog, none) = (&node.catalog, Value::Null);
+        let with_disk = |mb: u32| function(&json!({"diskMb": mb}), &none);
+        let refused = catalog.create(with_disk(64)).await.unwrap_err();
+        assert_eq!(refused.code(), ErrorCode::Conflict);
+        assert_eq!(
+            refused.to_string(),
+            "limits.diskMb needs a later version of Hearth on n2, n3: upgrade all nodes first"
+        );
+        // A default is nothing that the client asked for.
+        catalog.create(function(&none, &none)).await.unwrap();
+        let with_hops = function(&none, &json!({"hopsMax": 5}));
+        let refused = catalog.update(with_hops, None).await.unwrap_err();
+        assert!(refused.to_string().starts_with("delivery.hopsMax needs"));
+
+        nodes.are_upgraded.store(true, Ordering::Relaxed);
+        catalog.update(with_disk(64), None).await.unwrap();
+        nodes.are_upgraded.store(false, Ordering::Relaxed);
+        catalog.update(with_disk(128), None).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn import_with_an_unsupported_feature_writes_nothing() {
+        let (node, nodes, store) = start();
+        let backup = Backup::new(Arc::clone(&store), vault(&store)).with_nodes_of(&node.catalog);
+        let record = function(&json!({"diskMb": 64}), &Value::Null);
+        let records = [(record.key(), json!(record))].into();
+        let refused = backup.import(&records, "hearth", None).await.unwrap_err();
+        assert!(refused.to_string().contains("on n2, n3"), "{refused}");
+        assert_eq!(store.get(&record.key()).await.unwrap(), None);
+        nodes.are_upgraded.store(true, Ordering::Relaxed);
+        let imported = backup.import(&records, "hearth", None).await.unwrap();
+        assert_eq!(imported.written, 1);
+    }
+}

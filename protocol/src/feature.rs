@@ -1,0 +1,32 @@
+//! Features of records that earlier versions lack. Nodes gossip the ones that they support, and a record may begin to use one only
+//! when all do. See docs/adr/0056.
+
+/// Something in a record that a node of an earlier version would ignore or misread.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    /// A function limits the files of its containers.
+    DiskLimit,
+    /// A function ends loops after a number of hops that its owner chose.
+    LoopLimit,
+    /// An access key carries its secret, since it was imported from a cluster with another data key.
+    ImportedAccessKey,
+}
+
+impl Feature {
+    /// The features of this version.
+    pub const ALL: [Self; 3] = [Self::DiskLimit, Self::LoopLimit, Self::ImportedAccessKey];
+
+    /// Its name in gossip and in messages. A released name never changes.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::DiskLimit => "limits.diskMb",
+            Self::LoopLimit => "delivery.hopsMax",
+            Self::ImportedAccessKey => "keys.sealedSecret",
+        }
+    }
+
+    /// The names that a node of this version gossips.
+    pub fn supported() -> Vec<String> {
+        Self::ALL.map(|feature| feature.name().to_owned()).into()
+    }
+}

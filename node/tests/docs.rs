@@ -82,7 +82,11 @@ fn every_relative_link_leads_somewhere() {
 /// last cell of a row names those of a rule, with a semicolon between files.
 #[test]
 fn every_promise_and_rule_names_tests_that_exist() {
-    for (page, at_least) in [("docs/guarantees.md", 40), ("docs/event-gateway.md", 80)] {
+    for (page, at_least) in [
+        ("docs/guarantees.md", 40),
+        ("docs/event-gateway.md", 80),
+        ("docs/shared-resources.md", 20),
+    ] {
         let text = read(&root().join(page));
         let named: Vec<_> = text.lines().flat_map(named_tests).collect();
         let wrong: Vec<_> = named

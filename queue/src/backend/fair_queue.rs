@@ -105,7 +105,7 @@ impl<T> FairQueue<T> {
     pub(super) fn release(&mut self, key: &LaneKey, bytes: usize) {
         self.lane(key).held.remove(bytes);
         change_space(&mut self.spaces, &key.space, |usage| {
-            usage.held.remove(bytes)
+            usage.held.remove(bytes);
         });
         self.forget_if_empty(key);
     }

@@ -43,7 +43,7 @@ lint: ## Checks format, clippy, docs and scripts, and dependencies where cargo-d
 
 shellcheck: ## Checks the scripts alone
 	scripts/deps.sh lint
-	shellcheck scripts/*.sh scripts/vm/*.sh .ci/run packaging/deb/p*
+	shellcheck scripts/*.sh scripts/vm/*.sh .ci/run deploy/deb/p*
 
 examples: ## Builds the example functions into target/examples/bin
 	scripts/examples.sh

@@ -50,7 +50,7 @@ name=hearth-$version-linux-$(uname -m)
 top=$work/$name
 install -d "$top"/{bin,man,completions}
 install "$binary" "$top/bin/hearth"
-install -m 644 LICENSE README.md CHANGELOG.md packaging/node.toml packaging/hearth.service packaging/{native,firewall}.conf "$top"
+install -m 644 LICENSE README.md CHANGELOG.md deploy/node.toml deploy/systemd/hearth.service deploy/systemd/{native,firewall}.conf "$top"
 scripts/licenses.sh >"$top/third-party-licenses.txt"
 "$binary" man "$top/man"
 "$binary" completions bash >"$top/completions/hearth.bash"
@@ -63,14 +63,14 @@ tar --create --directory "$work" --format gnu --sort name --mtime "@$SOURCE_DATE
 # The package for Debian and Ubuntu, from the same files.
 root=$work/root
 install -D "$top/bin/hearth" "$root/usr/bin/hearth"
-install -D -m 644 packaging/hearth.service "$root/usr/lib/systemd/system/hearth.service"
-install -D -m 644 --target-directory "$root/usr/share/hearth" packaging/{native,firewall}.conf
-install -D -m 644 packaging/node.toml "$root/etc/hearth/node.toml"
+install -D -m 644 deploy/systemd/hearth.service "$root/usr/lib/systemd/system/hearth.service"
+install -D -m 644 --target-directory "$root/usr/share/hearth" deploy/systemd/{native,firewall}.conf
+install -D -m 644 deploy/node.toml "$root/etc/hearth/node.toml"
 install -D -m 644 "$top/completions/hearth.bash" "$root/usr/share/bash-completion/completions/hearth"
 install -D -m 644 "$top/completions/_hearth" "$root/usr/share/zsh/vendor-completions/_hearth"
 install -D -m 644 "$top/completions/hearth.fish" "$root/usr/share/fish/vendor_completions.d/hearth.fish"
 install -D -m 644 --target-directory "$root/usr/share/man/man1" "$top"/man/*.1
-install -D -m 644 packaging/deb/copyright "$root/usr/share/doc/hearth/copyright"
+install -D -m 644 deploy/deb/copyright "$root/usr/share/doc/hearth/copyright"
 install -m 644 CHANGELOG.md "$root/usr/share/doc/hearth/changelog"
 install -m 644 "$top/third-party-licenses.txt" "$root/usr/share/doc/hearth"
 gzip -n "$root"/usr/share/man/man1/*.1 "$root"/usr/share/doc/hearth/{changelog,third-party-licenses.txt}
@@ -81,9 +81,9 @@ architecture=$(dpkg --print-architecture)
 kib=$(find "$root" -type f -printf '%s\n' | awk '{ kib += int(($1 + 1023) / 1024) } END { print kib }')
 install -d "$root/DEBIAN"
 (cd "$root" && find usr -type f -print0 | sort --zero-terminated | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
-install -m 644 packaging/deb/conffiles "$root/DEBIAN"
-install packaging/deb/{postinst,prerm,postrm} "$root/DEBIAN"
-sed "s/@VERSION@/$deb_version/; s/@ARCHITECTURE@/$architecture/; s/@INSTALLED_SIZE@/$kib/" packaging/deb/control >"$root/DEBIAN/control"
+install -m 644 deploy/deb/conffiles "$root/DEBIAN"
+install deploy/deb/{postinst,prerm,postrm} "$root/DEBIAN"
+sed "s/@VERSION@/$deb_version/; s/@ARCHITECTURE@/$architecture/; s/@INSTALLED_SIZE@/$kib/" deploy/deb/control >"$root/DEBIAN/control"
 deb=$out/hearth_${deb_version}_$architecture.deb
 # Some releases default to zstd, which others cannot read. Level 2 is four times as fast as the default, and a tenth larger.
 dpkg-deb --root-owner-group -Zxz -z2 --build "$root" "$deb" >/dev/null

@@ -9,7 +9,12 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 const GROUPS: [&[&str]; 10] = [
     &["protocol", "files"],
     &["config", "http1"],
-    &["vault", "images", "packages", "container"],
+    &[
+        "vault",
+        "container-images",
+        "zip-packages",
+        "container-runtime",
+    ],
     &[
         "cluster",
         "providers",
@@ -42,7 +47,10 @@ const NEVER: [(&str, &str); 8] = [
 /// The allowed dependencies of our crates outside that order.
 const BESIDE: [(&str, &[&str]); 2] = [
     ("cli", &["files", "protocol", "scaling"]),
-    ("cluster-tests", &["container", "hearth", "protocol"]),
+    (
+        "cluster-tests",
+        &["container-runtime", "hearth", "protocol"],
+    ),
 ];
 
 /// Further allowed dependencies of crates in that order.
@@ -50,8 +58,8 @@ const BESIDES: [(&str, &str); 1] = [("hearth", "cli")];
 
 /// Third-party crates, and our crates that may depend on them.
 const OWNERS: [(&str, &[&str]); 15] = [
-    ("oci-client", &["images"]),
-    ("seccompiler", &["container"]),
+    ("oci-client", &["container-images"]),
+    ("seccompiler", &["container-runtime"]),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
     ("etcd-client", &["config", "queue"]),

@@ -118,7 +118,7 @@ fn packages_contain_program_service_settings_and_help() {
 /// A misspelt key would be refused.
 #[test]
 fn example_settings_are_accepted_line_by_line_and_together() {
-    let example = std::fs::read_to_string(project_file("packaging/node.toml"));
+    let example = std::fs::read_to_string(project_file("deploy/node.toml"));
     let example = example.expect("read the example");
     let keys: Vec<_> = example.lines().filter_map(commented_key).collect();
     assert!(keys.len() > 20, "{keys:?}");
@@ -135,7 +135,7 @@ fn example_settings_are_accepted_line_by_line_and_together() {
 
 #[test]
 fn systemd_accepts_the_unit() {
-    let unit = std::fs::read_to_string(project_file("packaging/hearth.service"));
+    let unit = std::fs::read_to_string(project_file("deploy/systemd/hearth.service"));
     let unit = unit.expect("read the unit");
     // systemd checks that the program exists.
     let program = hearth().get_program().display().to_string();

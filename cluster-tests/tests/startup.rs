@@ -21,7 +21,10 @@ fn release_binary_has_no_fault_points() {
             other => panic!("grep ended with {other:?}"),
         }
     };
-    let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/../queue/src/delivery.rs");
+    let sources = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../crates/queue/src/delivery.rs"
+    );
     let text = std::fs::read_to_string(sources).expect("read a source");
     let named = text.split("fault_point!(\"").skip(1);
     let named: Vec<_> = named.filter_map(|rest| rest.split('"').next()).collect();

@@ -187,7 +187,7 @@ mod tests {
         let undecided = cli::commands_without_scope(&Arguments::command());
         assert!(
             undecided.is_empty(),
-            "add {undecided:?} to cli/src/scope.rs"
+            "add {undecided:?} to crates/cli/src/scope.rs"
         );
     }
 

@@ -25,7 +25,7 @@ fn sign_up_is_exposed_only_when_open_and_off_loopback() {
 
 #[test]
 fn production_set_ups_close_sign_up() {
-    let packaged = format!("{EXPOSED}{}", project_file("packaging/node.toml"));
+    let packaged = format!("{EXPOSED}{}", project_file("deploy/node.toml"));
     assert!(!exposes_sign_up(&packaged));
     let compose = project_file("docker-compose.cluster.yml");
     assert!(compose.contains("HEARTH_AUTH__SIGN_UP: admin"));

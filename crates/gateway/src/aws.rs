@@ -68,7 +68,7 @@ pub(crate) fn is_path(path: &str) -> bool {
 #[schema(as = AwsError)]
 #[expect(
     dead_code,
-    reason = "it only describes the format: gateway/src/error/aws.rs writes it"
+    reason = "it only describes the format: crates/gateway/src/error/aws.rs writes it"
 )]
 pub(crate) struct ErrorBody {
     /// `User` or `Service`, if the type has this field.

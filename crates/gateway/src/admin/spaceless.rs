@@ -34,7 +34,7 @@ struct Spaceless(Error);
 #[derive(ToSchema)]
 #[expect(
     dead_code,
-    reason = "only describes the error, which gateway/src/error.rs writes"
+    reason = "only describes the error, which crates/gateway/src/error.rs writes"
 )]
 struct SpacelessError {
     /// What is wrong.

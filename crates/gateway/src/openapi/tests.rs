@@ -6,7 +6,7 @@ use super::*;
 /// docs/openapi.json is what the node serves, byte for byte. `HEARTH_REGENERATE=1` writes it.
 #[test]
 fn openapi_file_in_docs_is_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi.json");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
     if std::env::var_os("HEARTH_REGENERATE").is_some() {
         std::fs::write(&path, &*JSON).unwrap();
     }

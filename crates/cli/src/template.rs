@@ -1,4 +1,4 @@
-//! The files that `hearth new` creates, by language. The program contains them; their sources are in `cli/templates`.
+//! The files that `hearth new` creates, by language. The program contains them; their sources are in `crates/cli/templates`.
 
 use clap::ValueEnum;
 use protocol::FunctionId;
@@ -38,7 +38,7 @@ const RUST: &[File] = files!("rust":
     "hearth.toml" from "hearth.toml",
     "src/main.rs" from "src/main.rs",
     "src/invocation.rs" from "src/invocation.rs",
-    "src/http.rs" from "../../../examples/hello/src/http.rs",
+    "src/http.rs" from "../../../../examples/hello/src/http.rs",
     "Cargo.toml" from "Cargo.toml.template",
     "Cargo.lock" from "Cargo.lock.template",
     "Dockerfile" from "Dockerfile",

@@ -120,7 +120,9 @@ impl Definition {
 }
 
 fn project_file(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path)
 }
 
 /// The name and the text of each file below a directory.
@@ -167,7 +169,7 @@ fn definitions(file: &str, text: &str) -> Vec<Definition> {
 
 /// The fields of all records and of the types within them, as `FILE::TYPE.FIELD`.
 fn record_fields() -> BTreeSet<String> {
-    let dirs = ["protocol/src", "accounts/src/records"].map(project_file);
+    let dirs = ["protocol/src", "crates/accounts/src/records"].map(project_file);
     let files: Vec<_> = dirs.iter().flat_map(|dir| sources(dir)).collect();
     let all = files
         .iter()

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use catalog::{Reader, Registry};
-use config::clock::now_ms;
 use foldhash::HashMap;
 use protocol::invocation::StartKind;
 use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
+use support::clock::now_ms;
 
 use crate::invoker::{Completed, Failed};
 

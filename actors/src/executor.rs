@@ -10,7 +10,6 @@ use std::time::{Duration, SystemTime};
 
 use catalog::registry::{Registered, Registry};
 use catalog::snapshot::{Publisher, Reader};
-use config::failure_log::{FailureLog, FailureSummary};
 use config::settings::ExecutorSettings;
 use foldhash::HashMap;
 use futures_util::future::BoxFuture;
@@ -19,6 +18,7 @@ use providers::{
     Error as ProviderError, FoundInstance, Invoke, LaunchSpec, Launched, Outputs, ProviderEvent,
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 /// Our crates from left to right: each may depend on those in earlier groups, but not on those in its own.
-const GROUPS: [&[&str]; 10] = [
-    &["protocol", "files"],
+const GROUPS: [&[&str]; 11] = [
+    &["protocol"],
+    &["support"],
     &["config", "http1"],
     &[
         "vault",
@@ -46,7 +47,7 @@ const NEVER: [(&str, &str); 8] = [
 
 /// The allowed dependencies of our crates outside that order.
 const BESIDE: [(&str, &[&str]); 2] = [
-    ("cli", &["files", "protocol", "scaling"]),
+    ("cli", &["protocol", "scaling", "support"]),
     (
         "cluster-tests",
         &["container-runtime", "hearth", "protocol"],

@@ -171,7 +171,7 @@ impl fmt::Debug for ClusterSecret {
 /// Creates a file with a random secret, unless it exists.
 fn create(file: &Path) -> io::Result<()> {
     let secret = hex::encode(rand::random::<[u8; 32]>());
-    match files::create(file, secret + "\n") {
+    match support::files::create(file, secret + "\n") {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         result => result,
     }

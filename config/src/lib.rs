@@ -1,9 +1,6 @@
-//! The settings of a node, the cluster's secrets, the config store with the cluster's records, the client of etcd, and throttled
-//! logs of failures.
+//! The settings of a node, the cluster's secrets, the config store with the cluster's records, and the client of etcd.
 
-pub mod clock;
 pub mod etcd;
-pub mod failure_log;
 pub mod keyring;
 pub mod settings;
 pub mod store;

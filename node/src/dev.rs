@@ -314,7 +314,7 @@ fn secret_file(base: &Path) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(base).with_context(|| format!("node.data_dir {}", base.display()))?;
     let path = base.join("cluster-secret");
     let [first, second] = [(); 2].map(|()| protocol::NodeId::random());
-    match files::create(&path, format!("{first}{second}")) {
+    match support::files::create(&path, format!("{first}{second}")) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
         Err(error) => bail!("{}: {error}", path.display()),

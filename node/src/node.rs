@@ -301,7 +301,7 @@ impl Node {
             registry: running.control.registry.clone(),
             members: membership.members(),
             fire: Arc::clone(&events.emitter) as _,
-            clock: config::clock::now_ms,
+            clock: support::clock::now_ms,
         });
         let sqs: Arc<dyn sources::SqsApi> = Arc::new(wire::Sqs(aws));
         let event_sources = EventSources::start(sources::Args {

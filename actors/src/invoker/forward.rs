@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use catalog::registry::Registered;
 use cluster::peer::Error as PeerError;
-use config::failure_log::FailureSummary;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome};
 use protocol::time::duration_ms;
 use protocol::{Effect, ErrorCode, Failure, Invocation, NodeId, Phases, Reply};
+use support::failure_log::FailureSummary;
 use tokio::time::Instant;
 use tracing::Instrument;
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use catalog::registry::Registered;
 use cluster::membership::{LocalState, Member};
 use cluster::peer::Peer;
-use config::failure_log::{FailureLog, FailureSummary};
 use foldhash::{HashMap, HashSet};
 use protocol::time::duration_ms;
 use protocol::{Feature, Generation, InstanceKey, NodeId};
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use super::pick::rank;

@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::retry::STORE_TIMEOUT;
 use super::{Error, Revision, Store};
-use crate::clock::now_ms;
-use crate::failure_log::FailureLog;
+use support::clock::now_ms;
+use support::failure_log::FailureLog;
 
 #[cfg(test)]
 mod tests;
@@ -220,7 +220,8 @@ impl History {
             return;
         }
         let value = serde_json::to_vec(&current).expect("numbers and texts have a JSON form");
-        let written = tokio::task::spawn_blocking(move || files::replace(&file, &value)).await;
+        let written =
+            tokio::task::spawn_blocking(move || support::files::replace(&file, &value)).await;
         match written.map_err(std::io::Error::other).flatten() {
             Ok(()) => *saved = current,
             Err(error) => {

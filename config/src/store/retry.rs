@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{Listing, Store};
-use crate::failure_log::{FailureLog, FailureSummary};
+use support::failure_log::{FailureLog, FailureSummary};
 
 /// How long a read waits for an unreachable store, when the node can use its own copy instead: the timeout of
 /// [`Store::get_within`].

@@ -6,8 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use config::clock::now_ms;
 use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
 
 use crate::records::Millis;
 use crate::{Accounts, replica};
@@ -66,7 +66,7 @@ pub(crate) async fn read(data_dir: PathBuf, cluster_id: String) -> Option<Snapsh
 }
 
 fn write(data_dir: &Path, snapshot: &Snapshot) -> io::Result<()> {
-    files::replace(&data_dir.join(FILE), serde_json::to_vec(snapshot)?)
+    support::files::replace(&data_dir.join(FILE), serde_json::to_vec(snapshot)?)
 }
 
 fn read_file(data_dir: &Path, cluster_id: &str) -> io::Result<Snapshot> {

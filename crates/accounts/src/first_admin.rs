@@ -1,10 +1,10 @@
 //! Creates the first admin: while there is none, anyone who can read the log of a node may create one.
 
-use config::clock::now_ms;
 use config::settings::{AuthMode, Secret};
 use config::store::{Precondition, Transaction, Write};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
+use support::clock::now_ms;
 
 use crate::accounts::{parse, value};
 use crate::records::user::{Role, User};

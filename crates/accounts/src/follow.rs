@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use config::Revision;
-use config::clock::now_ms;
 use config::store::retry::{self, list_with_retries};
 use config::store::{Listing, WatchEvent};
+use support::clock::now_ms;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use config::clock::now_ms;
 use config::settings::Secret;
 use config::store::{Precondition, Transaction, Write};
 use protocol::time::duration_ms;
+use support::clock::now_ms;
 
 use crate::accounts::{ATTEMPTS_MAX, parse, value};
 use crate::records::key::{self, Key, NewKey, Record};

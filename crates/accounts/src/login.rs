@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use config::clock::now_ms;
 use config::settings::{AuthSettings, Secret};
 use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use subtle::ConstantTimeEq;
+use support::clock::now_ms;
 
 use crate::accounts::{ATTEMPTS_MAX, Tokens, parse, rewritten, value};
 use crate::jwt::{self, Claims};

@@ -177,7 +177,7 @@ mod tests {
             (read.user, read.id, read.hash),
             (user, id.as_str(), key.hash)
         );
-        let now = config::clock::now_ms();
+        let now = support::clock::now_ms();
         assert!(
             now.abs_diff(read.made_at_ms) < 10_000,
             "{}",
@@ -193,7 +193,7 @@ mod tests {
         assert!((16..=128).contains(&text.len()) && text.bytes().all(is_taken));
         let read = AccessKeyId::read(&text).unwrap();
         assert_eq!((read.user, read.id), (user, id));
-        let now = config::clock::now_ms();
+        let now = support::clock::now_ms();
         assert!(now.abs_diff(read.made_at_ms) < 10_000);
         for wrong in [
             "",

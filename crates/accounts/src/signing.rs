@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use config::clock::now_ms;
 use config::store::{self, Listing, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use ring::signature::{Ed25519KeyPair, KeyPair};
+use support::clock::now_ms;
 
 use crate::accounts::{rewritten, value};
 use crate::records::Millis;

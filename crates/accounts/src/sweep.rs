@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use config::clock::now_ms;
-use config::failure_log::{FailureLog, FailureSummary};
 use config::store::{Transaction, Write};
+use support::clock::now_ms;
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use crate::follow::SyncProgress;

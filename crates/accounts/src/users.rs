@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use config::clock::now_ms;
 use config::settings::{Secret, SignUp};
 use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::{Space, UserLimits};
+use support::clock::now_ms;
 
 use crate::accounts::{ATTEMPTS_MAX, parse, rewritten, value};
 use crate::login::LoginSubjects;

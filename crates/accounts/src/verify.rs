@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::clock::now_ms;
 use config::settings::Secret;
 use protocol::time::duration_ms;
 use subtle::ConstantTimeEq;
+use support::clock::now_ms;
 
 use crate::cache::VerifiedCredential;
 use crate::caller::{Account, Credential};

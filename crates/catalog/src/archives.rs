@@ -48,7 +48,7 @@ impl Catalog {
         let grant = self.vault.cached_key().await?.open(TOKEN_CONTEXT, token);
         let grant: Option<(Space, Archive, u64)> =
             grant.and_then(|grant| serde_json::from_slice(&grant).ok());
-        let valid = grant.filter(|(_, _, until_ms)| config::clock::now_ms() < *until_ms);
+        let valid = grant.filter(|(_, _, until_ms)| support::clock::now_ms() < *until_ms);
         Ok(valid.map(|(space, archive, _)| (space, archive)))
     }
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use config::clock::now_ms;
 use config::store::Error as StoreError;
 use protocol::schedule::Invalid;
 use protocol::{Function, Record, ScheduleRecord};
+use support::clock::now_ms;
 
 use crate::progress::{Progress, progress_key, progress_prefix};
 use crate::registry::Registry;

@@ -1,9 +1,9 @@
 //! Secrets. They are sealed before they are stored, and cannot be deleted while a function or a version of one names them.
 
 use config::Revision;
-use config::clock::now_ms;
 use config::store::Entry;
 use protocol::{Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space};
+use support::clock::now_ms;
 use vault::Plaintext;
 
 use crate::records::contended;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::Revision;
-use config::clock::now_ms;
 use config::store::{Entry, Precondition, Write};
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
 use tokio::time::Instant;
 
 use crate::attached::without_attached;

@@ -59,7 +59,7 @@ pub(crate) async fn export(
         return Ok(console.json(&answer.text())?);
     };
     let shown = file.display();
-    files::create(file, answer.text().as_bytes())
+    support::files::create(file, answer.text().as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot write {shown}: {error}")))?;
     if !code.is_empty() {
         let dir = code::directory(file);

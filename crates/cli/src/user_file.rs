@@ -74,7 +74,7 @@ impl UserFile {
     /// When the file cannot be written.
     pub(crate) fn write(&self, value: &impl Serialize) -> Result<(), Failure> {
         let text = serde_json::to_vec_pretty(value).map_err(io::Error::other);
-        let written = text.and_then(|text| files::replace(&self.path, text));
+        let written = text.and_then(|text| support::files::replace(&self.path, text));
         written.map_err(|error| self.failed("write", &self.path, &error))
     }
 

@@ -239,7 +239,7 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Error> {
-    files::replace(path, format!("{text}\n")).map_err(disk_error("write", path))
+    support::files::replace(path, format!("{text}\n")).map_err(disk_error("write", path))
 }
 
 fn generate_credentials() -> Result<Credentials, Error> {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use actors::invoker::{Completed, Request};
 use async_trait::async_trait;
-use config::clock::now_ms;
 use protocol::destination::{EventName, InvocationEnded};
 use protocol::execution::{Status, Trouble};
 use protocol::function::DeliverySpec;
@@ -17,6 +16,7 @@ use protocol::{
 };
 use queue::delivery::RetryOverride;
 use queue::{Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased, Origin, Outcome};
+use support::clock::now_ms;
 
 use crate::destinations::{self, CompletionEvent, CompletionNotice};
 use crate::emit::Emitter;

@@ -3,10 +3,10 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use config::clock::now_ms;
 use protocol::retention::Retained;
 use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use queue::{Delivery, DeliveryId};
+use support::clock::now_ms;
 
 /// The most steps that are kept. A delivery that succeeds at once has three.
 const STEPS_MAX: usize = 8_192;

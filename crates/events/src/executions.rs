@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::clock::now_ms;
 use config::settings::ExecutionsSettings;
 use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use config::{Revision, Store};
@@ -20,6 +19,7 @@ use protocol::{
     Component, Effect, ErrorCode, Execution, ExecutionId, Failure, FunctionId, Space, api,
 };
 use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -16,11 +16,11 @@ use catalog::progress::{PROGRESS_PREFIX, Progress};
 use catalog::{Reader, Registry};
 use cluster::Members;
 use config::Store;
-use config::failure_log::{FailureLog, FailureSummary};
 use config::settings::SchedulesSettings;
 use config::store::{Change, Entry, Error as StoreError, Listing, Watch, WatchEvent};
 use protocol::{Failure, Generation, NodeId, ScheduleRecord};
 use serde::{Deserialize, Serialize};
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -84,7 +84,7 @@ pub struct Args {
     pub members: watch::Receiver<Arc<Members>>,
     /// Emits the events of schedules.
     pub fire: Arc<dyn Fire>,
-    /// The clock of this node, in milliseconds since 1970: [`config::clock::now_ms`] except in tests.
+    /// The clock of this node, in milliseconds since 1970: [`support::clock::now_ms`] except in tests.
     pub clock: fn() -> u64,
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use accounts::{Accounts, UserId};
 use catalog::{Catalog, Rules};
-use config::failure_log::{FailureLog, FailureSummary};
 use protocol::{
     CorsRecord, EventSourceMapping, EventTypeRecord, Function, ScheduleRecord, SecretRecord,
     Subscription,
 };
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use crate::node::Node;

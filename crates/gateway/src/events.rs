@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::clock::now_ms;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, header};
 use http1::server::Incoming;
 use protocol::InvocationId;
 use protocol::event::cloudevents::Mode;
 use protocol::invocation::Chain;
+use support::clock::now_ms;
 
 mod call;
 mod compressed;

@@ -6,10 +6,10 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use config::Store;
-use config::failure_log::{FailureLog, FailureSummary};
 use config::settings::QuotasSettings;
 use config::store::{Change, WatchEvent, retry};
 use foldhash::fast::RandomState;
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use actors::calls::FunctionKey;
-use config::clock::now_ms;
 use protocol::time::unix_ms;
 use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
 
 use crate::api::{Activity, FunctionActivity, NodeActivity, Placement, QueueDepth};
 use crate::history::{Counts, round};

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use actors::Control;
 use actors::calls::FunctionKey;
-use config::clock::now_ms;
 use events::Emitter;
 use protocol::{FunctionId, Space};
 use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
 use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
 

@@ -87,7 +87,7 @@ impl Directory {
         );
         let path = scratch.path().join("new");
         write(&path)?;
-        Ok(files::rename(&path, &entry.path)?)
+        Ok(support::files::rename(&path, &entry.path)?)
     }
 
     pub(crate) fn names(&self) -> io::Result<HashSet<String>> {
@@ -109,7 +109,7 @@ impl Directory {
         for name in state.unused.update(names.into_iter(), keep) {
             // Renamed under the lock, so a new lease finds the entry complete or not at all.
             let path = self.path.join(name);
-            let renamed = path.with_extension(format!("removed-{}", config::clock::now_ms()));
+            let renamed = path.with_extension(format!("removed-{}", support::clock::now_ms()));
             #[expect(clippy::disallowed_methods, reason = "the entry is being removed")]
             fs::rename(path, &renamed)?;
             removed.push(renamed);

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use files::NewFile;
 use protocol::Effect;
 use redb::{
     Builder, Database, DatabaseError, ReadableDatabase, ReadableTable, StorageError,
     TableDefinition,
 };
+use support::files::NewFile;
 
 use super::disk::{Disk, Failures};
 use crate::store::records::{Commit, Records, Writer};

@@ -15,8 +15,8 @@ use tokio::time::{
 
 use super::Cluster;
 use crate::etcd::{Fault, FaultKind, Member, range_end};
-use crate::failure_log::{FailureLog, FailureSummary};
 use crate::store::{Change, Entry, Epoch, Error, Revision, WatchEvent};
+use support::failure_log::{FailureLog, FailureSummary};
 
 /// The first pause after a failure; it doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);

@@ -84,7 +84,7 @@ impl Writer {
 }
 
 fn write(path: &Path, cluster: &str, snapshot: &Snapshot) -> std::io::Result<()> {
-    let new = files::NewFile::begin(path)?;
+    let new = support::files::NewFile::begin(path)?;
     let mut file = std::io::BufWriter::new(new.file());
     let head = Head {
         format: FORMAT,

@@ -6,10 +6,10 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use files::NewFile;
 use protocol::api::RECOVERY_TOKEN_FILE;
 use reqwest::{Method, StatusCode};
 use serde_json::json;
+use support::files::NewFile;
 
 use crate::api::{Api, Call};
 use crate::console::Console;

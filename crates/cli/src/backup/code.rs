@@ -7,11 +7,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use files::NewFile;
 use protocol::Space;
 use protocol::package::Digest;
 use reqwest::Method;
 use serde::Deserialize;
+use support::files::NewFile;
 
 use crate::api::{Api, Call};
 use crate::failure::{Exit, Failure};
@@ -63,7 +63,7 @@ impl Code {
             }
             new.replace().map_err(failed)?;
         }
-        files::sync_parent(dir).map_err(failed)
+        support::files::sync_parent(dir).map_err(failed)
     }
 
     pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<(), Failure> {

@@ -138,7 +138,7 @@ impl Note {
     }
 
     fn write(&self, secret: &str) -> Result<(), Failure> {
-        files::replace(&self.0, format!("{}\n", name_of(secret))).map_err(|error| {
+        support::files::replace(&self.0, format!("{}\n", name_of(secret))).map_err(|error| {
             let shown = self.0.display();
             Failure::new(Exit::Failed, format!("cannot write {shown}: {error}"))
         })
@@ -276,7 +276,7 @@ fn read(file: &Path) -> Result<Vec<String>, Failure> {
 /// Replaces the file atomically, so that no node reads half of it, and keeps its owner and permissions.
 fn write(file: &Path, secrets: &[String]) -> Result<(), Failure> {
     let replace = || {
-        let new = files::NewFile::begin(file)?;
+        let new = support::files::NewFile::begin(file)?;
         for secret in secrets {
             writeln!(new.file(), "{secret}")?;
         }

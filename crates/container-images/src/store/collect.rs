@@ -60,7 +60,7 @@ impl Store {
             let garbage = self
                 .scratch_dir()
                 .join(format!("{:x}", rand::random::<u128>()));
-            files::rename(&layer, &garbage)?;
+            support::files::rename(&layer, &garbage)?;
             writer.garbage.push(garbage);
         }
         Ok(())

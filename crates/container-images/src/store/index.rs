@@ -58,7 +58,7 @@ impl Index {
     }
 
     pub(super) fn save(&self, dir: &Path) -> io::Result<()> {
-        files::replace(&dir.join(FILE), serde_json::to_vec(self)?)
+        support::files::replace(&dir.join(FILE), serde_json::to_vec(self)?)
     }
 
     pub(super) fn remove(&mut self, id: &str) {

@@ -3,11 +3,11 @@
 use std::time::SystemTime;
 
 use async_trait::async_trait;
-use config::clock::now_ms;
 use protocol::event::{self, Payload};
 use protocol::{Event, Failure, FunctionId, ScheduleRecord, SubscriptionId};
 use queue::{Delivery, DeliveryId, Origin};
 use serde_json::json;
+use support::clock::now_ms;
 
 use super::{Emitter, write};
 use crate::scheduler::{Fire, Slot};

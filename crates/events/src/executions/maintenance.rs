@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::failure_log::FailureLog;
 use config::store::{Change, Watch, WatchEvent};
+use support::failure_log::FailureLog;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{CANCELLED, CompletionNotifier, Executions, STORE_RETRY_PAUSE_MAX};

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use catalog::progress::{Claim, Fired, PROGRESS_PREFIX, Progress};
 use config::Store;
-use config::failure_log::{FailureLog, FailureSummary};
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use metrics::{Counter, Histogram};
 use protocol::time::duration_ms;
 use protocol::{Effect, Generation, NodeId, Record};
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use super::state::{Attempt, AttemptKind, AttemptResult, Known, slots_between};

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Members;
-use config::failure_log::FailureLog;
 use config::store::{Entry, Error, Precondition, Transaction, Write};
 use config::{Revision, Store};
 use protocol::{Generation, NodeId};
 use sha2::{Digest, Sha256};
+use support::failure_log::FailureLog;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use config::failure_log::{FailureLog, FailureSummary};
 use protocol::EventSourceMapping;
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 /// Counts what happens to the messages of one mapping.

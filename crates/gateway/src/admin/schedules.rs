@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use catalog::progress::Progress;
 use catalog::{Catalog, Versioned};
-use config::clock::now_ms;
 use protocol::ScheduleRecord;
 use protocol::api::{FiredSlot, Schedule, Schedules};
 use protocol::event::rfc3339;
+use support::clock::now_ms;
 
 use super::records::{ApiRecord, Names};
 use super::refused;

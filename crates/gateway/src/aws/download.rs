@@ -32,7 +32,7 @@ impl Endpoint {
         space: &Space,
         archive: Archive,
     ) -> Result<String, Error> {
-        let until_ms = config::clock::now_ms() + VALID_MS;
+        let until_ms = support::clock::now_ms() + VALID_MS;
         let token = shared
             .catalog()
             .download_token(space, archive, until_ms)

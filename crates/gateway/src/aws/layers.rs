@@ -66,7 +66,7 @@ async fn publish(
         name,
         version: 0,
         content,
-        published_at_ms: config::clock::now_ms(),
+        published_at_ms: support::clock::now_ms(),
         description: sent.short_text("Description", 256)?.unwrap_or_default(),
         license: sent.short_text("LicenseInfo", 512)?,
         runtimes: sent.list("CompatibleRuntimes")?.unwrap_or_default(),

@@ -7,12 +7,12 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use catalog::Versioned;
-use config::clock::now_ms;
 use events::sources::{Queue, SqsError};
 use http::StatusCode;
 use protocol::EventSourceMapping;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use support::clock::now_ms;
 use utoipa::IntoParams;
 
 use super::deploy::{Page, TRIES};

@@ -6,12 +6,12 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
-use config::clock::now_ms;
 use http::StatusCode;
 use protocol::event::rfc3339;
 use protocol::function_url::{AuthType, InvokeMode};
 use protocol::{AliasName, FunctionUrl, Qualifier};
 use serde_json::{Value, json};
+use support::clock::now_ms;
 
 mod requested;
 

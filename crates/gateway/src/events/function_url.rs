@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use catalog::quotas::Admitted;
-use config::clock::now_ms;
 use http::request::Parts;
 use http::{HeaderMap, Request, Response, header};
 use http1::server::Incoming;
 use protocol::function_url::{AuthType, URL_ID_LEN};
 use protocol::{FunctionUrl, InvocationId};
+use support::clock::now_ms;
 use tokio::sync::SemaphorePermit;
 
 mod call;

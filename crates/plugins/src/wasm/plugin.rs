@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use config::failure_log::FailureLog;
 use config::settings::{OnFailure, PluginSettings, PluginsSettings};
+use support::failure_log::FailureLog;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 

@@ -43,7 +43,7 @@ pub(crate) fn build() -> PathBuf {
         .status()
         .expect("rustc is on PATH");
     assert!(status.success(), "the test function does not compile");
-    files::rename(&fresh, &built).expect("the built function can be renamed");
+    support::files::rename(&fresh, &built).expect("the built function can be renamed");
     built
 }
 

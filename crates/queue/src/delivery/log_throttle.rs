@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use config::failure_log::FailureLog;
+use support::failure_log::FailureLog;
 use tokio::time::Instant;
 
 /// The least time between two log lines.

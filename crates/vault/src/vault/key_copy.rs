@@ -38,5 +38,5 @@ fn write(path: &Path, value: &[u8]) -> io::Result<()> {
     if std::fs::read(path).is_ok_and(|before| before == value) {
         return Ok(());
     }
-    files::replace(path, value)
+    support::files::replace(path, value)
 }

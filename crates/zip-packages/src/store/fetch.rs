@@ -43,7 +43,7 @@ impl Packages {
                 file.sync_all()
             })?;
             // The first archive also creates the directory.
-            Ok(files::sync_parent(shared.archives.path())?)
+            Ok(support::files::sync_parent(shared.archives.path())?)
         })
         .await
     }

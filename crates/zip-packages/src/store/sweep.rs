@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use config::Revision;
-use config::clock::now_ms;
-use config::failure_log::{FailureLog, FailureSummary};
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::package::LayerVersion;
 use protocol::{Function, PublishedVersion, Record, Space};
+use support::clock::now_ms;
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use super::trees::trees_of;

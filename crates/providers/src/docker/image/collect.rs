@@ -54,7 +54,7 @@ impl PulledImages {
     /// Blocks only briefly: the file has a few hundred bytes, and a pull takes much longer.
     fn save(&self) {
         let text = serde_json::to_vec(&self.images).expect("strings and numbers can be serialized");
-        if let Err(error) = files::replace(&self.path, text) {
+        if let Err(error) = support::files::replace(&self.path, text) {
             tracing::warn!(path = %self.path.display(), %error, "the list of pulled images could not be written");
         }
     }

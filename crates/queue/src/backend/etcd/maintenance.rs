@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use config::etcd::{CompactionSchedule, Storage};
-use config::failure_log::{FailureLog, FailureSummary};
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use super::cluster_view::View;

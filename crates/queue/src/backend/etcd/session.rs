@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::etcd::Member;
-use config::failure_log::{FailureLog, FailureSummary};
 use etcd_client::Error;
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::cluster_view::Owner;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use config::failure_log::{FailureLog, FailureSummary};
+use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::{Instant, sleep};
 
 use super::held::{TransactionRoom, UnwrittenChanges};

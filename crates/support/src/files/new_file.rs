@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::sync::{parent, rename, sync_parent};
+use super::sync::{parent, rename, sync_parent};
 
 /// Tells the temporary files of this process from those that a killed one left. In a container, both have the same pid.
 static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(()));

@@ -24,7 +24,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// Those of the file system.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     #[cfg(test)]
-    crate::tests::SYNCED.with_borrow_mut(|synced| synced.push(parent(path).to_owned()));
+    super::tests::SYNCED.with_borrow_mut(|synced| synced.push(parent(path).to_owned()));
     match File::open(parent(path))?.sync_all() {
         // Some network file systems cannot flush a directory.
         Err(error)

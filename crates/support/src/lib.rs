@@ -1,0 +1,8 @@
+//! Small mechanisms that several crates need, each in one place.
+
+mod backoff;
+pub mod clock;
+pub mod failure_log;
+pub mod files;
+
+pub use backoff::{Backoff, with_jitter};

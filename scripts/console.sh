@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the console's tools as locked in console/, unless they are there already, and checks its types, lints and format.
 #
-# usage: scripts/console.sh
+# usage: scripts/console.sh [--install]      --install: only installs
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/../console"
@@ -11,4 +11,4 @@ if [ "$(cat node_modules/locked 2>/dev/null)" != "$locked" ]; then
   npm ci --ignore-scripts --loglevel=error
   printf '%s\n' "$locked" >node_modules/locked
 fi
-npm run --silent check
+[ "${1:-}" = --install ] || npm run --silent check

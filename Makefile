@@ -1,25 +1,21 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build pgo demo test test-all test-new-etcd test-vm bench chaos lint shellcheck examples images package
+.PHONY: help deps build pgo demo check test test-all test-new-etcd test-vm bench chaos fuzz lint audit shellcheck docs examples images image package
+
+# Where scripts/deps.sh puts the tools that it does not install for the whole system.
+export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
 help: ## Lists these recipes
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-
-deps: ## Installs what build, demo, test and bench need, where it is missing
-	scripts/deps.sh
-
-build: ## Builds target/release/hearth
-	scripts/deps.sh build
-	cargo build --release --workspace --bin hearth
-
-pgo: ## Builds target/pgo/hearth: static, and optimised with a profile of the benchmark
-	scripts/pgo.sh
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 demo: ## Shows three nodes that share their work, and one of them killed
-	scripts/demo.sh
+	@scripts/demo.sh
 
-test: ## Runs the whole suite, on its own container engine and etcd
-	scripts/test.sh
+check: ## Checks format and lints, and runs the tests that need no root, Docker or browser
+	scripts/check.sh $(ARGS)
+
+test: ## Checks format and lints, and runs the whole suite on its own container engine; needs root or sudo
+	scripts/test.sh $(ARGS)
 
 test-all: ## Runs the suite with its long tests, then test-new-etcd and test-vm
 	scripts/test.sh --all
@@ -32,18 +28,41 @@ test-vm: ## Installs the package in a virtual machine with systemd, cgroups v2 a
 test-new-etcd: ## Runs the tests of the store and the queue on the etcd of Debian unstable
 	scripts/test-new-etcd.sh
 
+lint: ## Runs all static checks, also of dependencies, rustdoc, the site, and a node without its default features
+	scripts/lint.sh $(ARGS)
+
+shellcheck: ## Checks the shell scripts alone
+	scripts/deps.sh check
+	scripts/lint.sh shell
+
+audit: ## Looks for advisories about the dependencies; needs the network
+	scripts/deps.sh lint
+	cargo deny --log-level error check advisories
+
+fuzz: ## Fuzzes each parser of foreign bytes for five minutes: make fuzz ARGS="--seconds 60 TARGET"
+	scripts/fuzz.sh $(ARGS)
+
 bench: ## Measures against nginx and the container engine, prints a table
 	scripts/bench.sh $(ARGS)
 
 chaos: ## Kills nodes, stores, links and disks under load: make chaos ARGS="--minutes 5 --scenarios all"
 	scripts/chaos.sh $(ARGS)
 
-lint: ## Checks format, clippy, docs and scripts, and dependencies where cargo-deny is there
-	scripts/lint.sh
+docs: ## Builds the documentation site in target/site
+	scripts/docs.sh
 
-shellcheck: ## Checks the scripts alone
-	scripts/deps.sh lint
-	shellcheck scripts/*.sh scripts/vm/*.sh .ci/run deploy/deb/p*
+build: ## Builds target/release/hearth
+	scripts/deps.sh build
+	cargo build --release --workspace --bin hearth
+
+pgo: ## Builds target/pgo/hearth: static, and optimised with a profile of the benchmark
+	scripts/pgo.sh
+
+package: ## Makes a tarball and a Debian package in target/package
+	scripts/package.sh $(ARGS)
+
+image: ## Builds the container image hearth:latest: make image ARGS="--program target/pgo/hearth"
+	scripts/hearth-image.sh $(ARGS)
 
 examples: ## Builds the example functions into target/examples/bin
 	scripts/examples.sh
@@ -51,5 +70,5 @@ examples: ## Builds the example functions into target/examples/bin
 images: ## Builds the images of the example functions: make images ARGS="--docker-host unix:///var/run/docker.sock"
 	scripts/images.sh $(ARGS)
 
-package: ## Makes a tarball and a Debian package in target/package
-	scripts/package.sh $(ARGS)
+deps: ## Installs what build, demo, check, test and bench need, where it is missing
+	scripts/deps.sh

@@ -2,7 +2,9 @@
 # Installs what is missing, with the system's package manager. What is there already is left alone, wherever it came from,
 # and no service of a new package is started or set to start at boot.
 #
-# usage: scripts/deps.sh [build] [demo] [test] [bench] [lint] [compose] [vm]      (no group: the first four)
+# For a user who cannot become root, the programs of the groups build, demo and check are unpacked into target/tools instead.
+#
+# usage: scripts/deps.sh [build] [demo] [check] [test] [bench] [lint] [compose] [vm]      (no group: the first five)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Daemons are found also by somebody whose PATH has no sbin directories.
@@ -14,7 +16,10 @@ die() {
 }
 
 groups=("$@")
-[ ${#groups[@]} -gt 0 ] || groups=(build demo test bench)
+[ ${#groups[@]} -gt 0 ] || groups=(build demo check test bench)
+
+# The suite includes the tests of `make check`.
+[[ " ${groups[*]} " != *' test '* ]] || groups+=(check)
 
 missing=()
 
@@ -22,7 +27,7 @@ missing=()
 need() {
   local package=$1
   shift
-  if ! "$@" >/dev/null 2>&1; then missing+=("$package"); fi
+  [[ " ${missing[*]} " == *" $package "* ]] || "$@" >/dev/null 2>&1 || missing+=("$package")
 }
 
 # has COMMAND...: all of them are on PATH.
@@ -55,10 +60,15 @@ has_compose() {
 has_well_known_protos() {
   local protoc dir
   protoc=$(command -v "${PROTOC:-protoc}") || return 1
-  for dir in "${PROTOC_INCLUDE:-/usr/include}" /usr/include "$(dirname "$(readlink -f "$protoc")")/../include"; do
+  for dir in "${PROTOC_INCLUDE:-/usr/include}" /usr/include "$(dirname "$(readlink -f "$protoc")")"/../{,debian/usr/}include; do
     [ ! -e "$dir/google/protobuf/struct.proto" ] || return 0
   done
   return 1
+}
+
+# Asks for a password only on a terminal.
+can_become_root() {
+  [ "$(id -u)" -eq 0 ] || sudo --non-interactive true 2>/dev/null || { [ -t 0 ] && has sudo >/dev/null && sudo --validate; }
 }
 
 for group in "${groups[@]}"; do
@@ -70,15 +80,22 @@ for group in "${groups[@]}"; do
       need libprotobuf-dev has_well_known_protos
       ;;
     demo)
-      need iptables has iptables
-      need iproute2 has ip
       need etcd-server has etcd
       need curl has curl
+      # Without root, the demo runs no container.
+      if [ "$(id -u)" -eq 0 ] || sudo --non-interactive true 2>/dev/null; then
+        need iptables has iptables
+        need iproute2 has ip
+      fi
       ;;
-    test)
+    check)
       need etcd-server has etcd
       need etcd-client has etcdctl
       need nats-server has nats-server
+      need curl has curl
+      need shellcheck has shellcheck
+      ;;
+    test)
       need docker.io has dockerd containerd
       # Newer Debian has the client in a package of its own; see resolve_names.
       need docker-cli has docker
@@ -89,7 +106,6 @@ for group in "${groups[@]}"; do
       need busybox-static has_static_busybox
       # A node whose clock is off, for the test of schedules.
       need faketime has faketime
-      need curl has curl
       # For the example plugins. A rustup that has the target (rustup target add wasm32-unknown-unknown) needs none of the three.
       need rustc scripts/plugins.sh --rustc
       need libstd-rust-dev-wasm32 scripts/plugins.sh --rustc
@@ -122,6 +138,9 @@ for group in "${groups[@]}"; do
       ;;
     lint)
       need shellcheck has shellcheck
+      need nodejs has node
+      need npm has npm
+      need python3-venv has_venv
       ;;
     compose)
       need docker-compose has_compose
@@ -131,7 +150,7 @@ for group in "${groups[@]}"; do
       need debian-archive-keyring test -e /usr/share/keyrings/debian-archive-keyring.gpg
       need e2fsprogs has mkfs.ext4
       ;;
-    *) die "no group '$group'; the groups are build, demo, test, bench, lint, compose and vm" ;;
+    *) die "no group '$group'; the groups are build, demo, check, test, bench, lint, compose and vm" ;;
   esac
 done
 
@@ -188,11 +207,19 @@ disable_services() {
   done
 }
 
-if [ ${#missing[@]} -gt 0 ]; then
-  command -v apt-get >/dev/null \
-    || die "no apt-get here; install what these packages of Debian hold, then run this again: ${missing[*]}"
-  [ "$(id -u)" -eq 0 ] || command -v sudo >/dev/null \
-    || die "neither root nor sudo; as root, run: apt-get install ${missing[*]}"
+install_for_user() {
+  local package
+  for package in "${missing[@]}"; do
+    case $package in
+      protobuf-compiler | libprotobuf-dev | etcd-server | etcd-client | nats-server | curl | shellcheck) ;;
+      *) die "$package can only be installed by root; as root, run: apt-get install ${missing[*]}" ;;
+    esac
+  done
+  printf 'deps: no root here, so unpacking into target/tools: %s\n' "${missing[*]}"
+  scripts/unpack-packages.sh "${missing[@]}"
+}
+
+install_for_system() {
   printf 'deps: installing %s\n' "${missing[*]}"
   log=$(mktemp)
   trap 'allow_service_starts; rm -f "$log"' EXIT
@@ -210,28 +237,28 @@ if [ ${#missing[@]} -gt 0 ]; then
   fi
   comm -13 <(printf '%s\n' "$before") <(installed) | disable_services
   allow_service_starts
-fi
+}
+
+wants() {
+  [[ " ${groups[*]} " == *" $1 "* ]]
+}
 
 command -v cargo >/dev/null || die "no cargo here; install Rust from https://rustup.rs, then run this again"
 
-case " ${groups[*]} " in
-  *' test '*)
-    if ! cargo nextest --version >/dev/null 2>&1; then
-      echo 'deps: building cargo-nextest into target/tools (once, some minutes)'
-      # Without the self-update it needs no TLS library; unoptimised it builds in half the time and runs tests as fast.
-      cargo install cargo-nextest --locked --debug --root target/tools --target-dir target/tools/build \
-        --no-default-features --features default-no-update
-      rm -rf target/tools/build
-    fi
-    # Debian's NATS is for what one server keeps; what three keep needs a later one.
-    wanted=$(cat cluster-tests/nats/requirements.txt)
-    if [ "$(cat target/tools/nats/installed 2>/dev/null)" != "$wanted" ]; then
-      echo 'deps: installing a NATS server for three replicas into target/tools/nats'
-      rm -rf target/tools/nats
-      python3 -m venv target/tools/nats
-      target/tools/nats/bin/pip install --quiet --disable-pip-version-check --require-hashes -r cluster-tests/nats/requirements.txt
-      # Last, so that an installation that was broken off is made anew.
-      printf '%s\n' "$wanted" >target/tools/nats/installed
-    fi
-    ;;
-esac
+if [ ${#missing[@]} -gt 0 ]; then
+  command -v apt-get >/dev/null \
+    || die "no apt-get here; install what these packages of Debian hold, then run this again: ${missing[*]}"
+  if can_become_root; then install_for_system; else install_for_user; fi
+fi
+
+if wants check && ! cargo nextest --version >/dev/null 2>&1; then
+  # Without the self-update it needs no TLS library.
+  scripts/cargo-tool.sh cargo-nextest --no-default-features --features default-no-update
+fi
+if wants lint && ! cargo deny --version >/dev/null 2>&1; then
+  scripts/cargo-tool.sh cargo-deny
+fi
+if wants test; then
+  # Debian's NATS is for what one server keeps; what three keep needs a later one.
+  scripts/python-tools.sh nats cluster-tests/nats/requirements.txt
+fi

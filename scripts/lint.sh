@@ -1,32 +1,75 @@
 #!/usr/bin/env bash
-# Format, clippy and docs of the workspace and of the examples, the console, the scripts, and the dependencies where cargo-deny is there.
+# Runs the named checks, or all of them with the quick ones first.
 #
-# usage: scripts/lint.sh
+# usage: scripts/lint.sh [format] [shell] [dependencies] [docs] [console] [scripts] [clippy] [rustdoc] [features] [examples]
 set -euo pipefail
 cd "$(dirname "$0")/.."
+export PATH="$PWD/target/tools/bin:$PATH"
 root=$PWD
 
-scripts/deps.sh build
-cargo fmt --all --check
-cargo clippy --workspace --all-targets -- -D warnings
-RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items
+lint_format() {
+  cargo fmt --all --check
+  local manifest
+  for manifest in cluster-tests/bench/pingora/Cargo.toml examples/*/Cargo.toml; do cargo fmt --check --manifest-path "$manifest"; done
+}
 
-for manifest in examples/*/Cargo.toml; do
-  folder=$(dirname "$manifest")
-  (cd "$folder" && cargo fmt --check && cargo clippy --quiet --release --target-dir "$root/target/examples" -- -D warnings)
-  # Each folder stands alone, so the server is in several; it is one file all the same.
-  [ ! -e "$folder/src/http.rs" ] || cmp examples/hello/src/http.rs "$folder/src/http.rs"
-done
+lint_shell() {
+  shellcheck scripts/*.sh scripts/vm/*.sh .ci/run deploy/deb/p*
+}
 
-scripts/console.sh
-make --no-print-directory shellcheck
-if cargo deny --version >/dev/null 2>&1; then
+# Advisories change without a commit and need the network: `make audit` checks them.
+lint_dependencies() {
   cargo deny --log-level error check bans licenses sources
-  if cargo deny fetch db >/dev/null 2>&1; then
-    cargo deny --log-level error --offline check advisories
-  else
-    echo 'lint: the database of advisories cannot be fetched, so they are not checked'
-  fi
-else
-  echo 'lint: no cargo-deny here, so licences, owners and advisories are not checked'
+}
+
+lint_docs() {
+  scripts/docs.sh
+}
+
+lint_console() {
+  scripts/console.sh
+}
+
+lint_scripts() {
+  scripts/lint-scripts.sh
+}
+
+lint_clippy() {
+  cargo clippy --workspace --all-targets -- -D warnings
+}
+
+# With the examples, cargo chooses the same features as for clippy, and checks no dependency again.
+lint_rustdoc() {
+  RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items --lib --examples
+}
+
+lint_features() {
+  cargo clippy --package hearth --no-default-features -- -D warnings
+}
+
+lint_examples() {
+  local manifest folder
+  for manifest in examples/*/Cargo.toml; do
+    folder=$(dirname "$manifest")
+    (cd "$folder" && cargo clippy --quiet --release --target-dir "$root/target/examples" -- -D warnings)
+    # Each folder stands alone, so the server is in several; it is one file all the same.
+    [ ! -e "$folder/src/http.rs" ] || cmp examples/hello/src/http.rs "$folder/src/http.rs"
+  done
+}
+
+all=(format shell dependencies docs console scripts clippy rustdoc features examples)
+if [ $# -eq 0 ]; then
+  scripts/deps.sh build lint
+  set -- "${all[@]}"
 fi
+for check; do
+  [[ " ${all[*]} " == *" $check "* ]] || {
+    echo "lint: there is no check '$check'; expected some of: ${all[*]}" >&2
+    exit 64
+  }
+done
+for check; do
+  begun=$SECONDS
+  "lint_$check"
+  echo "lint: $check passed in $((SECONDS - begun)) s"
+done

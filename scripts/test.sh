@@ -1,30 +1,49 @@
 #!/usr/bin/env bash
-# The whole suite: installs what it needs, builds, starts a container engine of its own, tests, then checks format and lints.
-# Tests start the etcd and the nodes they need themselves.
+# The whole suite: installs what it needs, checks format and lints, builds, starts a container engine of its own, and tests.
+# Tests start the etcd and the nodes that they need.
 #
 # usage: scripts/test.sh [--all] [NEXTEST ARGUMENT...]      --all: the long tests, too
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 export PATH="$PWD/target/tools/bin:$PATH"
+# The suite builds everything once: incremental compilation would only cost time and disk.
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 profile=default
+groups=(build test)
 if [ "${1:-}" = --all ]; then
   profile=all
+  groups+=(compose)
   # Outages last as long as they would, not just longer than the timeout that they test.
   export HEARTH_TEST_FULL=1
   shift
 fi
 
-scripts/deps.sh build test
-cargo fmt --all --check
-cargo fmt --check --manifest-path cluster-tests/pingora/Cargo.toml
-# Built and installed before the engine starts, since its network namespace has no way to a package registry. The binaries come
-# along in the same build as the tests, which run them.
-cargo build --workspace --bins --tests
+refuse() {
+  printf 'test: %s\n' "$1" "The suite runs containers. 'make check' runs the lints and most tests without such rights." >&2
+  exit 1
+}
+
+as_root=()
+if [ "$(id -u)" -ne 0 ]; then
+  as_root=(sudo)
+  sudo --non-interactive true 2>/dev/null || { [ -t 0 ] && sudo --validate 2>/dev/null; } || refuse 'This user is not root, and cannot use sudo.'
+fi
+"${as_root[@]}" unshare --net --mount true 2>/dev/null || refuse 'Root cannot create namespaces here, as in a container without --privileged.'
+
+scripts/deps.sh "${groups[@]}"
+scripts/lint.sh format shell clippy console scripts
+
+# All is installed before the engine starts, since its network namespace has no way to a package registry. Much of the
+# installation waits for downloads or uses one core, so the build runs beside it.
+cargo build --workspace --bins --tests &
+build=$!
+trap 'kill "$build" 2>/dev/null || true' EXIT
 scripts/plugins.sh
 scripts/clients.sh
-scripts/console.sh
+scripts/examples.sh
+wait "$build"
+trap - EXIT
+
 scripts/with-engine.sh cargo nextest run --workspace --profile "$profile" "$@"
-# Says nothing when all is well, so that the summary of the tests stays the last word.
-cargo clippy --quiet --workspace --all-targets -- -D warnings

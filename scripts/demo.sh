@@ -9,11 +9,11 @@
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
-export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
+export PATH="$PWD/target/tools/bin:$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 # Settings of the caller's own nodes are not for these.
 unset "${!HEARTH_@}"
 
-hearth=${CARGO_TARGET_DIR:-target}/debug/hearth
+hearth=${CARGO_TARGET_DIR:-target}/demo/hearth
 hello=$PWD/target/examples/bin/hello
 nodes=(n1 n2 n3)
 declare -A functions_port config_port peer_port pid
@@ -179,11 +179,21 @@ invoke() {
   [ "$status" = 200 ]
 }
 
+announce() {
+  cat <<'TEXT'
+The demo installs what is missing of these packages: gcc, protobuf-compiler, etcd-server, curl, iptables and iproute2.
+It starts no service. Without root or sudo, it unpacks protoc, etcd and curl into target/tools instead.
+It then builds a small node, without plugins and cloud providers: about 4 minutes on two cores, and 2 GB in target/.
+The demo itself runs for 10 seconds.
+TEXT
+}
+
 case ${1:-} in
   '')
+    announce
     scripts/deps.sh build demo
     step "Building"
-    cargo build --workspace --bin hearth
+    cargo build --profile demo --package hearth --no-default-features --features native,process
     scripts/examples.sh hello
     isolate
     ;;

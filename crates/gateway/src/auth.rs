@@ -20,7 +20,6 @@ use crate::events;
 mod host;
 mod required_access;
 mod signed;
-mod sigv4;
 
 use host::{check_host, is_own_by_name, own_origins};
 pub(crate) use required_access::RequiredAccess;

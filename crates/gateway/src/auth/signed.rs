@@ -11,9 +11,8 @@ use http::request::Parts;
 use protocol::event::lambda_proxy::IamCaller;
 use protocol::{Failure, Space};
 use sha2::{Digest, Sha256};
-use subtle::ConstantTimeEq;
+use sigv4::Claim;
 
-use super::sigv4::{self, Claim};
 use super::{Guard, RequiredAccess, check, check_host, token};
 use crate::edge::Listener;
 use crate::error::{AwsKind, Error};
@@ -60,10 +59,7 @@ impl Guard {
                 signed: None,
             });
         }
-        let claim = Claim::read(parts);
-        let claim =
-            claim.map_err(|why| Error::aws(AwsKind::IncompleteSignature, why.to_string()))?;
-        let Some(claim) = claim else {
+        let Some(claim) = Claim::read(parts).map_err(refused)? else {
             if token(&parts.headers).is_none() {
                 return Err(Error::aws(
                     AwsKind::MissingAuthenticationToken,
@@ -76,7 +72,8 @@ impl Guard {
                 signed: None,
             });
         };
-        check_claim(&claim, parts, SystemTime::now(), clock_skew_max)?;
+        let checked = claim.check(SERVICE, &parts.headers, SystemTime::now(), clock_skew_max);
+        checked.map_err(refused)?;
         if claim.has_session_token {
             return Err(unrecognized());
         }
@@ -156,78 +153,7 @@ impl UnverifiedCaller {
             return Ok(());
         };
         let hash = hash(body).await;
-        check_payload(parts, &hash)?;
-        match claim.is_signed_by(secret.expose(), parts, &hash) {
-            true => Ok(()),
-            false => Err(mismatch(
-                "The request signature we calculated does not match the signature you provided. Check your secret access key and signing method.",
-            )),
-        }
-    }
-}
-
-/// Checks the parts of a claim that need neither key nor body.
-fn check_claim(
-    claim: &Claim,
-    parts: &Parts,
-    now: SystemTime,
-    skew_max: Duration,
-) -> Result<(), Error> {
-    if claim.service != SERVICE {
-        return Err(mismatch(format!(
-            "Credential should be scoped to correct service: '{SERVICE}'."
-        )));
-    }
-    if let Some(name) = claim.unsigned(&parts.headers) {
-        return Err(mismatch(format!(
-            "'{name}' must be a 'SignedHeader' in the AWS Authorization."
-        )));
-    }
-    let signed_at = parse_basic_time(&claim.signed_at).ok_or_else(|| {
-        Error::aws(
-            AwsKind::IncompleteSignature,
-            format!(
-                "Date must be in ISO-8601 'basic format'. Got '{}'.",
-                claim.signed_at
-            ),
-        )
-    })?;
-    if !claim.signed_at.starts_with(&claim.day) {
-        return Err(mismatch(format!(
-            "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP: '{}' != '{}'.",
-            claim.day, claim.signed_at
-        )));
-    }
-    let (at, minutes) = (&claim.signed_at, skew_max.as_secs() / 60);
-    if signed_at > now + skew_max {
-        return Err(mismatch(format!(
-            "Signature not yet current: {at} is still later than {} ({} + {minutes} min.)",
-            format_basic_time(now + skew_max),
-            format_basic_time(now)
-        )));
-    }
-    let lifetime = claim.expires.map_or(skew_max, Duration::from_secs);
-    if now > signed_at + lifetime {
-        return Err(mismatch(format!(
-            "Signature expired: {at} is now earlier than {} ({} - {} min.)",
-            format_basic_time(now.checked_sub(lifetime).unwrap_or(now)),
-            format_basic_time(now),
-            lifetime.as_secs() / 60
-        )));
-    }
-    Ok(())
-}
-
-/// Checks the body against its hash in the headers, if there is one. Lambda accepts no unsigned body.
-fn check_payload(parts: &Parts, hash: &str) -> Result<(), Error> {
-    let Some(expected) = parts.headers.get(sigv4::CONTENT_SHA256) else {
-        return Ok(());
-    };
-    match bool::from(expected.as_bytes().ct_eq(hash.as_bytes())) {
-        true => Ok(()),
-        false => Err(mismatch(
-            "The value of x-amz-content-sha256 is not the SHA-256 of the request's body.",
-        )),
+        claim.verify(secret.expose(), parts, &hash).map_err(refused)
     }
 }
 
@@ -242,8 +168,11 @@ async fn hash(body: &Bytes) -> String {
         .expect("hashing does not panic, and is not cancelled")
 }
 
-fn mismatch(message: impl Into<String>) -> Error {
-    Error::aws(AwsKind::InvalidSignature, message)
+fn refused(error: sigv4::Error) -> Error {
+    match error {
+        sigv4::Error::Incomplete(why) => Error::aws(AwsKind::IncompleteSignature, why),
+        sigv4::Error::Mismatch(why) => Error::aws(AwsKind::InvalidSignature, why),
+    }
 }
 
 fn unrecognized() -> Error {
@@ -261,48 +190,5 @@ fn denied(why: Denied) -> Error {
             "The security token included in the request is expired",
         ),
         Denied::Unavailable | Denied::Busy => Failure::from(why).into(),
-    }
-}
-
-/// `20150830T123600Z`.
-fn parse_basic_time(text: &str) -> Option<SystemTime> {
-    let is_basic = text.len() == 16 && text.is_ascii();
-    let (date, time) = is_basic.then(|| text.split_at(8))?;
-    let time = time.strip_prefix('T')?.strip_suffix('Z')?;
-    let long = format!(
-        "{}-{}-{}T{}:{}:{}Z",
-        &date[..4],
-        &date[4..6],
-        &date[6..],
-        &time[..2],
-        &time[2..4],
-        &time[4..]
-    );
-    humantime::parse_rfc3339(&long).ok()
-}
-
-fn format_basic_time(moment: SystemTime) -> String {
-    let long = humantime::format_rfc3339_seconds(moment).to_string();
-    long.replace(['-', ':'], "")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn basic_iso_time_round_trips() {
-        let read = parse_basic_time("20150830T123600Z").unwrap();
-        assert_eq!(format_basic_time(read), "20150830T123600Z");
-        for wrong in [
-            "",
-            "20150830123600Z",
-            "2015-08-30T12:36Z",
-            "20151330T123600Z",
-            "20150830T126600Z",
-            "2015083\u{e9}T12360Z",
-        ] {
-            assert_eq!(parse_basic_time(wrong), None, "{wrong}");
-        }
     }
 }

@@ -1,56 +1,53 @@
-//! AWS Signature Version 4: reads the signature of a request, and computes the one that it should have.
-//!
-//! Follows <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html> for services other than
-//! S3: the path is encoded twice. Callers provide the secret key and check the time.
+//! The signature of a request: reads it, and computes the one that it should have.
 
-use std::borrow::Cow;
+use std::time::{Duration, SystemTime};
 
 use hmac::{Hmac, KeyInit, Mac};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+
+use crate::Error::{self, Incomplete, Mismatch};
+use crate::canonical::{canonical_path, canonical_query, pairs, push_trimmed};
+use crate::time::{format_basic_time, parse_basic_time};
 
 /// The only algorithm that is supported.
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// The last part of a credential's scope.
 const TERMINATOR: &str = "aws4_request";
 /// When a request was signed, `20150830T123600Z`.
-pub(super) const DATE: HeaderName = HeaderName::from_static("x-amz-date");
+const DATE: HeaderName = HeaderName::from_static("x-amz-date");
 /// The SHA-256 of the body, which a client may send.
-pub(super) const CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256");
+const CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 /// The most headers that a signature names: as many as a request may have.
 const SIGNED_HEADERS_MAX: usize = 100;
 
 /// The signature of a request, with what it was made from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Claim {
-    pub(super) access_key_id: String,
+pub struct Claim {
+    pub access_key_id: String,
     /// `20150830`, of the scope.
-    pub(super) day: String,
-    pub(super) region: String,
-    pub(super) service: String,
+    day: String,
+    pub region: String,
+    service: String,
     /// `20150830T123600Z`.
-    pub(super) signed_at: String,
+    signed_at: String,
     /// The names of the signed headers, in lower case, in the order of the request.
     signed_headers: Vec<String>,
     signature: [u8; 32],
     /// How many seconds the signature is valid, if it is in the query.
-    pub(super) expires: Option<u64>,
+    expires: Option<u64>,
     /// Whether the request has a session token.
-    pub(super) has_session_token: bool,
+    pub has_session_token: bool,
 }
-
-/// Why the signature of a request cannot be read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct Incomplete(String);
 
 impl Claim {
     /// Reads the signature of a request, if it has one.
     ///
     /// # Errors
     /// When a part of it is missing or malformed.
-    pub(super) fn read(parts: &Parts) -> Result<Option<Self>, Incomplete> {
+    pub fn read(parts: &Parts) -> Result<Option<Self>, Error> {
         if let Some(value) = parts.headers.get(http::header::AUTHORIZATION) {
             let value = value.to_str().unwrap_or_default();
             return match value.strip_prefix(ALGORITHM) {
@@ -65,7 +62,78 @@ impl Claim {
         }
     }
 
-    fn of_header(rest: &str, fields: &HeaderMap) -> Result<Self, Incomplete> {
+    /// Checks all that needs neither key nor body: the service, the signed headers and the time.
+    ///
+    /// # Errors
+    /// When the signature is for another service or time, or leaves out a header that it must cover.
+    pub fn check(
+        &self,
+        service: &str,
+        fields: &HeaderMap,
+        now: SystemTime,
+        skew_max: Duration,
+    ) -> Result<(), Error> {
+        if self.service != service {
+            return Err(Mismatch(format!(
+                "Credential should be scoped to correct service: '{service}'."
+            )));
+        }
+        if let Some(name) = self.unsigned(fields) {
+            return Err(Mismatch(format!(
+                "'{name}' must be a 'SignedHeader' in the AWS Authorization."
+            )));
+        }
+        let signed_at = parse_basic_time(&self.signed_at).ok_or_else(|| {
+            Incomplete(format!(
+                "Date must be in ISO-8601 'basic format'. Got '{}'.",
+                self.signed_at
+            ))
+        })?;
+        if !self.signed_at.starts_with(&self.day) {
+            return Err(Mismatch(format!(
+                "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP: '{}' != '{}'.",
+                self.day, self.signed_at
+            )));
+        }
+        let (at, minutes) = (&self.signed_at, skew_max.as_secs() / 60);
+        if signed_at > now + skew_max {
+            return Err(Mismatch(format!(
+                "Signature not yet current: {at} is still later than {} ({} + {minutes} min.)",
+                format_basic_time(now + skew_max),
+                format_basic_time(now)
+            )));
+        }
+        let lifetime = self.expires.map_or(skew_max, Duration::from_secs);
+        if now > signed_at + lifetime {
+            return Err(Mismatch(format!(
+                "Signature expired: {at} is now earlier than {} ({} - {} min.)",
+                format_basic_time(now.checked_sub(lifetime).unwrap_or(now)),
+                format_basic_time(now),
+                lifetime.as_secs() / 60
+            )));
+        }
+        Ok(())
+    }
+
+    /// Verifies the signature with the secret key. `payload_hash` is the SHA-256 of the body in hexadecimal digits; an unsigned
+    /// body is not accepted.
+    ///
+    /// # Errors
+    /// When the signature is wrong, or a header names another hash.
+    pub fn verify(&self, secret: &str, parts: &Parts, payload_hash: &str) -> Result<(), Error> {
+        let why = match parts.headers.get(CONTENT_SHA256) {
+            Some(sent) if !bool::from(sent.as_bytes().ct_eq(payload_hash.as_bytes())) => {
+                "The value of x-amz-content-sha256 is not the SHA-256 of the request's body."
+            }
+            _ if self.is_signed_by(secret, parts, payload_hash) => return Ok(()),
+            _ => {
+                "The request signature we calculated does not match the signature you provided. Check your secret access key and signing method."
+            }
+        };
+        Err(Mismatch(why.to_owned()))
+    }
+
+    fn of_header(rest: &str, fields: &HeaderMap) -> Result<Self, Error> {
         let (mut credential, mut headers, mut signature) = (None, None, None);
         for part in rest.split(',').map(str::trim) {
             match part.split_once('=') {
@@ -101,7 +169,7 @@ impl Claim {
         )
     }
 
-    fn of_query(query: &str) -> Result<Self, Incomplete> {
+    fn of_query(query: &str) -> Result<Self, Error> {
         let find = |name: &str| {
             let pair = pairs(query).find(|(key, _)| key == name);
             let value = pair.map(|(_, value)| value);
@@ -142,7 +210,7 @@ impl Claim {
         date: &str,
         expires: Option<u64>,
         has_session_token: bool,
-    ) -> Result<Self, Incomplete> {
+    ) -> Result<Self, Error> {
         let scope: Vec<_> = credential.split('/').collect();
         let [access_key_id, day, region, service, TERMINATOR] = scope.as_slice() else {
             return Err(Incomplete(format!(
@@ -172,7 +240,7 @@ impl Claim {
     }
 
     /// A header that must be signed and is not: `host`, or an `x-amz-*` header of the request.
-    pub(super) fn unsigned<'a>(&self, fields: &'a HeaderMap) -> Option<&'a str> {
+    fn unsigned<'a>(&self, fields: &'a HeaderMap) -> Option<&'a str> {
         let is_signed = |name: &str| self.signed_headers.iter().any(|signed| signed == name);
         let names = fields.keys().map(HeaderName::as_str);
         let aws_names = names.filter(|name| name.starts_with("x-amz-"));
@@ -181,9 +249,8 @@ impl Claim {
             .find(|name| !is_signed(name))
     }
 
-    /// Whether this secret signs the request with the same signature. `payload_hash` is the SHA-256 of the body in hexadecimal
-    /// digits.
-    pub(super) fn is_signed_by(&self, secret: &str, parts: &Parts, payload_hash: &str) -> bool {
+    /// Whether this secret signs the request with the same signature.
+    fn is_signed_by(&self, secret: &str, parts: &Parts, payload_hash: &str) -> bool {
         let mac = self.mac(secret, parts, payload_hash);
         mac.verify(&self.signature.into()).is_ok()
     }
@@ -238,112 +305,6 @@ impl Claim {
 fn keyed(key: &[u8], text: &[u8]) -> Hmac<Sha256> {
     let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
     mac.chain_update(text)
-}
-
-/// A header's value without white space around it and with single spaces in it.
-fn push_trimmed(text: &mut Vec<u8>, value: &[u8]) {
-    let mut was_space = false;
-    for byte in value.trim_ascii() {
-        let is_space = *byte == b' ';
-        if !(is_space && was_space) {
-            text.push(*byte);
-        }
-        was_space = is_space;
-    }
-}
-
-/// The path without `.`, `..` and empty segments, encoded once more.
-fn canonical_path(path: &str) -> String {
-    let mut segments = Vec::new();
-    for segment in path.split('/') {
-        match segment {
-            "" | "." => {}
-            ".." => {
-                segments.pop();
-            }
-            segment => segments.push(segment),
-        }
-    }
-    let mut canonical = String::with_capacity(path.len() + 16);
-    for segment in &segments {
-        canonical.push('/');
-        push_encoded(&mut canonical, segment.as_bytes());
-    }
-    if segments.is_empty() || path.ends_with('/') {
-        canonical.push('/');
-    }
-    canonical
-}
-
-/// The parameters in canonical encoding, sorted by name and value, without the signature itself.
-fn canonical_query(query: &str) -> String {
-    let pairs = pairs(query).filter(|(name, _)| name != "X-Amz-Signature");
-    let mut pairs: Vec<(String, String)> = pairs
-        .map(|(name, value)| (encoded(&name), encoded(&value)))
-        .collect();
-    pairs.sort_unstable();
-    let pairs = pairs.iter().map(|(name, value)| format!("{name}={value}"));
-    pairs.collect::<Vec<_>>().join("&")
-}
-
-fn pairs(query: &str) -> impl Iterator<Item = (String, String)> {
-    let pairs = query.split('&').filter(|pair| !pair.is_empty());
-    pairs.map(|pair| {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (decoded(name).into_owned(), decoded(value).into_owned())
-    })
-}
-
-/// Decodes a part of a query. What is not UTF-8 stays encoded, and matches no signature.
-fn decoded(part: &str) -> Cow<'_, str> {
-    if !part.contains(['%', '+']) {
-        return part.into();
-    }
-    let mut bytes = Vec::with_capacity(part.len());
-    let mut rest = part.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let escaped = after.get(..2).filter(|_| *first == b'%');
-        let escaped = escaped.and_then(|digits| hex::decode(digits).ok());
-        match (first, escaped) {
-            (_, Some(byte)) => {
-                bytes.extend(byte);
-                rest = &after[2..];
-            }
-            (b'+', None) => {
-                bytes.push(b' ');
-                rest = after;
-            }
-            (byte, None) => {
-                bytes.push(*byte);
-                rest = after;
-            }
-        }
-    }
-    match String::from_utf8(bytes) {
-        Ok(text) => text.into(),
-        Err(_) => part.into(),
-    }
-}
-
-fn encoded(part: &str) -> String {
-    let mut text = String::with_capacity(part.len() + 8);
-    push_encoded(&mut text, part.as_bytes());
-    text
-}
-
-/// Encodes all but the unreserved characters of RFC 3986.
-fn push_encoded(text: &mut String, part: &[u8]) {
-    for byte in part {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                text.push(char::from(*byte));
-            }
-            byte => {
-                text.push('%');
-                text.push_str(&hex::encode_upper([*byte]));
-            }
-        }
-    }
 }
 
 #[cfg(test)]

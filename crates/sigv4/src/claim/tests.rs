@@ -392,7 +392,7 @@ fn incomplete_signature_names_missing_part() {
     let check = |value: &str, expected: &str| {
         let fields = [("x-amz-date", "20150830T123600Z"), ("authorization", value)];
         let error = Claim::read(&request("GET", "/", &fields)).unwrap_err();
-        assert!(error.0.contains(expected), "{value}: {error}");
+        assert!(error.to_string().contains(expected), "{value}: {error}");
     };
     check("AWS4-HMAC-SHA256", "expected Credential");
     check(

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cli::{AccountArgs, AccountError, LambdaAccount};
 use config::Settings;
 use futures_util::future::BoxFuture;
-use providers::aws::{AwsClient, Request, RequestError};
+use providers_remote::aws::{AwsClient, Request, RequestError};
 
 /// AWS's limit for the unpacked code of a function, 250 MiB, and room for the structure of the archive.
 const ARCHIVE_BYTES_MAX: usize = 300 * 1024 * 1024;

@@ -24,14 +24,14 @@ const EXIT_UNAVAILABLE: u8 = 69;
 fn main() -> ExitCode {
     let first = std::env::args_os().nth(1).unwrap_or_default();
     #[cfg(feature = "native")]
-    if first == providers::native::INIT_COMMAND {
-        return providers::native::init();
+    if first == providers_local::native::INIT_COMMAND {
+        return providers_local::native::init();
     }
     if first == dev::GUARD {
         // Before the runtime and the parser are set up: one guard runs for each instance, so it must be small, and the following
         // arguments belong to its command.
         let arguments = open_files::restore_limit(std::env::args_os().skip(2));
-        return providers::process::guard::main(arguments);
+        return providers_local::process::guard::main(arguments);
     }
     let arguments = match event_gateway::translate(std::env::args_os()) {
         Ok(arguments) => arguments,

@@ -15,7 +15,7 @@ use config::{Keyring, Settings, Store};
 use events::{EventSources, Executions, Scheduler, scheduler, sources};
 use gateway::{Access, Edge, InnerListener, Listeners};
 use monitor::Monitor;
-use providers::Callers;
+use providers_local::Callers;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -18,9 +18,10 @@ use gateway::UnknownCaller;
 use limits::Limits;
 use plugins::Hooks;
 use protocol::peer::PROTOCOL_VERSION;
-use providers::http::OutboundPolicy;
-use providers::process::{self, Process};
-use providers::{AnswerLimits, Callers, Lambda, Launch, Outputs, SecretDirs};
+use providers::{AnswerLimits, Launch, Outputs};
+use providers_local::process::{self, Process};
+use providers_local::{Callers, Lambda, SecretDirs};
+use providers_remote::http::OutboundPolicy;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -62,9 +63,9 @@ pub(crate) struct Backends<'a> {
     /// Which addresses webhooks may call; `None` if any.
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
     /// What containers must not reach on other machines.
-    pub(crate) blocked: providers::docker::BlockedDestinations,
+    pub(crate) blocked: providers_local::docker::BlockedDestinations,
     /// Calls AWS with the node's credentials.
-    pub(crate) aws: providers::aws::AwsClient,
+    pub(crate) aws: providers_remote::aws::AwsClient,
     /// The URL of the engine if `docker.host` is not set.
     pub(crate) default_engine: Option<String>,
 }
@@ -272,7 +273,7 @@ impl Backends<'_> {
         let secrets = SecretDirs::open(&settings.secrets.dir, self.identity.node_id());
         let answer_limits = AnswerLimits::new(&settings.limits);
         let packages = self.packages(tracker, stop)?;
-        let setup = providers::docker::Setup {
+        let setup = providers_local::docker::Setup {
             packages: Some(packages.clone()),
             settings: settings.docker.clone(),
             containers: settings.containers.clone(),

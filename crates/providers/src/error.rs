@@ -144,7 +144,7 @@ const THROTTLE_PAUSE_MS: u64 = 1_000;
 
 impl Error {
     /// An instance cannot be reached or controlled.
-    pub(crate) fn unreachable(why: impl ToString) -> Self {
+    pub fn unreachable(why: impl ToString) -> Self {
         Self::Unreachable {
             why: why.to_string(),
             retry_after_ms: None,

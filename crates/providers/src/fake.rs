@@ -14,7 +14,7 @@ use protocol::{
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::contract::headers::timeout_error;
+use crate::headers::timeout_error;
 use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent, Remote};
 
 /// A scripted provider, of pooled types and of remote ones. Clones share the script and the counts.

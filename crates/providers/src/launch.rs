@@ -198,7 +198,7 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
 }
 
 /// The failure of [`Launch::import_image`].
-pub(crate) fn import_failure(code: ErrorCode, why: impl fmt::Display) -> Failure {
+pub fn import_failure(code: ErrorCode, why: impl fmt::Display) -> Failure {
     let message = format!("importing the archive failed: {why}");
     Failure::new(code, Component::Provider, Effect::Refused, message)
 }

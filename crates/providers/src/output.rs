@@ -3,7 +3,6 @@
 
 mod instance_log;
 mod pace;
-#[cfg(any(feature = "docker", feature = "process"))]
 mod pipes;
 mod running;
 mod store;
@@ -19,14 +18,13 @@ use futures_util::stream::{self, BoxStream};
 use protocol::{Function, FunctionId, InstanceId, InvocationId, Space};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::instance_log::{InstanceLog, LineObserver};
+pub use self::instance_log::{InstanceLog, LineObserver};
 use self::pace::Paces;
-#[cfg(any(feature = "docker", feature = "process"))]
-pub(crate) use self::pipes::Pipes;
-pub(crate) use self::running::{OwnedRun, RunningInvocations, now_us};
+pub use self::pace::Pause;
+pub use self::pipes::Pipes;
+pub use self::running::{OwnedRun, Run, RunningInvocations, now_us};
 use self::store::{Epoch, Follower, Next, OutputStore};
-pub use self::writer::Stream;
-pub(crate) use self::writer::Writer;
+pub use self::writer::{Stream, Writer};
 
 /// One line of output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -138,7 +138,7 @@ impl Deployments {
         if !has_builder {
             return None;
         }
-        providers::docker::find_engine(&self.docker).await
+        providers_local::docker::find_engine(&self.docker).await
     }
 }
 

@@ -70,7 +70,7 @@ impl GuardedProcess {
             mut link,
         } = self;
         // This byte makes the guard forward SIGTERM. Writing fails only if the guard has ended.
-        let _ = link.write_all(&[providers::process::guard::TERMINATE]);
+        let _ = link.write_all(&[providers_local::process::guard::TERMINATE]);
         if tokio::time::timeout(STOP_TIMEOUT, child.wait())
             .await
             .is_err()

@@ -9,7 +9,7 @@ use cluster::PeerClient;
 use cluster::membership::Members;
 use packages::{Error, ObjectStore, Packages, Peers};
 use protocol::{Deadline, NodeId, Space};
-use providers::aws::{RequestError, S3};
+use providers_remote::aws::{RequestError, S3};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -8,7 +8,7 @@ use config::Settings;
 use config::settings::AuthMode;
 use events::sources::{SqsApi, SqsError};
 use protocol::Space;
-use providers::aws::{AwsClient, RequestError};
+use providers_remote::aws::{AwsClient, RequestError};
 
 use super::cluster_error;
 use crate::node::StartError;

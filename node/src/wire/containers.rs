@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use config::settings::ContainerRuntime;
 use providers::Launch;
-use providers::docker::{Docker, Setup};
+use providers_local::docker::{Docker, Setup};
 
 use crate::node::StartError;
 
@@ -29,7 +29,7 @@ pub(super) async fn open(
             tracing::info!(why, "containers run in the native runtime");
             setup
                 .tasks
-                .spawn(providers::docker::remove_leftovers(setup.clone()));
+                .spawn(providers_local::docker::remove_leftovers(setup.clone()));
             Ok(native)
         }
         Err(why) if wanted == ContainerRuntime::Native => Err(StartError::NativeRuntime(why)),
@@ -59,7 +59,7 @@ async fn open_native(
     setup: &Setup,
     engine_reason: Option<&str>,
 ) -> Result<Arc<dyn Launch>, String> {
-    use providers::native::Native;
+    use providers_local::native::Native;
 
     const NO_NAME_SERVER: &str = "/etc/resolv.conf has no IPv4 name server off loopback, so native containers cannot resolve names";
     let binary =

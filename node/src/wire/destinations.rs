@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use config::Settings;
 use events::{Destinations, WebhookRequest};
 use protocol::Failure;
-use providers::http::{Notification, OutboundPolicy, Poster};
+use providers_remote::http::{Notification, OutboundPolicy, Poster};
 
 use super::cluster_error;
 use crate::node::StartError;

@@ -8,8 +8,8 @@ use config::Settings;
 use config::settings::AuthMode;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
-use providers::docker::is_bridge;
-use providers::http::{OutboundPolicy, OwnAddresses, Range};
+use providers_local::docker::is_bridge;
+use providers_remote::http::{OutboundPolicy, OwnAddresses, Range};
 
 /// The policy for webhooks, callbacks and destinations. `None` without authentication: then every caller may do everything.
 pub(crate) fn outbound(

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use actors::Remotes;
-use providers::aws::Aws;
-use providers::http::Webhook;
-use providers::openwhisk::OpenWhisk;
-use providers::{AnswerLimits, Remote, azure, gcloud};
+use providers::{AnswerLimits, Remote};
+use providers_remote::aws::Aws;
+use providers_remote::http::Webhook;
+use providers_remote::openwhisk::OpenWhisk;
+use providers_remote::{azure, gcloud};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

@@ -9,7 +9,7 @@ use super::{Entry, Outputs, RunningInvocations, Stream, now_us};
 
 /// The output of a function, opened for one instance. Clones add to the same output.
 #[derive(Debug, Clone)]
-pub(crate) struct InstanceLog {
+pub struct InstanceLog {
     pub(super) outputs: Outputs,
     pub(super) space: Space,
     function_id: FunctionId,
@@ -21,7 +21,7 @@ pub(crate) struct InstanceLog {
 }
 
 /// Gets each line that an instance writes, also those that are not stored.
-pub(crate) trait LineObserver: Send + Sync + std::fmt::Debug {
+pub trait LineObserver: Send + Sync + std::fmt::Debug {
     fn on_line(&self, text: &str);
 
     /// Whether it has a use for lines now.
@@ -48,12 +48,12 @@ impl InstanceLog {
     }
 
     /// Sets the observer of this log and its clones. The first one stays.
-    pub(crate) fn observe(&self, observer: Box<dyn LineObserver>) {
+    pub fn observe(&self, observer: Box<dyn LineObserver>) {
         let _ = self.observer.set(observer);
     }
 
     /// A clone that does not share the observer.
-    pub(crate) fn unobserved(&self) -> Self {
+    pub fn unobserved(&self) -> Self {
         Self {
             observer: Arc::default(),
             ..self.clone()
@@ -61,24 +61,24 @@ impl InstanceLog {
     }
 
     /// Adds a line about the start or the end of an invocation.
-    pub(crate) fn add_platform_line(&self, id: &InvocationId, text: String) {
+    pub fn add_platform_line(&self, id: &InvocationId, text: String) {
         self.add(now_us(), Stream::Platform, vec![id.to_string()], text);
     }
 
     /// Adds a line of the node about something that ended the instance or its run at that time (microseconds since 1970).
-    pub(crate) fn add_notice(&self, at_us: u64, text: &str) {
+    pub fn add_notice(&self, at_us: u64, text: &str) {
         let invocations = self.running.invocations_at(at_us);
         let text = self.outputs.one_line(text);
         self.add(at_us, Stream::Hearth, invocations, text);
     }
 
     /// Whether no invocation runs on the instance.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.running.is_idle()
     }
 
     /// The value of `limits.memoryMb` with which the instance was started.
-    pub(crate) fn memory_mb(&self) -> u32 {
+    pub fn memory_mb(&self) -> u32 {
         self.memory_mb
     }
 

@@ -30,7 +30,7 @@ pub(super) struct Pace {
 
 /// What a reader must do before it continues.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Pause {
+pub enum Pause {
     #[default]
     None,
     Yield,
@@ -81,7 +81,7 @@ impl Pace {
 }
 
 impl Pause {
-    pub(crate) async fn wait(self) {
+    pub async fn wait(self) {
         match self {
             Self::None => {}
             Self::Until(until) if until > Instant::now() => tokio::time::sleep_until(until).await,

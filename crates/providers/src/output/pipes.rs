@@ -8,7 +8,7 @@ const READ_BYTES: usize = 16 * 1024;
 
 /// Both pipes of a program. One that has ended is `None`.
 #[derive(Debug)]
-pub(crate) struct Pipes<O, E> {
+pub struct Pipes<O, E> {
     stdout: Option<O>,
     stderr: Option<E>,
     out: Vec<u8>,
@@ -16,7 +16,7 @@ pub(crate) struct Pipes<O, E> {
 }
 
 impl<O: AsyncRead + Unpin, E: AsyncRead + Unpin> Pipes<O, E> {
-    pub(crate) fn new(stdout: O, stderr: E) -> Self {
+    pub fn new(stdout: O, stderr: E) -> Self {
         Self {
             stdout: Some(stdout),
             stderr: Some(stderr),
@@ -26,7 +26,7 @@ impl<O: AsyncRead + Unpin, E: AsyncRead + Unpin> Pipes<O, E> {
     }
 
     /// The next piece of either pipe; `None` when both have ended.
-    pub(crate) async fn next(&mut self) -> Option<(Stream, &[u8])> {
+    pub async fn next(&mut self) -> Option<(Stream, &[u8])> {
         loop {
             let (stream, bytes) = tokio::select! {
                 Some(bytes) = read(&mut self.stdout, &mut self.out) => (Stream::Stdout, bytes),

@@ -13,7 +13,7 @@ mod nested;
 
 /// The invocations of one instance: those that run, and the last few that ran.
 #[derive(Debug, Default)]
-pub(crate) struct RunningInvocations {
+pub struct RunningInvocations {
     runs: Mutex<Runs>,
     /// Notified when one ends without an answer.
     abandoned: Notify,
@@ -41,7 +41,7 @@ const LATE_US_MAX: u64 = 1_000_000;
 
 impl RunningInvocations {
     /// Records that an invocation begins, which may run until this time; it ends when the guard is dropped.
-    pub(crate) fn enter_call<'a>(
+    pub fn enter_call<'a>(
         &'a self,
         id: &'a InvocationId,
         trace: &TraceContext,
@@ -64,7 +64,7 @@ impl RunningInvocations {
 
     /// The invocations that a line written at that time (microseconds since 1970) belongs to: all that ran then, else the one
     /// that ended last shortly before.
-    pub(crate) fn invocations_at(&self, at_us: u64) -> Vec<String> {
+    pub fn invocations_at(&self, at_us: u64) -> Vec<String> {
         let runs = self.lock();
         let current = runs
             .current
@@ -88,7 +88,7 @@ impl RunningInvocations {
     }
 
     /// Whether none runs now.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.lock().current.is_empty()
     }
 
@@ -119,7 +119,7 @@ impl RunningInvocations {
 
 /// One invocation that runs.
 #[derive(Debug)]
-pub(crate) struct Run<'a> {
+pub struct Run<'a> {
     running: &'a RunningInvocations,
     id: &'a InvocationId,
     number: u64,
@@ -128,7 +128,7 @@ pub(crate) struct Run<'a> {
 
 /// One invocation that outlasts the call that began it.
 #[derive(Debug)]
-pub(crate) struct OwnedRun {
+pub struct OwnedRun {
     running: Arc<RunningInvocations>,
     id: InvocationId,
     number: u64,
@@ -137,12 +137,12 @@ pub(crate) struct OwnedRun {
 
 impl Run<'_> {
     /// Notes that the function has answered, also with an error of its own. Otherwise the calls that it made end at its deadline.
-    pub(crate) fn mark_answered(&mut self) {
+    pub fn mark_answered(&mut self) {
         self.is_answered = true;
     }
 
     /// Extends the run until the returned guard is dropped.
-    pub(crate) fn into_owned(self, running: &Arc<RunningInvocations>) -> OwnedRun {
+    pub fn into_owned(self, running: &Arc<RunningInvocations>) -> OwnedRun {
         let (id, number) = (self.id.clone(), self.number);
         // Dropping it would end the run.
         std::mem::forget(self);
@@ -157,7 +157,7 @@ impl Run<'_> {
 
 impl OwnedRun {
     /// Ends a run whose answer is complete.
-    pub(crate) fn finish(mut self) {
+    pub fn finish(mut self) {
         self.is_answered = true;
     }
 }
@@ -175,7 +175,7 @@ impl Drop for OwnedRun {
 }
 
 /// The time in microseconds since 1970.
-pub(crate) fn now_us() -> u64 {
+pub fn now_us() -> u64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();

@@ -40,7 +40,7 @@ impl Stream {
 /// Takes the output of one instance. Within a second it stores at most as much as the function may store in all; further lines
 /// are only counted.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     log: InstanceLog,
     stdout: Partial,
     stderr: Partial,
@@ -76,9 +76,9 @@ const LINE_BYTE_COST: usize = 4;
 
 impl Writer {
     /// The most bytes that a reader passes to [`Self::write`] between two pauses, and the least that a call costs.
-    pub(crate) const SLICE_BYTES: usize = 2048;
+    pub const SLICE_BYTES: usize = 2048;
 
-    pub(crate) fn new(
+    pub fn new(
         outputs: &Outputs,
         function: &Function,
         instance: &str,
@@ -87,7 +87,7 @@ impl Writer {
         Self::with_log(InstanceLog::open(outputs, function, instance, running))
     }
 
-    pub(crate) fn with_log(log: InstanceLog) -> Self {
+    pub fn with_log(log: InstanceLog) -> Self {
         Self {
             pace: log.outputs.shared.paces.of(&log.space),
             log,
@@ -104,24 +104,24 @@ impl Writer {
     }
 
     /// Where the node adds its own lines about the instance.
-    pub(crate) fn log(&self) -> &InstanceLog {
+    pub fn log(&self) -> &InstanceLog {
         &self.log
     }
 
     /// Takes a piece of any size, and pauses as `logs.space_rate` requires.
-    pub(crate) async fn write_paced(&mut self, stream: Stream, piece: &[u8], at_us: u64) {
+    pub async fn write_paced(&mut self, stream: Stream, piece: &[u8], at_us: u64) {
         for slice in piece.chunks(Self::SLICE_BYTES) {
             self.write(stream, slice, Some(at_us)).wait().await;
         }
     }
 
     /// Counts output that was read and dropped.
-    pub(crate) fn discard(&mut self, bytes: usize) -> Pause {
+    pub fn discard(&mut self, bytes: usize) -> Pause {
         self.pace.charge(bytes.max(Self::SLICE_BYTES))
     }
 
     /// Takes a slice of output; `at_us` is when it was written, where that is known.
-    pub(crate) fn write(&mut self, stream: Stream, piece: &[u8], at_us: Option<u64>) -> Pause {
+    pub fn write(&mut self, stream: Stream, piece: &[u8], at_us: Option<u64>) -> Pause {
         let at_us = at_us.unwrap_or_else(now_us);
         let line_bytes_max = self.log.outputs.shared.line_bytes_max;
         let mut cost = piece.len().max(Self::SLICE_BYTES);
@@ -150,7 +150,7 @@ impl Writer {
     }
 
     /// Ends lines that have no line end; to be called when the instance is gone.
-    pub(crate) fn flush(&mut self) {
+    pub fn flush(&mut self) {
         self.renew_window();
         for stream in [Stream::Stdout, Stream::Stderr, Stream::Extension] {
             if !self.partial(stream).text.is_empty() {
@@ -161,7 +161,7 @@ impl Writer {
     }
 
     /// The end of what was written, for an error's text.
-    pub(crate) fn tail(&self) -> String {
+    pub fn tail(&self) -> String {
         let start = self.tail.len().saturating_sub(TAIL_BYTES_MAX);
         let text = String::from_utf8_lossy(&self.tail[start..]);
         let mut lines: Vec<&str> = text.lines().collect();

@@ -1,10 +1,5 @@
 //! Attributes a request that an instance sends to its node to the calls that the instance runs: see docs/adr/0058.
 
-#![cfg_attr(
-    not(any(feature = "docker", feature = "process")),
-    allow(dead_code, reason = "only instances send such requests")
-)]
-
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -107,7 +102,7 @@ impl Calls {
 impl RunningInvocations {
     /// The chain of a request that the instance sends now; `None` if it runs no call. Where several calls may have made it, the
     /// fewest hops and the latest deadline count, so that no call is stopped for another.
-    pub(crate) fn chain_of_request(
+    pub fn chain_of_request(
         self: &Arc<Self>,
         function: &FunctionId,
         traceparent: Option<&str>,

@@ -1,0 +1,244 @@
+//! The images of the native runtime. They come from the node's store, else from a local engine, else from their registry.
+
+mod engine;
+mod fetch;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::settings::{ContainersSettings, DockerSettings};
+use futures_util::stream::BoxStream;
+use images::{Image, Origin, RegistryOptions, Store};
+use protocol::function::ContainerProvider;
+use protocol::{ErrorCode, Failure};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::engine::LocalEngine;
+use crate::Error;
+use crate::containers::micros;
+use crate::docker::image::unrestricted::registry_options;
+use crate::docker::registry::Reference;
+use providers::import_failure;
+
+/// How often the engine's images are listed and unused images are removed.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+/// Concurrent fetches and imports; each needs disk space beyond the store's limit.
+const TRANSFERS_MAX: usize = 4;
+
+/// The images of the native runtime; cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) struct Images(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    store: Store,
+    engine: LocalEngine,
+    settings: DockerSettings,
+    registries: RegistryOptions,
+    /// The running fetches, by `REPOSITORY@DIGEST`.
+    fetches: Mutex<HashMap<String, fetch::Outcome>>,
+    transfers: Semaphore,
+    present: Mutex<Present>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+}
+
+/// The digests of store and engine, and the two lists from which they were merged.
+#[derive(Debug, Default)]
+struct Present {
+    sources: [Arc<Vec<String>>; 2],
+    merged: Arc<Vec<String>>,
+}
+
+impl Images {
+    /// Opens the store. Nothing is removed before the first fetch or import, or [`MAINTENANCE_INTERVAL`].
+    pub(super) fn open(
+        docker: &DockerSettings,
+        containers: &ContainersSettings,
+        data_dir: &Path,
+        tasks: &TaskTracker,
+        stop: &CancellationToken,
+    ) -> io::Result<Self> {
+        let images = Self(Arc::new(Shared {
+            store: Store::open(&data_dir.join("images"), docker.image_disk_max.as_u64())?,
+            engine: LocalEngine::new(docker),
+            settings: docker.clone(),
+            registries: registry_options(docker, containers),
+            fetches: Mutex::default(),
+            transfers: Semaphore::new(TRANSFERS_MAX),
+            present: Mutex::default(),
+            tasks: tasks.clone(),
+            stop: stop.clone(),
+        }));
+        tasks.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(images.clone().maintain()),
+        );
+        Ok(images)
+    }
+
+    /// Leases a function's image. Fetches it if it is missing, and then also returns how long that took in microseconds.
+    pub(super) async fn ensure(
+        &self,
+        provider: &ContainerProvider,
+    ) -> Result<(Arc<Image>, Option<u64>), Error> {
+        let began = Instant::now();
+        let digest = match &provider.digest {
+            Some(digest) => digest,
+            None => &Box::pin(self.resolve(&provider.image)).await?,
+        };
+        if let Some(image) = self.lease(digest) {
+            return Ok((image, None));
+        }
+        let image = self.fetch(&provider.image, digest).await?;
+        Ok((image, Some(micros(began))))
+    }
+
+    /// Leases an image of the store.
+    pub(super) fn lease(&self, image_id: &str) -> Option<Arc<Image>> {
+        self.0.store.lease(image_id)
+    }
+
+    /// The digests that need no registry: those of the store, then those of the engine.
+    pub(super) fn present(&self) -> Arc<Vec<String>> {
+        let sources = [self.0.store.present(), self.0.engine.present()];
+        let mut present = lock(&self.0.present);
+        if present.sources != sources {
+            let mut seen = HashSet::new();
+            let all = sources.iter().flat_map(|digests| digests.iter());
+            let merged = Arc::new(all.filter(|digest| seen.insert(*digest)).cloned().collect());
+            *present = Present { sources, merged };
+        }
+        Arc::clone(&present.merged)
+    }
+
+    /// Resolves a reference with the store and the engine. If both have a tag, the one that was set later counts.
+    pub(super) async fn resolve_present(&self, image: &str) -> Result<Option<String>, Error> {
+        let digest = Reference::parse(image).digest.unwrap_or(image);
+        if self.lease(digest).is_some() {
+            return Ok(Some(digest.to_owned()));
+        }
+        let built = self.0.engine.resolve(image).await;
+        match (self.0.store.tag(image), built) {
+            (Some(tag), Ok(Some((digest, tagged_at)))) if tagged_at > tag.imported_at => {
+                Ok(Some(digest))
+            }
+            // The lease marks it as used, so that it is among the digests that peers learn.
+            (Some(tag), _) => Ok(self.lease(&tag.id).map(|_| tag.id)),
+            (None, built) => Ok(built?.map(|(digest, _)| digest)),
+        }
+    }
+
+    /// Resolves a reference at its registry, and through the engine if that fails.
+    pub(super) async fn resolve_remote(&self, image: &str) -> Result<String, Error> {
+        let Shared {
+            engine, settings, ..
+        } = &*self.0;
+        let has_engine = engine.answers().await;
+        // A firewall may drop the node's packets while the engine has a proxy, so the engine needs time too.
+        let limit = settings.resolve_timeout / if has_engine { 2 } else { 1 };
+        let credentials = self.credentials(image).await?;
+        let direct = async {
+            self.connect(image, None, credentials)
+                .await?
+                .resolve()
+                .await
+        };
+        let why = match timeout(limit, direct).await {
+            Ok(Ok(digest)) => return Ok(digest),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("its registry did not answer within {limit:?}"),
+        };
+        if has_engine
+            && let Ok(Ok(digest)) = timeout(limit, engine.resolve_remote(settings, image)).await
+        {
+            return Ok(digest);
+        }
+        let image = image.to_owned();
+        Err(Error::ImageNotFound { image, why })
+    }
+
+    /// See [`crate::Launch::resolve_local`]. The store is not asked: its own images were imported or pulled.
+    pub(super) async fn resolve_local(&self, image: &str) -> Result<Vec<String>, Error> {
+        self.0.engine.resolve_local(&self.0.settings, image).await
+    }
+
+    /// See [`crate::Launch::resolve_public`].
+    pub(super) async fn resolve_public(&self, image: &str) -> Result<String, Error> {
+        let Shared {
+            engine,
+            settings,
+            registries,
+            ..
+        } = &*self.0;
+        engine.resolve_public(settings, registries, image).await
+    }
+
+    /// See [`crate::Launch::import_image`].
+    pub(super) async fn import(
+        &self,
+        archive: BoxStream<'static, io::Result<Bytes>>,
+        name: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        let limit = self.0.settings.pull_timeout;
+        let import = async {
+            let _permit = self.0.transfers.acquire().await;
+            self.0.store.import(archive, Origin::Upload { name }).await
+        };
+        let imported = timeout(limit, import).await;
+        self.collect().await;
+        let imported = imported.map_err(|_| {
+            let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
+            import_failure(ErrorCode::DeadlineExceeded, why)
+        })?;
+        let imported = imported.map_err(|error| import_failure(import_code(&error), error))?;
+        let mut digests = BTreeMap::new();
+        for images::Imported { image, mut tags } in imported {
+            if tags.is_empty() {
+                tags.push(image.id.clone());
+            }
+            digests.extend(tags.into_iter().map(|tag| (tag, image.id.clone())));
+        }
+        Ok(digests)
+    }
+
+    async fn resolve(&self, image: &str) -> Result<String, Error> {
+        match self.resolve_present(image).await? {
+            Some(digest) => Ok(digest),
+            None => self.resolve_remote(image).await,
+        }
+    }
+
+    async fn maintain(self) {
+        loop {
+            self.0.engine.refresh().await;
+            sleep(MAINTENANCE_INTERVAL).await;
+            self.collect().await;
+        }
+    }
+
+    async fn collect(&self) {
+        if let Err(error) = self.0.store.collect().await {
+            tracing::warn!(%error, "unused images could not be removed");
+        }
+    }
+}
+
+fn import_code(error: &images::Error) -> ErrorCode {
+    match error {
+        images::Error::TooLarge { .. } => ErrorCode::PayloadTooLarge,
+        images::Error::Disk(_) | images::Error::Unavailable(_) => ErrorCode::EngineUnavailable,
+        _ => ErrorCode::InvalidRequest,
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes a part of cluster-tests/tests/stored_data anew: what a node of an earlier release stores, and what it answers of it. Later
-# releases have to open that: see cluster-tests/tests/stored_data.rs. Needs root, for the native runtime.
+# releases have to open that: see cluster-tests/tests/system/stored_data.rs. Needs root, for the native runtime.
 #
 # usage: scripts/stored-data.sh 1abd78f|497197d [BINARY]
 #

@@ -60,6 +60,18 @@ impl Answer {
         self.status == 200
     }
 
+    /// Checks that the call failed because its instance ended, and that the error says `how`.
+    ///
+    /// # Panics
+    /// When it did not, or the error was late.
+    #[track_caller]
+    pub fn assert_died(&self, how: &str) {
+        assert_eq!(self.summary(), "502 function_failed;function", "{self:?}");
+        let is_certain = !self.body.contains("may have run");
+        assert!(self.body.contains(how) && is_certain, "{self:?}");
+        assert!(self.elapsed < Duration::from_secs(5), "{self:?}");
+    }
+
     /// The body as JSON.
     ///
     /// # Panics

@@ -1,5 +1,5 @@
 //! Data that nodes of earlier releases stored, in `tests/stored_data/`. `scripts/stored-data.sh` creates it, and
-//! `tests/stored_data.rs` opens it.
+//! `tests/system/stored_data.rs` opens it.
 //!
 //! Both start their node with this module, so that the settings are the same.
 

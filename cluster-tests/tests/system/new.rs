@@ -8,7 +8,7 @@ use std::path::Path;
 
 use cluster_tests::{NodeOptions, Sandbox};
 
-use crate::user::{User, command, printed};
+use self::user::{User, command, printed};
 
 async fn single() -> Sandbox {
     Sandbox::builder().nodes(1).embedded().start().await

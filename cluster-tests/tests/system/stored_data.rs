@@ -1,7 +1,7 @@
 //! This release reads all that nodes of earlier releases stored: records, credentials, executions, queued events, dead letters,
 //! zip packages and images.
 //!
-//! `scripts/stored-data.sh` made `stored_data/` with those releases, and describes how.
+//! `scripts/stored-data.sh` made `tests/stored_data/` with those releases, and describes how.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -45,12 +45,12 @@ async fn a_function_that_answers_500_is_a_502() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_function_that_exits_mid_call_is_a_502() {
-    assert_died(&crash("exit").await, "exit code 1");
+    crash("exit").await.assert_died("exit code 1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_function_that_aborts_mid_call_is_a_502() {
-    assert_died(&crash("abort").await, "exit code 134");
+    crash("abort").await.assert_died("exit code 134");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -110,33 +110,6 @@ async fn output_flood_is_limited_and_does_not_affect_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn container_over_memory_limit_fails_without_affecting_others() {
-    let sandbox = Sandbox::containers(1).await;
-    sandbox
-        .register(&Record::container("crash", "crash").memory_mb(64))
-        .await;
-    sandbox
-        .register_warm(
-            &Record::container("hello", "hello").concurrency(8),
-            json!({}),
-        )
-        .await;
-    let node = sandbox.node(0);
-
-    let load = Load::start(Targets::Each(vec![node.clone()]), 2, "hello", |_| json!({}));
-    load.more_successes(20, Duration::from_secs(20)).await;
-    let answer = node.invoke("crash", json!({ "how": "oom" })).await;
-    load.more(20, Duration::from_secs(20)).await;
-
-    assert_died(&answer, "memory");
-    assert_all_ok(&load.stop().await);
-    assert!(
-        node.invoke("crash", json!({})).await.is_ok(),
-        "a new container serves"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn process_over_memory_limit_fails_without_affecting_others() {
     let sandbox = Sandbox::processes(1).await;
     sandbox
@@ -146,7 +119,7 @@ async fn process_over_memory_limit_fails_without_affecting_others() {
 
     let answer = node.invoke("crash", json!({ "how": "oom" })).await;
 
-    assert_died(&answer, "memory");
+    answer.assert_died("memory");
     assert!(
         node.invoke("crash", json!({})).await.is_ok(),
         "a new process serves"
@@ -281,21 +254,6 @@ async fn crash(how: &str) -> Answer {
     let next = node.invoke("crash", json!({})).await;
     assert!(next.is_ok(), "the next call after {how}: {next:?}");
     answer
-}
-
-/// Checks the error of a call during which the instance ended by itself: the function failed, and the message says how.
-#[track_caller]
-fn assert_died(answer: &Answer, how: &str) {
-    assert_eq!(
-        answer.summary(),
-        "502 function_failed;function",
-        "{answer:?}"
-    );
-    assert!(
-        answer.body.contains(how) && !answer.body.contains("may have run"),
-        "{answer:?}"
-    );
-    assert!(answer.elapsed < Duration::from_secs(5), "{answer:?}");
 }
 
 /// Checks the error of a call that the function aborted without ending its instance: the call may have run.

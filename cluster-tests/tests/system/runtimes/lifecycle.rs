@@ -4,7 +4,7 @@ use cluster_tests::record::image;
 use cluster_tests::{Record, until};
 use serde_json::json;
 
-use crate::support::{Host, WAIT_MAX, assert_fails_with};
+use super::support::{Host, WAIT_MAX, assert_fails_with};
 
 pub(crate) async fn stop_signal_arrives_and_output_is_logged(host: &Host) {
     for (signal, instructions) in [("TERM", &[][..]), ("USR1", &["STOPSIGNAL SIGUSR1"])] {

@@ -2,8 +2,8 @@
 
 use cluster_tests::program::library;
 
-use crate::single;
-use crate::user::{User, command, printed};
+use super::single;
+use super::user::{User, command, printed};
 
 /// Creates `greet` from a template, with the dependency and the file.
 pub(crate) async fn create(user: &User, language: &str) {

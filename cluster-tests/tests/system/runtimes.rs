@@ -22,8 +22,8 @@ macro_rules! conformance {
             $(
                 #[tokio::test(flavor = "multi_thread")]
                 async fn $case() {
-                    let host = crate::support::Host::start(stringify!($runtime)).await;
-                    Box::pin(crate::$module::$case(&host)).await;
+                    let host = super::support::Host::start(stringify!($runtime)).await;
+                    Box::pin(super::$module::$case(&host)).await;
                 }
             )+
         }

@@ -11,7 +11,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use crate::boto3;
+use super::boto3;
 
 const BOUND: Duration = Duration::from_secs(60);
 

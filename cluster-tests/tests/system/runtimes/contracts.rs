@@ -3,7 +3,7 @@
 use cluster_tests::Record;
 use serde_json::json;
 
-use crate::support::{Host, assert_fails_with};
+use super::support::{Host, assert_fails_with};
 
 pub(crate) async fn all_contracts_answer(host: &Host) {
     let image = host.image(&[]).await;

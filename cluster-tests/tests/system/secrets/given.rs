@@ -8,7 +8,7 @@ use cluster_tests::{Load, Record, Sandbox, Targets, eventually, until};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::{
+use super::{
     FIRST, SECOND, SHOW, WAIT_MAX, base64, command, files_below, printed, register, secrets, set,
     with_secrets,
 };

@@ -12,7 +12,7 @@ use cluster_tests::{NodeOptions, eventually, until};
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::support::{Host, WAIT_MAX, builder_with_etcd, command};
+use super::support::{Host, WAIT_MAX, builder_with_etcd, command};
 
 /// Addresses that the test gives to the second machine, where all routes of the first one end.
 const LINK_LOCAL: &str = "169.254.213.1";

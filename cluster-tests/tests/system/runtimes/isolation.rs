@@ -9,7 +9,7 @@ use cluster_tests::{Record, until};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Host, WAIT_MAX, assert_fails_with, command};
+use super::support::{Host, WAIT_MAX, assert_fails_with, command};
 
 const CAPABILITIES: &str = "awk '/^Cap(Prm|Eff|Bnd)/ { print $2 }' /proc/self/status | uniq";
 

@@ -8,8 +8,8 @@ use std::path::Path;
 use cluster_tests::{Engine, Sandbox, example};
 use serde_json::Value;
 
-use crate::dependencies;
-use crate::user::{User, printed};
+use super::dependencies;
+use super::user::{User, printed};
 
 /// Replaces Cargo: checks that the first build has an empty program and the dependency, and the second one all sources. The result
 /// is an example program.

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
-use crate::{
+use super::{
     FIRST, SECOND, WAIT_MAX, base64, command, files_below, printed, register, secrets, with_secrets,
 };
 

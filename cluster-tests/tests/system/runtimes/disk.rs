@@ -4,7 +4,7 @@ use cluster_tests::NodeOptions;
 use cluster_tests::disk::Disk;
 use serde_json::{Value, json};
 
-use crate::support::{Host, assert_fails_with, builder};
+use super::support::{Host, assert_fails_with, builder};
 
 /// Accepts one call, runs the rest of the script, and never answers.
 const SERVE: &str = "nc -ll -p 8080 -e sh -c 'read LINE && eval \"$WRITE\" && sleep 60'";

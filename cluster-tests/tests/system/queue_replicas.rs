@@ -1,5 +1,5 @@
 //! Custom events of a cluster whose queue is replicated by three NATS servers: how long no event is accepted after one of them
-//! dies. The scenario `jetstream-replicas` of `tests/history.rs` checks the deliveries.
+//! dies. The scenario `jetstream-replicas` of `history.rs` checks the deliveries.
 
 #![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
 

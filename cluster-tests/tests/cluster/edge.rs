@@ -280,44 +280,6 @@ async fn process_function_needs_allow_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unknown_image_is_refused_by_name() {
-    let sandbox = Sandbox::builder()
-        .nodes(1)
-        .embedded()
-        .containers()
-        .env("HEARTH_DOCKER__RESOLVE_TIMEOUT", "2s")
-        .start()
-        .await;
-    let record = json!({
-        "functionId": "f", "type": "container", "provider": { "image": "localhost:9/no/such-image:1" },
-    });
-    let answer = sandbox
-        .node(0)
-        .config(Method::POST, FUNCTIONS, Some(&record))
-        .await;
-    assert_eq!(answer.status, 404, "{answer:?}");
-    assert!(message(&answer).contains("no/such-image"), "{answer:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn container_record_shows_resolved_image_digest() {
-    let sandbox = Sandbox::builder()
-        .nodes(1)
-        .embedded()
-        .containers()
-        .start()
-        .await;
-    sandbox.register(&Record::container("hello", "hello")).await;
-    let stored = sandbox.stored("hello").await;
-    let digest = stored["provider"]["digest"].as_str();
-    assert!(
-        digest.is_some_and(|digest| digest.starts_with("sha256:") || digest.contains("@sha256:")),
-        "{stored}"
-    );
-    assert_eq!(stored["provider"]["image"], "hearth-example-hello:latest");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn requests_without_token_are_refused() {
     let sandbox = Sandbox::builder()
         .nodes(1)

@@ -9,7 +9,7 @@ use cluster_tests::process::Process;
 use cluster_tests::{NodeOptions, Record, eventually, native, until};
 use serde_json::json;
 
-use crate::support::{Host, WAIT_MAX, assert_fails_with, builder};
+use super::support::{Host, WAIT_MAX, assert_fails_with, builder};
 
 const WITHOUT_RIGHTS: &str = "exec setpriv --bounding-set -sys_admin";
 const ON_OVERLAY: &str =

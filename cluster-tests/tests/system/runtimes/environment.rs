@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::json;
 
-use crate::support::Host;
+use super::support::Host;
 
 pub(crate) async fn defaults_are_those_of_a_linux_system(host: &Host) {
     let record = json!({"provider": {"image": host.image(&[]).await}});

@@ -8,7 +8,7 @@ use cluster_tests::load::{Load, Targets};
 use cluster_tests::{Record, eventually, native};
 use serde_json::json;
 
-use crate::support::{Host, WAIT_MAX, command};
+use super::support::{Host, WAIT_MAX, command};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn five_kills_leave_nothing() {

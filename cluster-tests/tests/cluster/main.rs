@@ -1,0 +1,37 @@
+//! The tests that an ordinary user can run, with the built programs, etcd, nats-server and curl.
+//!
+//! Run them with nextest: some change limits of their process, so each needs a process of its own.
+
+mod actors;
+mod architecture;
+mod auth_matrix;
+mod authorizers;
+mod backlog;
+mod backup;
+mod contexts;
+mod dead_letters;
+mod destinations;
+mod drain;
+mod durable;
+mod edge;
+mod emit;
+mod events;
+mod executions;
+mod hostile;
+mod limits;
+mod many_records;
+mod membership;
+mod misbehaving;
+mod node_loss;
+mod queue_etcd;
+mod queue_nats;
+mod routing;
+mod silent_peer;
+mod startup;
+mod store_outage;
+mod streams;
+mod subscriptions;
+mod tls;
+mod traces;
+mod users;
+mod versions;

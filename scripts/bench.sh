@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds with optimisation, then measures Hearth beside other proxies and the container engine, in one run; see cluster-tests.
+# Builds with optimisation, then measures Hearth beside other proxies and the container engine, in one run; see
+# cluster-tests/bench.
 #
 # usage: scripts/bench.sh [ARGUMENT OF THE BENCH...]
 set -euo pipefail
@@ -11,5 +12,5 @@ scripts/deps.sh build test bench
 scripts/clients.sh
 cargo build --release --workspace --bins --examples
 # A package outside the workspace. The benchmark looks for it in this directory.
-cargo build --release --locked --manifest-path cluster-tests/pingora/Cargo.toml --target-dir target/pingora
+cargo build --release --locked --manifest-path cluster-tests/bench/pingora/Cargo.toml --target-dir target/pingora
 scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/release/bench" "$@"

@@ -5,7 +5,6 @@
 
 pub mod account;
 pub mod api;
-pub mod bench;
 pub mod chaos;
 pub mod clouds;
 pub mod disk;

@@ -133,12 +133,12 @@ impl Node {
     }
 
     /// The address of the functions API.
-    pub(crate) fn functions_address(&self) -> SocketAddr {
+    pub fn functions_address(&self) -> SocketAddr {
         SocketAddr::new(self.client_host(), self.0.launch.ports.functions)
     }
 
     /// The address of the events API.
-    pub(crate) fn events_address(&self) -> SocketAddr {
+    pub fn events_address(&self) -> SocketAddr {
         SocketAddr::new(self.client_host(), self.0.launch.ports.events)
     }
 

@@ -1,0 +1,86 @@
+//! Two nodes and two nginx under a tool that counts their work.
+
+use std::path::PathBuf;
+
+use cluster_tests::ports::Ports;
+use cluster_tests::sandbox::Sandbox;
+use tempfile::TempDir;
+
+use crate::cell::{Payload, Way};
+use crate::cores::Cores;
+use crate::function::Upstream;
+use crate::http::Client;
+use crate::load::Subject;
+use crate::nginx::Nginx;
+use crate::nodes::Nodes;
+
+/// Requests on each route before anything is counted, which open connections and grow buffers.
+const WARM_UP_CALLS: u32 = 50;
+
+/// The servers, which stop when this is dropped.
+pub(super) struct Servers {
+    nodes: Nodes,
+    nginx: Nginx,
+    _function: Upstream,
+    _ports: Ports,
+    dir: TempDir,
+}
+
+impl Servers {
+    /// Starts them under the command `wrapper`, in which `{dir}` stands for the directory of [`Self::file`].
+    pub(super) async fn start(wrapper: &[&str], cores: &Cores) -> anyhow::Result<Self> {
+        Cores::pin(cores.servers)?;
+        let (dir, ports) = (tempfile::tempdir()?, Ports::reserve());
+        let path = dir.path().to_string_lossy();
+        let wrapper: Vec<_> = wrapper
+            .iter()
+            .map(|word| word.replace("{dir}", &path))
+            .collect();
+        let function = Upstream::start(dir.path(), &ports).await?;
+        // A node pauses while valgrind translates its code, and its peer must not take that for a failure.
+        let builder = Sandbox::builder()
+            .env("HEARTH_CLUSTER__PHI_THRESHOLD", "20")
+            .env("HEARTH_CLUSTER__PROBE_INTERVAL", "10s")
+            .env("HEARTH_CLUSTER__CONNECT_TIMEOUT", "10s");
+        let servers = Self {
+            nodes: Nodes::start(builder, function.address(), &wrapper).await?,
+            nginx: Nginx::start_under(&wrapper, dir.path(), &ports, function.address()).await?,
+            _function: function,
+            _ports: ports,
+            dir,
+        };
+        Cores::pin(cores.generator)?;
+        for way in super::WAYS {
+            servers.call(way, WARM_UP_CALLS).await?;
+        }
+        Ok(servers)
+    }
+
+    /// Sends requests on one connection, one after the other.
+    pub(super) async fn call(&self, way: Way, count: u32) -> anyhow::Result<()> {
+        let subject = match way {
+            Way::Nginx => Subject::new(self.nginx.single, "/", Payload::Small.bytes()),
+            Way::Chain => Subject::new(self.nginx.chain, "/", Payload::Small.bytes()),
+            _ => self.nodes.subject(way, Payload::Small),
+        };
+        let mut client = Client::connect(subject.address, None).await?;
+        subject.repeat(&mut client, count).await
+    }
+
+    /// The processes that a request passes, without the function.
+    pub(super) fn process_ids(&self, way: Way) -> Vec<i32> {
+        let node = |at| self.nodes.sandbox.node(at).process_id();
+        let [back, front] = self.nginx.process_ids();
+        match way {
+            Way::Nginx => vec![back],
+            Way::Chain => vec![front, back],
+            Way::Forward => vec![node(1), node(0)],
+            _ => vec![node(0)],
+        }
+    }
+
+    /// A file for the output of a tool.
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+}

@@ -1,0 +1,170 @@
+//! Benchmarks Hearth against nginx and the container engine. Each figure is compared with a reference from the same run.
+//!
+//! [`run`] is the entry point; `docs/bench.md` explains the output.
+
+mod alias;
+mod aws;
+mod cell;
+mod checks;
+mod cold;
+mod cores;
+mod costs;
+mod crun;
+mod emit;
+mod footprint;
+mod frozen;
+mod function;
+mod http;
+mod lambda;
+mod load;
+mod loss;
+mod machine;
+mod native;
+mod nginx;
+mod nodes;
+mod part;
+mod processor_time;
+mod proxies;
+mod queues;
+mod records;
+mod registry;
+mod report;
+mod scale;
+mod selection;
+mod stream;
+mod tls;
+mod variants;
+mod warm;
+mod zip;
+
+pub use function::serve;
+pub use lambda::probe_runtime_api;
+pub use report::{Report, Row, Target};
+pub use selection::{Selection, names};
+
+use std::path::Path;
+
+use cores::Cores;
+use machine::Machine;
+use part::Run;
+
+/// Measures the selected rows, and prints its progress. Each part writes its results to `target/bench/results.json`. A failed
+/// part is reported, and the next one runs.
+///
+/// # Errors
+/// When nothing can be measured on this machine, or the file cannot be written.
+pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
+    let cores = &Cores::of_this_process()?;
+    let path =
+        Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).join("target/bench/results.json");
+    let report = Report::new(Machine::read(cores), path);
+    let mut run = Run {
+        selection,
+        cores,
+        report,
+    };
+    // Memory and start-up first, before other parts load the machine.
+    run.part(&footprint::NAMES, async |report| {
+        footprint::measure(selection, report).await
+    })
+    .await?;
+    run.part(&selection::names_of_loads(), async |report| {
+        warm::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&variants::names(), async |report| {
+        variants::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&scale::NAMES, async |report| {
+        scale::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&costs::names(), async |report| {
+        costs::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&checks::NAMES, async |report| {
+        checks::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&lambda::NAMES, async |report| {
+        lambda::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&tls::NAMES, async |report| {
+        tls::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&aws::NAMES, async |report| {
+        aws::measure(selection, report).await
+    })
+    .await?;
+    run.part(&emit::NAMES, async |report| {
+        emit::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&queues::NAMES, async |report| {
+        queues::measure(selection, report).await
+    })
+    .await?;
+    run.part(&registry::NAMES, async |report| {
+        registry::measure(selection, report).await
+    })
+    .await?;
+    run.part(&alias::NAMES, async |report| {
+        alias::measure(selection, report).await
+    })
+    .await?;
+    run.part(&cold::NAMES, async |report| {
+        cold::measure(selection, report).await
+    })
+    .await?;
+    run.part(&native::NAMES, async |report| {
+        native::measure(selection, report).await
+    })
+    .await?;
+    run.part(&zip::NAMES, async |report| {
+        zip::measure(selection, report).await
+    })
+    .await?;
+    run.part(&frozen::NAMES, async |report| {
+        frozen::measure(selection, report).await
+    })
+    .await?;
+    run.part(&loss::NAMES, async |report| {
+        loss::measure(selection, report).await
+    })
+    .await?;
+    Ok(run.report)
+}
+
+/// Writes progress to stderr, so that stdout has only the report.
+fn progress(line: &str) {
+    use std::io::Write;
+    let _ = writeln!(std::io::stderr(), "bench: {line}");
+}
+
+/// The median; for an even number of figures, the mean of the middle two.
+fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
+    let mut figures: Vec<_> = figures.into_iter().collect();
+    figures.sort_by(f64::total_cmp);
+    let middle = figures.len() / 2;
+    match figures.len() {
+        0 => f64::NAN,
+        len if len % 2 == 1 => figures[middle],
+        _ => f64::midpoint(figures[middle - 1], figures[middle]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::median;
+
+    #[test]
+    fn median_is_middle_value() {
+        assert!(median([]).is_nan());
+        assert!((median([3.0, 1.0, 2.0]) - 2.0).abs() < 1e-9);
+        assert!((median([4.0, 1.0, 2.0, 3.0]) - 2.5).abs() < 1e-9);
+    }
+}

@@ -1,0 +1,159 @@
+//! The references: nginx before the function, and another nginx before that one, with TLS between them.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context;
+use cluster_tests::ports::Ports;
+use cluster_tests::process::Process;
+
+use super::proxies::{daemon, wait_listening};
+
+/// Two nginx, each a worker without a master process: `back` proxies to the function, `front` to `back` over TLS.
+#[derive(Debug)]
+pub(super) struct Nginx {
+    /// The address of one nginx before the function.
+    pub(super) single: SocketAddr,
+    /// The same nginx with TLS.
+    pub(super) tls: SocketAddr,
+    /// The address of the chain of two.
+    pub(super) chain: SocketAddr,
+    processes: [Process; 2],
+}
+
+/// The files of a certificate, with a key like a node's: on the curve P-256.
+#[derive(Debug)]
+pub(super) struct Certificate {
+    pub(super) chain: PathBuf,
+    pub(super) key: PathBuf,
+}
+
+impl Certificate {
+    /// Generates a self-signed certificate in this directory.
+    pub(super) fn write(dir: &Path) -> anyhow::Result<Self> {
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()])
+            .context("make a certificate")?;
+        let files = Self {
+            chain: dir.join("cert.pem"),
+            key: dir.join("key.pem"),
+        };
+        std::fs::write(&files.chain, generated.cert.pem())?;
+        std::fs::write(&files.key, generated.signing_key.serialize_pem())?;
+        Ok(files)
+    }
+}
+
+impl Nginx {
+    /// Starts both, and waits until they accept connections.
+    pub(super) async fn start(
+        dir: &Path,
+        ports: &Ports,
+        function: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        Self::start_under(&[], dir, ports, function).await
+    }
+
+    /// Starts both under the command `wrapper`, which may be empty.
+    pub(super) async fn start_under(
+        wrapper: &[String],
+        dir: &Path,
+        ports: &Ports,
+        function: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        let [single, tls, chain] =
+            [(); 3].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take())));
+        let (back_dir, front_dir) = (dir.join("nginx-back"), dir.join("nginx-front"));
+        std::fs::create_dir_all(&back_dir)?;
+        std::fs::create_dir_all(&front_dir)?;
+        Certificate::write(&back_dir)?;
+        let back = configuration(
+            &format!(
+                "listen {single}; listen {tls} ssl; ssl_certificate cert.pem; ssl_certificate_key key.pem;"
+            ),
+            &format!("server {function};"),
+            "proxy_pass http://up;",
+        );
+        let front = configuration(
+            &format!("listen {chain};"),
+            &format!("server {tls};"),
+            "proxy_pass https://up; proxy_ssl_protocols TLSv1.3;",
+        );
+        let processes = [
+            spawn("nginx-back", &back_dir, &back, wrapper)?,
+            spawn("nginx-front", &front_dir, &front, wrapper)?,
+        ];
+        wait_listening(&processes[0], single).await;
+        wait_listening(&processes[1], chain).await;
+        Ok(Self {
+            single,
+            tls,
+            chain,
+            processes,
+        })
+    }
+
+    /// The ids of `back` and `front`.
+    pub(super) fn process_ids(&self) -> [i32; 2] {
+        self.processes.each_ref().map(Process::id)
+    }
+}
+
+/// The fastest configuration of nginx for this load: persistent connections on both sides, bodies in memory, no log.
+fn configuration(listen: &str, upstream: &str, pass: &str) -> String {
+    format!(
+        "user root;
+daemon off;
+master_process off;
+pid nginx.pid;
+error_log error.log warn;
+events {{ worker_connections 4096; }}
+http {{
+  access_log off;
+  keepalive_requests 1000000000;
+  keepalive_timeout 1h;
+  client_body_buffer_size 256k;
+  client_max_body_size 8m;
+  client_body_temp_path body;
+  proxy_temp_path proxy;
+  fastcgi_temp_path fastcgi;
+  uwsgi_temp_path uwsgi;
+  scgi_temp_path scgi;
+  ssl_protocols TLSv1.3;
+  upstream up {{
+    {upstream}
+    keepalive 256;
+    keepalive_requests 1000000000;
+    keepalive_timeout 1h;
+  }}
+  server {{
+    {listen}
+    location / {{
+      proxy_http_version 1.1;
+      proxy_set_header Connection \"\";
+      {pass}
+    }}
+  }}
+}}
+"
+    )
+}
+
+fn spawn(
+    name: &str,
+    dir: &Path,
+    configuration: &str,
+    wrapper: &[String],
+) -> anyhow::Result<Process> {
+    std::fs::write(dir.join("nginx.conf"), configuration)?;
+    let words = [wrapper, &[daemon("nginx")]].concat();
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]);
+    command.arg("-p").arg(dir);
+    command.args(["-c", "nginx.conf", "-e", "error.log"]);
+    Ok(Process::spawn(
+        &format!("{name} (install nginx with make deps)"),
+        command,
+        &dir.join("log"),
+    ))
+}

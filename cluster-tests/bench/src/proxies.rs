@@ -1,0 +1,102 @@
+//! The references besides nginx: haproxy and the proxy of `cluster-tests/bench/pingora`, with one worker thread each.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use cluster_tests::ports::Ports;
+use cluster_tests::process::Process;
+use cluster_tests::wait::until;
+
+/// Where `scripts/bench.sh` builds it.
+const PINGORA: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../target/pingora/release/bench-pingora"
+);
+
+/// A proxy before the function, which stops when this is dropped.
+#[derive(Debug)]
+pub(super) struct Proxy {
+    pub(super) address: SocketAddr,
+    _process: Process,
+}
+
+impl Proxy {
+    /// Configured like nginx: it parses HTTP, shares persistent connections to the function among callers, and has no log.
+    pub(super) async fn haproxy(
+        dir: &Path,
+        ports: &Ports,
+        function: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()));
+        let configuration = format!(
+            "global
+  nbthread 1
+  maxconn 1024
+listen bench
+  mode http
+  bind {address}
+  timeout connect 1m
+  timeout client 1h
+  timeout server 1m
+  http-reuse always
+  server function {function} pool-max-conn 256 pool-purge-delay 1h
+"
+        );
+        let file = dir.join("haproxy.cfg");
+        std::fs::write(&file, configuration)?;
+        let mut command = Command::new(daemon("haproxy"));
+        command.args(["-db", "-f"]).arg(file);
+        let process = Process::spawn(
+            "haproxy (install it with make deps)",
+            command,
+            &dir.join("haproxy.log"),
+        );
+        wait_listening(&process, address).await;
+        Ok(Self {
+            address,
+            _process: process,
+        })
+    }
+
+    pub(super) async fn pingora(dir: &Path, ports: &Ports, function: SocketAddr) -> Self {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()));
+        let mut command = Command::new(PINGORA);
+        command.args([address.to_string(), function.to_string()]);
+        let process = Process::spawn(
+            "pingora (make bench builds it)",
+            command,
+            &dir.join("pingora.log"),
+        );
+        wait_listening(&process, address).await;
+        Self {
+            address,
+            _process: process,
+        }
+    }
+}
+
+/// Waits until a proxy accepts connections.
+pub(super) async fn wait_listening(process: &Process, address: SocketAddr) {
+    until("the proxy listens", Duration::from_secs(60), || async {
+        let status = process.status();
+        assert!(
+            status.is_none(),
+            "the proxy ended: {status:?}\n{}",
+            process.log()
+        );
+        tokio::net::TcpStream::connect(address).await.is_ok()
+    })
+    .await;
+}
+
+/// The program of a daemon. On Debian it is in a directory that only root has in its PATH.
+pub(super) fn daemon(name: &str) -> String {
+    let debian = format!("/usr/sbin/{name}");
+    if Path::new(&debian).exists() {
+        debian
+    } else {
+        name.to_owned()
+    }
+}

@@ -13,12 +13,18 @@ use node::telemetry::meters::{METERS, Meter};
 /// Set to write the generated page instead of comparing it.
 const REGENERATE: &str = "HEARTH_REGENERATE";
 
-/// Exports of plugins, whose names look like those of metrics.
-const EXPORTS_OF_PLUGINS: [&str; 3] = ["hearth_alloc", "hearth_handle", "hearth_hooks"];
+/// Names that look like those of metrics: the exports of plugins, a label of Prometheus, and a prefix.
+const NOT_METRICS: [&str; 5] = [
+    "hearth_alloc",
+    "hearth_handle",
+    "hearth_hooks",
+    "hearth_docs",
+    "hearth_event_source_",
+];
 
 #[test]
 fn cli_page_matches_the_help_output() {
-    let path = root().join("docs/cli.md");
+    let path = root().join("docs/reference/cli.md");
     let expected = cli::markdown_help(Arguments::command());
     if std::env::var_os(REGENERATE).is_some() {
         std::fs::write(&path, &expected).unwrap();
@@ -26,14 +32,13 @@ fn cli_page_matches_the_help_output() {
     let is_same = read(&path) == expected;
     assert!(
         is_same,
-        "docs/cli.md differs from the help output: run this test with {REGENERATE}=1"
+        "docs/reference/cli.md differs from the help output: run this test with {REGENERATE}=1"
     );
 }
 
-/// The table of the Event Gateway's flags in docs/operations.md matches the code.
 #[test]
 fn event_gateway_flag_table_matches_the_code() {
-    let path = root().join("docs/operations.md");
+    let path = root().join("docs/reference/event-gateway.md");
     let mut page = read(&path);
     let table = node::args::event_gateway::table();
     let head = table.lines().next().unwrap();
@@ -51,6 +56,7 @@ fn event_gateway_flag_table_matches_the_code() {
     }
 }
 
+/// Checks links as a view of the repository resolves them, those of the root's pages too. scripts/docs.sh checks the site's.
 #[test]
 fn every_relative_link_leads_somewhere() {
     let mut broken = Vec::new();
@@ -78,14 +84,14 @@ fn every_relative_link_leads_somewhere() {
     );
 }
 
-/// In docs/guarantees.md a line "- `path/file.rs`: `name`, `name`" names the tests of a guarantee. In docs/event-gateway.md the
-/// last cell of a row names those of a rule, with a semicolon between files.
+/// A line "- `path/file.rs`: `name`, `name`" names the tests of a guarantee. The last cell of a row names those of a rule, with a
+/// semicolon between files.
 #[test]
 fn every_promise_and_rule_names_tests_that_exist() {
     for (page, at_least) in [
-        ("docs/guarantees.md", 40),
-        ("docs/event-gateway.md", 80),
-        ("docs/shared-resources.md", 20),
+        ("docs/concepts/guarantees.md", 40),
+        ("docs/reference/event-gateway.md", 80),
+        ("docs/concepts/shared-resources.md", 20),
     ] {
         let text = read(&root().join(page));
         let named: Vec<_> = text.lines().flat_map(named_tests).collect();
@@ -157,11 +163,11 @@ fn documented_commands_are_taken_by_the_command_line() {
     assert!(checked > 10, "only {checked} commands were found");
 }
 
-/// The list of metrics has exactly those that the code uses. The table on the page matches that list, and the page names no other
+/// The list of metrics has exactly those that the code uses. The table on the page matches that list, and no page names another
 /// metric.
 #[test]
 fn every_metric_is_explained() {
-    let path = root().join("docs/operations.md");
+    let path = root().join("docs/reference/metrics.md");
     let mut page = read(&path);
     let head = "| metric | labels | what it says |\n|---|---|---|\n";
     let start = page.find(head).unwrap() + head.len();
@@ -178,22 +184,9 @@ fn every_metric_is_explained() {
         );
     }
     let listed: HashSet<String> = METERS.iter().map(|meter| meter.name.to_owned()).collect();
-    let crates = [
-        "accounts",
-        "actors",
-        "cluster",
-        "config",
-        "gateway",
-        "limits",
-        "monitor",
-        "node",
-        "plugins",
-        "providers",
-        "queue",
-    ];
-    let sources = crates
-        .iter()
-        .flat_map(|name| files(&root().join(name).join("src"), ".rs"));
+    let crates = entries(&root().join("crates"));
+    let crates = crates.chain(["actors", "config", "node"].map(|name| root().join(name)));
+    let sources = crates.flat_map(|folder| files(&folder.join("src"), ".rs"));
     let used: HashSet<String> = sources
         .filter(|source| !source.ends_with("telemetry/meters.rs"))
         .flat_map(|source| names_of_metrics(&read(&source)))
@@ -204,13 +197,14 @@ fn every_metric_is_explained() {
         missing.is_empty() && unused.is_empty(),
         "the list of metrics lacks {missing:?}, and has {unused:?}, which are not used"
     );
-    let unknown: Vec<_> = names_of_metrics(&page)
-        .into_iter()
+    let unknown: Vec<_> = files(&root().join("docs"), ".md")
+        .iter()
+        .flat_map(|page| names_of_metrics(&read(page)))
         .filter(|name| !listed.contains(name))
         .collect();
     assert!(
         unknown.is_empty(),
-        "docs/operations.md names unknown metrics: {unknown:?}"
+        "the docs name unknown metrics: {unknown:?}"
     );
 }
 
@@ -222,19 +216,23 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
+/// The pages in docs/ and in the root.
 fn pages() -> Vec<PathBuf> {
     let mut pages = files(&root().join("docs"), ".md");
-    pages.push(root().join("README.md"));
+    pages.extend(entries(&root()).filter(|path| path.extension() == Some("md".as_ref())));
     pages
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    std::fs::read_dir(folder)
+        .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
+        .map(|entry| entry.unwrap().path())
 }
 
 /// The files below a folder with this ending, without build output and hidden folders.
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in
-        std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
-    {
-        let path = entry.unwrap().path();
+    for path in entries(folder) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if path.is_dir() && name != "target" && !name.starts_with('.') {
             found.extend(files(&path, ending));
@@ -325,7 +323,8 @@ fn names_of_metrics(text: &str) -> HashSet<String> {
         let mut rest = prefixes.filter_map(|prefix| span.strip_prefix(prefix));
         let rest = rest.next().unwrap_or_default();
         let is_plain = rest.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-        !rest.is_empty() && is_plain && !EXPORTS_OF_PLUGINS.contains(span)
+        let is_crate = || root().join("crates").join(span.replace('_', "-")).exists();
+        !rest.is_empty() && is_plain && !NOT_METRICS.contains(span) && !is_crate()
     };
     spans.filter(is_name).map(str::to_owned).collect()
 }

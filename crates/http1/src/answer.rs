@@ -103,8 +103,9 @@ pub struct Head {
     retry_hints: Option<Box<RetryHints>>,
 }
 
-/// The largest head, and the most bytes of trailers.
+/// The largest head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// The most fields of a head, and the most trailers.
 pub const HEADERS_MAX: usize = 100;
 
 impl Parser {

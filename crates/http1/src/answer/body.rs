@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderName, HeaderValue};
 
-use super::{Error, HEAD_BYTES_MAX};
+use super::{Error, HEADERS_MAX};
 
 /// Bodies of a known length up to this are buffered even if they may be streamed: they arrive soon, and buffering costs less.
 pub const BUFFERED_BYTES_MAX: usize = 64 * 1024;
@@ -12,22 +12,28 @@ pub const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Framing {
     Length(usize),
-    Chunked {
-        part: Part,
-        body: BytesMut,
-        /// The trailers, each followed by a line feed.
-        trailers: Vec<u8>,
-    },
+    Chunked(Chunks),
     UntilClose,
+}
+
+/// A chunked body that is being decoded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chunks {
+    part: Part,
+    body: BytesMut,
+    /// The trailers, each followed by a line feed.
+    trailers: Vec<u8>,
+    extension_bytes_left: usize,
+    trailer_bytes_left: usize,
 }
 
 /// The next part of a chunked body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+enum Part {
     Size,
     Data(usize),
     DataEnd,
-    /// Bytes of trailers read so far.
+    /// The number of trailers read so far.
     Trailers(usize),
 }
 
@@ -43,22 +49,35 @@ pub struct Rest {
 
 /// The longest line with the size of a chunk. Its extensions are ignored.
 pub(super) const SIZE_LINE_BYTES_MAX: usize = 1024;
+/// The most bytes of all extensions of a body, and of its trailers with their line ends. No limit of the body's size counts
+/// them. Both are hyper's.
+const EXTENSION_BYTES_MAX: usize = 16 * 1024 - 1;
+const TRAILER_BYTES_MAX: usize = 16 * 1024 - 1;
+/// The digits of the largest size. Zeros and spaces that pad a size beyond this count as extensions.
+const SIZE_DIGITS_MAX: usize = 16;
 /// A body up to this size is copied, so that the connection keeps its buffer.
 const COPY_BYTES_MAX: usize = 16 * 1024;
 
 impl Framing {
     /// A chunked body from its beginning.
     pub fn chunked() -> Self {
-        Self::Chunked {
+        Self::chunked_with(TRAILER_BYTES_MAX)
+    }
+
+    /// The same with another limit of its trailers.
+    pub(crate) fn chunked_with(trailer_bytes_max: usize) -> Self {
+        Self::Chunked(Chunks {
             part: Part::Size,
             body: BytesMut::new(),
             trailers: Vec::new(),
-        }
+            extension_bytes_left: EXTENSION_BYTES_MAX,
+            trailer_bytes_left: trailer_bytes_max,
+        })
     }
 
     /// The value of a trailer, once the body has ended; the case of the name does not matter.
     pub fn trailer(&self, name: &str) -> Option<&str> {
-        let Self::Chunked { trailers, .. } = self else {
+        let Self::Chunked(Chunks { trailers, .. }) = self else {
             return None;
         };
         let lines = trailers.split(|byte| *byte == b'\n');
@@ -77,13 +96,9 @@ impl Framing {
             Self::Length(length) if *length > bytes_max => Err(Error::TooLarge),
             Self::Length(length) if buffer.len() < *length => Ok(None),
             Self::Length(length) => Ok(Some(take_body(buffer, *length))),
-            Self::Chunked {
-                part,
-                body,
-                trailers,
-            } => {
-                let is_whole = chunks(buffer, part, body, trailers, bytes_max)?;
-                Ok(is_whole.then(|| body.split().freeze()))
+            Self::Chunked(chunks) => {
+                let is_whole = chunks.decode(buffer, bytes_max)?;
+                Ok(is_whole.then(|| chunks.body.split().freeze()))
             }
             Self::UntilClose if buffer.len() > bytes_max => Err(Error::TooLarge),
             Self::UntilClose => Ok(None),
@@ -116,7 +131,7 @@ impl Rest {
     pub fn length(&self) -> Option<u64> {
         match self.framing {
             Framing::Length(left) => Some(left as u64),
-            Framing::Chunked { .. } | Framing::UntilClose => None,
+            Framing::Chunked(_) | Framing::UntilClose => None,
         }
     }
 
@@ -139,13 +154,9 @@ impl Rest {
                 self.is_ended = *left == 0;
                 piece
             }
-            Framing::Chunked {
-                part,
-                body,
-                trailers,
-            } => {
-                self.is_ended = chunks(buffer, part, body, trailers, self.bytes_max)?;
-                body.split().freeze()
+            Framing::Chunked(chunks) => {
+                self.is_ended = chunks.decode(buffer, self.bytes_max)?;
+                chunks.body.split().freeze()
             }
             Framing::UntilClose => take_body(buffer, buffer.len()),
         };
@@ -174,67 +185,65 @@ fn take_body(buffer: &mut BytesMut, length: usize) -> Bytes {
     body
 }
 
-/// Decodes the bytes of a chunked body that are in the buffer; true when the body has ended.
-fn chunks(
-    buffer: &mut BytesMut,
-    part: &mut Part,
-    body: &mut BytesMut,
-    trailers: &mut Vec<u8>,
-    bytes_max: usize,
-) -> Result<bool, Error> {
-    loop {
-        match part {
-            Part::Size => {
-                let Some(line) = line(buffer, SIZE_LINE_BYTES_MAX)? else {
-                    return Ok(false);
-                };
-                let size = chunk_size(&line)?;
-                if size > bytes_max.saturating_sub(body.len()) {
-                    return Err(Error::TooLarge);
+impl Chunks {
+    /// Decodes the bytes that are in the buffer; true when the body has ended.
+    fn decode(&mut self, buffer: &mut BytesMut, bytes_max: usize) -> Result<bool, Error> {
+        let malformed = |why: &str| Error::Malformed(why.to_owned());
+        loop {
+            match &mut self.part {
+                Part::Size => {
+                    let Some(line) = line(buffer, SIZE_LINE_BYTES_MAX)? else {
+                        return Ok(false);
+                    };
+                    let size = chunk_size(&line)?;
+                    let left = self.extension_bytes_left.checked_sub(extension_len(&line));
+                    self.extension_bytes_left =
+                        left.ok_or_else(|| malformed("the chunk extensions are too long"))?;
+                    if size > bytes_max.saturating_sub(self.body.len()) {
+                        return Err(Error::TooLarge);
+                    }
+                    self.part = match size {
+                        0 => Part::Trailers(0),
+                        size => Part::Data(size),
+                    };
                 }
-                *part = match size {
-                    0 => Part::Trailers(0),
-                    size => Part::Data(size),
-                };
-            }
-            Part::Data(left) => {
-                let count = (*left).min(buffer.len());
-                body.extend_from_slice(&buffer[..count]);
-                buffer.advance(count);
-                *left -= count;
-                if *left > 0 {
-                    return Ok(false);
+                Part::Data(left) => {
+                    let count = (*left).min(buffer.len());
+                    self.body.extend_from_slice(&buffer[..count]);
+                    buffer.advance(count);
+                    *left -= count;
+                    if *left > 0 {
+                        return Ok(false);
+                    }
+                    self.part = Part::DataEnd;
                 }
-                *part = Part::DataEnd;
-            }
-            Part::DataEnd => match buffer.get(..2) {
-                None => return Ok(false),
-                Some(b"\r\n") => {
-                    buffer.advance(2);
-                    *part = Part::Size;
+                Part::DataEnd => match buffer.get(..2) {
+                    None => return Ok(false),
+                    Some(b"\r\n") => {
+                        buffer.advance(2);
+                        self.part = Part::Size;
+                    }
+                    Some(_) => return Err(malformed("a chunk is longer than its size says")),
+                },
+                Part::Trailers(count) => {
+                    let Some(line) = line(buffer, self.trailer_bytes_left)? else {
+                        return Ok(false);
+                    };
+                    if line.is_empty() {
+                        return Ok(true);
+                    }
+                    if !is_field(&line) {
+                        let line = String::from_utf8_lossy(&line);
+                        return Err(Error::Malformed(format!("a trailer is {line:?}")));
+                    }
+                    *count += 1;
+                    if *count > HEADERS_MAX {
+                        return Err(malformed("the body has too many trailers"));
+                    }
+                    self.trailer_bytes_left -= line.len() + 2;
+                    self.trailers.extend_from_slice(&line);
+                    self.trailers.push(b'\n');
                 }
-                Some(_) => {
-                    let why = "a chunk is longer than its size says";
-                    return Err(Error::Malformed(why.to_owned()));
-                }
-            },
-            Part::Trailers(read) => {
-                let Some(line) = line(buffer, HEAD_BYTES_MAX - *read)? else {
-                    return Ok(false);
-                };
-                if line.is_empty() {
-                    return Ok(true);
-                }
-                if !is_field(&line) {
-                    let line = String::from_utf8_lossy(&line);
-                    return Err(Error::Malformed(format!("a trailer is {line:?}")));
-                }
-                *read += line.len() + 2;
-                if *read >= HEAD_BYTES_MAX {
-                    return Err(Error::Malformed("the trailers are too long".to_owned()));
-                }
-                trailers.extend_from_slice(&line);
-                trailers.push(b'\n');
             }
         }
     }
@@ -278,6 +287,12 @@ fn chunk_size(line: &[u8]) -> Result<usize, Error> {
         let line = String::from_utf8_lossy(line);
         Error::Malformed(format!("a chunk has the size {line:?}"))
     })
+}
+
+/// The bytes of a size line that count as extensions.
+fn extension_len(line: &[u8]) -> usize {
+    let mut parts = line.splitn(2, |byte| *byte == b';').map(<[u8]>::len);
+    parts.next().unwrap_or(0).saturating_sub(SIZE_DIGITS_MAX) + parts.next().unwrap_or(0)
 }
 
 fn is_field(line: &[u8]) -> bool {

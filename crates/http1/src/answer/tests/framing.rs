@@ -214,6 +214,35 @@ fn chunk_ends_where_its_size_says() {
     }
 }
 
+#[test]
+fn extensions_and_trailers_have_totals() {
+    let head = "200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
+    let body = "xxxxxxxxxxxxxxxxx";
+    // 16 chunks with 1,000 counted bytes each, and one with the rest.
+    for (start, filler, end) in [
+        ("1;", "e", ""),
+        ("", "0", "0000000000000001"),
+        ("0000000000000001", " ", ""),
+    ] {
+        let chunk = |len: usize| format!("{start}{}{end}\r\nx\r\n", filler.repeat(len));
+        let answer = |rest| format!("{head}{}{}0\r\n\r\n", chunk(1000).repeat(16), chunk(rest));
+        check("GET", &answer(383), Some((body, KEPT)));
+        check("GET", &answer(384), None);
+    }
+    let answer = |len: usize, count: usize| {
+        let trailer = format!("t:{}\r\n", "v".repeat(len));
+        format!("{head}0\r\n{}\r\n", trailer.repeat(count))
+    };
+    for (len, count, is_valid) in [
+        (1, 100, true),
+        (1, 101, false),
+        (178, 90, true),
+        (252, 64, false),
+    ] {
+        check("GET", &answer(len, count), is_valid.then_some(("", KEPT)));
+    }
+}
+
 /// A valid answer, with its body.
 fn valid_answer() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     let interim = prop::sample::select(vec!["", "HTTP/1.1 100 Continue\r\n\r\n"]);

@@ -80,8 +80,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         return Poll::Ready(Ok(Some(request)));
                     }
                     Ok(None) => self.grow_input(INPUT_BYTES),
-                    Err(status) => {
-                        response::write_refusal(self.output.buffer(), status);
+                    Err(error) => {
+                        response::write_refusal(self.output.buffer(), error.status());
                         self.abandon_request();
                         return Poll::Ready(Ok(None));
                     }

@@ -3,7 +3,7 @@
 use std::mem::MaybeUninit;
 
 use bytes::{Buf, Bytes, BytesMut};
-use http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING};
+use http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, Version};
 
 use super::Incoming;
@@ -14,8 +14,34 @@ const TARGET_BYTES_MAX: usize = 65_534;
 /// Room for headers that the handler adds.
 const ADDED_HEADERS: usize = 5;
 
-const INVALID: StatusCode = StatusCode::BAD_REQUEST;
-const TOO_LARGE: StatusCode = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+/// Why a head is not served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum HeadError {
+    #[error("{0}")]
+    Syntax(httparse::Error),
+    #[error("its {0} is invalid")]
+    Invalid(&'static str),
+    #[error("its head is too large")]
+    TooLarge,
+    #[error("its target is too long")]
+    TargetTooLong,
+    #[error("it has a transfer encoding other than chunked")]
+    UnknownCoding,
+}
+
+const INVALID_LENGTH: HeadError = HeadError::Invalid("content-length");
+const INVALID_CODING: HeadError = HeadError::Invalid("transfer-encoding");
+
+impl HeadError {
+    pub(super) fn status(self) -> StatusCode {
+        match self {
+            Self::Syntax(_) | Self::Invalid(_) => StatusCode::BAD_REQUEST,
+            Self::TooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            Self::TargetTooLong => StatusCode::URI_TOO_LONG,
+            Self::UnknownCoding => StatusCode::NOT_IMPLEMENTED,
+        }
+    }
+}
 
 /// What a request means for its connection.
 #[derive(Debug, Default, Clone, Copy)]
@@ -31,15 +57,12 @@ pub(super) struct Exchange {
 }
 
 /// Takes a head from the buffer once all of it is there; the request has no body yet. `seen` counts the bytes that were searched.
-///
-/// # Errors
-/// The status that refuses the request.
 pub(super) fn take_head(
     buffer: &mut BytesMut,
     seen: &mut usize,
     bytes_max: usize,
     exchange: &mut Exchange,
-) -> Result<Option<Request<Incoming>>, StatusCode> {
+) -> Result<Option<Request<Incoming>>, HeadError> {
     // Empty lines may precede a request. They are dropped, since each would look like the end of a head.
     while let Some(rest) = buffer
         .strip_prefix(b"\r\n")
@@ -49,7 +72,7 @@ pub(super) fn take_head(
         *seen = 0;
     }
     let incomplete = match buffer.len() >= bytes_max {
-        true => Err(TOO_LARGE),
+        true => Err(HeadError::TooLarge),
         false => Ok(()),
     };
     // A head that arrives byte by byte is not parsed for each byte.
@@ -63,8 +86,8 @@ pub(super) fn take_head(
     let length = match parsed.parse_with_uninit_headers(buffer, &mut fields) {
         Ok(httparse::Status::Complete(length)) if length <= bytes_max => length,
         Ok(httparse::Status::Partial) => return incomplete.map(|()| None),
-        Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(TOO_LARGE),
-        Err(_) => return Err(INVALID),
+        Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(HeadError::TooLarge),
+        Err(error) => return Err(HeadError::Syntax(error)),
     };
     // Target and values share one copy of the head.
     let head = Bytes::copy_from_slice(&buffer[..length]);
@@ -77,44 +100,61 @@ pub(super) fn take_head(
     };
     let target = parsed.path.unwrap_or_default().as_bytes();
     if target.len() > TARGET_BYTES_MAX {
-        return Err(StatusCode::URI_TOO_LONG);
+        return Err(HeadError::TargetTooLong);
     }
     let method = parsed.method.unwrap_or_default().as_bytes();
     let mut request = Request::new(Incoming::from(Bytes::new()));
-    *request.method_mut() = Method::from_bytes(method).map_err(|_| INVALID)?;
-    *request.uri_mut() = Uri::from_maybe_shared(share(target)).map_err(|_| INVALID)?;
+    *request.method_mut() = Method::from_bytes(method).map_err(|_| HeadError::Invalid("method"))?;
+    *request.uri_mut() =
+        Uri::from_maybe_shared(share(target)).map_err(|_| HeadError::Invalid("target"))?;
     if parsed.version == Some(0) {
         *request.version_mut() = Version::HTTP_10;
     }
-    *exchange = read_fields(&mut request, parsed.headers, share).ok_or(INVALID)?;
+    *exchange = read_fields(&mut request, parsed.headers, share)?;
     buffer.advance(length);
     *seen = 0;
     Ok(Some(request))
 }
 
-/// Adds the fields to the request; `None` if one is invalid, or the end of the body is not certain.
+/// Adds the fields to the request. Fails if one is invalid, or if the host or the end of the body is not certain.
 fn read_fields(
     request: &mut Request<Incoming>,
     fields: &[httparse::Header<'_>],
     share: impl Fn(&[u8]) -> Bytes,
-) -> Option<Exchange> {
+) -> Result<Exchange, HeadError> {
     let is_http_10 = request.version() == Version::HTTP_10;
     let is_head = request.method() == Method::HEAD;
     // What follows CONNECT may be meant for a tunnel.
     let mut is_last = request.method() == Method::CONNECT;
-    let (mut length, mut last_coding) = (None, None);
+    let (mut length, mut hosts) = (None, 0);
+    let (mut is_chunked, mut has_unknown_coding) = (false, false);
     let (mut is_kept, mut expects_continue) = (!is_http_10, false);
     let headers = request.headers_mut();
     *headers = HeaderMap::with_capacity(fields.len() + ADDED_HEADERS);
     for field in fields {
-        let name = HeaderName::from_bytes(field.name.as_bytes()).ok()?;
+        let name = HeaderName::from_bytes(field.name.as_bytes())
+            .map_err(|_| HeadError::Syntax(httparse::Error::HeaderName))?;
         match name {
-            CONTENT_LENGTH => match length.replace(decimal(field.value)?) {
+            HOST => hosts += 1,
+            CONTENT_LENGTH => match length.replace(decimal(field.value).ok_or(INVALID_LENGTH)?) {
                 None => {}
                 repeated if repeated == length => continue,
-                Some(_) => return None,
+                Some(_) => return Err(INVALID_LENGTH),
             },
-            TRANSFER_ENCODING => last_coding = field.value.rsplit(|byte| *byte == b',').next(),
+            TRANSFER_ENCODING => {
+                for coding in field
+                    .value
+                    .split(|byte| *byte == b',')
+                    .map(<[u8]>::trim_ascii)
+                {
+                    // No coding may follow `chunked`.
+                    if is_chunked || is_http_10 || coding.is_empty() {
+                        return Err(INVALID_CODING);
+                    }
+                    is_chunked = coding.eq_ignore_ascii_case(b"chunked");
+                    has_unknown_coding |= !is_chunked;
+                }
+            }
             CONNECTION => {
                 is_last |= has_option(field.value, b"close");
                 is_kept = is_kept || has_option(field.value, b"keep-alive");
@@ -122,24 +162,29 @@ fn read_fields(
             EXPECT => expects_continue = field.value.eq_ignore_ascii_case(b"100-continue"),
             _ => {}
         }
+        let value = HeaderValue::from_maybe_shared(share(field.value));
         headers.append(
             name,
-            HeaderValue::from_maybe_shared(share(field.value)).ok()?,
+            value.map_err(|_| HeadError::Syntax(httparse::Error::HeaderValue))?,
         );
     }
-    if let Some(coding) = last_coding {
-        if is_http_10 || !coding.trim_ascii().eq_ignore_ascii_case(b"chunked") {
-            return None;
-        }
+    // Also if the target names a host (RFC 9112, section 3.2).
+    if hosts > 1 || (hosts == 0 && !is_http_10) {
+        return Err(HeadError::Invalid("host"));
+    }
+    if has_unknown_coding {
+        return Err(HeadError::UnknownCoding);
+    }
+    if is_chunked {
         // A proxy may have read the request by its length, and so have let another one through in its body.
         is_last |= headers.remove(CONTENT_LENGTH).is_some();
     }
-    Some(Exchange {
+    Ok(Exchange {
         is_http_10,
         is_head,
         is_kept: is_kept && !is_last,
         expects_continue: expects_continue && !is_http_10,
-        length: last_coding.is_none().then_some(length.unwrap_or(0)),
+        length: (!is_chunked).then_some(length.unwrap_or(0)),
     })
 }
 

@@ -21,7 +21,7 @@ const OPTIONS: Options = Options {
     sends_date: false,
 };
 const SECOND: Duration = Duration::from_secs(1);
-const NEXT: &str = "GET /next HTTP/1.1\r\n\r\n";
+const NEXT: &str = "GET /next HTTP/1.1\r\nhost: h\r\n\r\n";
 
 async fn read_body<B: Body<Data = Bytes> + Unpin>(mut body: B) -> Option<Vec<u8>> {
     let mut whole = Vec::new();
@@ -106,25 +106,25 @@ impl Client {
 async fn responses_are_framed_for_their_request() {
     #[rustfmt::skip]
     let cases = [
-        ("||POST / HTTP/1.1|Content-Length: 2|content-length: 2||hi", "1.1 200 OK|content-length: 2||hi"),
-        ("POST / HTTP/1.1|transfer-encoding: Chunked||1;a=b|h|1|i|0|t: 1||", "1.1 200 OK|content-length: 2||hi"),
-        ("POST /ignore HTTP/1.1|transfer-encoding: chunked||1|h|0||", "1.1 200 OK|content-length: 0||"),
-        ("POST /ignore HTTP/1.1|content-length: 9||hi", "1.1 200 OK|content-length: 0|connection: close||$"),
-        ("GET / HTTP/1.1|connection: a, Close||", "1.1 200 OK|content-length: 0|connection: close||$"),
-        ("GET / HTTP/1.1|set-connection: close||", "1.1 200 OK|content-length: 0|connection: close||$"),
-        ("GET / HTTP/1.1|set-content-length: 5|set-transfer-encoding: chunked||", "1.1 200 OK|content-length: 0||"),
+        ("||POST / HTTP/1.1|host: h|Content-Length: 2|content-length: 2||hi", "1.1 200 OK|content-length: 2||hi"),
+        ("POST / HTTP/1.1|host: h|transfer-encoding: Chunked||1;a=b|h|1|i|0|t: 1||", "1.1 200 OK|content-length: 2||hi"),
+        ("POST /ignore HTTP/1.1|host: h|transfer-encoding: chunked||1|h|0||", "1.1 200 OK|content-length: 0||"),
+        ("POST /ignore HTTP/1.1|host: h|content-length: 9||hi", "1.1 200 OK|content-length: 0|connection: close||$"),
+        ("GET / HTTP/1.1|host: h|connection: a, Close||", "1.1 200 OK|content-length: 0|connection: close||$"),
+        ("GET / HTTP/1.1|host: h|set-connection: close||", "1.1 200 OK|content-length: 0|connection: close||$"),
+        ("GET / HTTP/1.1|host: h|set-content-length: 5|set-transfer-encoding: chunked||", "1.1 200 OK|content-length: 0||"),
         ("GET / HTTP/1.0||", "1.0 200 OK|content-length: 0|connection: close||$"),
         ("GET / HTTP/1.0|connection: keep-alive||", "1.0 200 OK|content-length: 0|connection: keep-alive||"),
         ("GET /stream HTTP/1.0|connection: keep-alive||", "1.0 200 OK|connection: close||abc$"),
-        ("GET /stream HTTP/1.1||", "1.1 200 OK|transfer-encoding: chunked||2|ab|1|c|0||"),
-        ("GET /fail HTTP/1.1||", "1.1 200 OK|transfer-encoding: chunked||2|ab|1|c|$"),
-        ("GET /stream HTTP/1.1|set-content-length: 3||", "1.1 200 OK|content-length: 3||abc"),
-        ("GET /stream HTTP/1.1|set-content-length: 2||", "1.1 200 OK|content-length: 2||ab$"),
-        ("GET /stream HTTP/1.1|set-content-length: 4||", "1.1 200 OK|content-length: 4||ab$"),
-        ("HEAD /stream HTTP/1.1||", "1.1 200 OK||"),
-        ("HEAD / HTTP/1.1|set-content-length: 5||", "1.1 200 OK|content-length: 5||"),
-        ("GET /stream?204 HTTP/1.1||", "1.1 204 No Content||"),
-        ("GET /?599 HTTP/1.1||", "1.1 599 |content-length: 0||"),
+        ("GET /stream HTTP/1.1|host: h||", "1.1 200 OK|transfer-encoding: chunked||2|ab|1|c|0||"),
+        ("GET /fail HTTP/1.1|host: h||", "1.1 200 OK|transfer-encoding: chunked||2|ab|1|c|$"),
+        ("GET /stream HTTP/1.1|host: h|set-content-length: 3||", "1.1 200 OK|content-length: 3||abc"),
+        ("GET /stream HTTP/1.1|host: h|set-content-length: 2||", "1.1 200 OK|content-length: 2||ab$"),
+        ("GET /stream HTTP/1.1|host: h|set-content-length: 4||", "1.1 200 OK|content-length: 4||ab$"),
+        ("HEAD /stream HTTP/1.1|host: h||", "1.1 200 OK||"),
+        ("HEAD / HTTP/1.1|host: h|set-content-length: 5||", "1.1 200 OK|content-length: 5||"),
+        ("GET /stream?204 HTTP/1.1|host: h||", "1.1 204 No Content||"),
+        ("GET /?599 HTTP/1.1|host: h||", "1.1 599 |content-length: 0||"),
     ];
     for (request, response) in cases {
         let mut client = Client::sending(&request.replace('|', "\r\n")).await;
@@ -142,6 +142,9 @@ async fn nothing_is_served_behind_a_request_with_an_uncertain_end() {
         format!("a: {}||", "a".repeat(1024)),
         "a:|".repeat(101) + "|",
     );
+    let chunk = format!("1;{}|a|", "e".repeat(1000));
+    let extensions = format!("transfer-encoding: chunked||{}0||", chunk.repeat(17));
+    let trailers = format!("transfer-encoding: chunked||0|{many}");
     let cases = [
         ("content-length: 1|content-length: 2||ab", 400),
         ("content-length: +1||a", 400),
@@ -152,6 +155,13 @@ async fn nothing_is_served_behind_a_request_with_an_uncertain_end() {
         ("a: b| content-length: 1||a", 400),
         ("transfer-encoding:||", 400),
         ("transfer-encoding: chunked, gzip||0||", 400),
+        ("transfer-encoding: chunked, chunked||0||", 400),
+        ("transfer-encoding: gzip||", 501),
+        ("transfer-encoding: gzip, chunked||0||", 501),
+        (
+            "transfer-encoding: gzip|transfer-encoding: chunked||0||",
+            501,
+        ),
         (
             "transfer-encoding: chunked|transfer-encoding: identity||0||",
             400,
@@ -160,11 +170,13 @@ async fn nothing_is_served_behind_a_request_with_an_uncertain_end() {
         ("transfer-encoding: chunked||1\na|0||", 200),
         ("transfer-encoding: chunked||1|ab|0||", 200),
         ("transfer-encoding: chunked||0|t:\r 1||", 200),
+        (&extensions, 200),
+        (&trailers, 200),
         (&long, 431),
         (&many, 431),
     ];
     for (rest, status) in cases {
-        let request = format!("POST / HTTP/1.1|{rest}{NEXT}").replace('|', "\r\n");
+        let request = format!("POST / HTTP/1.1|host: h|{rest}{NEXT}").replace('|', "\r\n");
         let received = Client::sending(&request).await.received().await;
         assert!(
             received.starts_with(&format!("HTTP/1.1 {status}")),
@@ -178,10 +190,29 @@ async fn nothing_is_served_behind_a_request_with_an_uncertain_end() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn request_names_its_host_once() {
+    for (request, status) in [
+        ("GET / HTTP/1.1|Host: h||", "200"),
+        ("GET / HTTP/1.1|host:||", "200"),
+        ("GET / HTTP/1.1||", "400"),
+        ("GET / HTTP/1.1|host: h|Host: h||", "400"),
+        ("GET http://a/ HTTP/1.1|host: h||", "200"),
+        ("GET http://a/ HTTP/1.1||", "400"),
+        ("GET / HTTP/1.0||", "200"),
+        ("GET / HTTP/1.0|host: a|host: b||", "400"),
+    ] {
+        let mut client = Client::sending(&request.replace('|', "\r\n")).await;
+        assert_eq!(&client.received().await[9..12], status, "{request}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn continue_is_sent_only_when_the_body_is_read() {
     let body = "x".repeat(300_000);
     let head = |path| {
-        format!("POST {path} HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: 300000\r\n\r\n")
+        format!(
+            "POST {path} HTTP/1.1\r\nhost: h\r\nexpect: 100-continue\r\ncontent-length: 300000\r\n\r\n"
+        )
     };
     for path in ["/", "/task"] {
         let mut client = Client::sending(&head(path)).await;
@@ -201,18 +232,18 @@ async fn continue_is_sent_only_when_the_body_is_read() {
 #[tokio::test(start_paused = true)]
 async fn half_closed_client_gets_a_valid_response() {
     for (request, response) in [
-        ("GET /slow HTTP/1.1||", "content-length: 0||$"),
+        ("GET /slow HTTP/1.1|host: h||", "content-length: 0||$"),
         (
-            "GET /stream HTTP/1.1||",
+            "GET /stream HTTP/1.1|host: h||",
             "transfer-encoding: chunked||002|ab|01|c|0||$",
         ),
         // Without chunks, it counts as disconnected after a long pause.
         (
-            "GET /stall HTTP/1.1|set-content-length: 9||",
+            "GET /stall HTTP/1.1|host: h|set-content-length: 9||",
             "content-length: 9||abc$",
         ),
         (
-            "POST / HTTP/1.1|content-length: 9||cut",
+            "POST / HTTP/1.1|host: h|content-length: 9||cut",
             "content-length: 6|connection: close||broken$",
         ),
     ] {
@@ -228,7 +259,7 @@ async fn half_closed_client_gets_a_valid_response() {
 #[tokio::test(start_paused = true)]
 async fn disconnect_cancels_handler_and_body() {
     for path in ["/slow", "/stall"] {
-        let mut client = Client::sending(&format!("GET {path} HTTP/1.1\r\n\r\n")).await;
+        let mut client = Client::sending(&format!("GET {path} HTTP/1.1\r\nhost: h\r\n\r\n")).await;
         sleep(10 * SECOND).await;
         drop(client.stream);
         let ended = timeout(SECOND, client.server.join_next()).await;
@@ -238,7 +269,11 @@ async fn disconnect_cancels_handler_and_body() {
 
 #[tokio::test(start_paused = true)]
 async fn trickling_head_gains_no_time() {
-    for (before, seconds) in [("", 10), (NEXT, 60), ("GET /slow HTTP/1.1\r\n\r\n", 3660)] {
+    for (before, seconds) in [
+        ("", 10),
+        (NEXT, 60),
+        ("GET /slow HTTP/1.1\r\nhost: h\r\n\r\n", 3660),
+    ] {
         let began = Instant::now();
         let mut client = Client::sending(before).await;
         let trickle = async {
@@ -257,7 +292,7 @@ async fn trickling_head_gains_no_time() {
 
 #[tokio::test(start_paused = true)]
 async fn closing_connection_ends_with_its_request() {
-    let mut client = Client::sending(&format!("GET /slow HTTP/1.1\r\n\r\n{NEXT}")).await;
+    let mut client = Client::sending(&format!("GET /slow HTTP/1.1\r\nhost: h\r\n\r\n{NEXT}")).await;
     sleep(SECOND).await;
     assert!(client.activity.close_after_request());
     assert_eq!(

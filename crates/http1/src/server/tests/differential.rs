@@ -68,7 +68,6 @@ fn valid_requests() -> impl Strategy<Value = Vec<u8>> {
     );
     let field = select(
         &[
-            "Host: h|",
             "a:|",
             "A: \té 1 |",
             "expect: 100-continue|",
@@ -79,14 +78,14 @@ fn valid_requests() -> impl Strategy<Value = Vec<u8>> {
         &[
             "|",
             "Content-Length: 003||abc",
-            "content-length: 19|content-length: 19||GET /x HTTP/1.1||",
-            "Transfer-Encoding: chunked||13;x=y|GET /x HTTP/1.1|||A|0123456789|0||",
+            "content-length: 19|content-length: 19||GET /x HTTP/1.0||",
+            "Transfer-Encoding: chunked||13;x=y|GET /x HTTP/1.0|||A|0123456789|0||",
             "transfer-encoding: chunked||1|a|00|t: 1||",
             "connection: close||",
         ][..],
     );
     let request = (line, vec(field, 0..3), body)
-        .prop_map(|(line, fields, body)| [line, &fields.concat(), body].concat());
+        .prop_map(|(line, fields, body)| [line, "Host: h|", &fields.concat(), body].concat());
     vec(request, 1..5).prop_map(|requests| requests.concat().replace('|', "\r\n").into_bytes())
 }
 

@@ -1,4 +1,4 @@
-//! HTTP/1 on the warm path: the server for clients and peers, and the client for instances and webhooks.
+//! HTTP/1 on the warm path: the server for clients, peers and Lambda runtimes, and the client for instances and webhooks.
 //!
 //! A connection is driven by the one future that uses it. There is no task or channel between them, and no timer is created for a
 //! request (docs/adr/0053).

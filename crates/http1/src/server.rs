@@ -18,12 +18,16 @@ mod half_close;
 mod incoming;
 mod request;
 mod response;
+mod runtime;
 
 pub use self::activity::Activity;
 use self::connection::Connection;
 pub use self::field_lines::FieldLines;
 pub use self::incoming::Incoming;
+use self::request::Caller;
+pub use self::request::HeadError;
 use self::response::Sending;
+pub use self::runtime::RuntimeConnection;
 
 /// How a connection is served.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +55,7 @@ where
     F: Future<Output = Response<B>>,
     B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
 {
-    let mut connection = Connection::new(stream, options);
+    let mut connection = Connection::new(stream, options, Caller::Client);
     loop {
         let request = poll_fn(|context| connection.poll_request(context)).await?;
         activity.begin_request();

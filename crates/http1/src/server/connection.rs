@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::half_close::{Probes, Stage};
 use super::incoming::{Sender, broken};
-use super::request::{Exchange, take_head};
+use super::request::{Caller, Exchange, HeadError, take_head};
 use super::{Incoming, Options, response};
 use crate::Output;
 use crate::answer::{Framing, Rest};
@@ -27,12 +27,14 @@ const CHUNKED_READ_BYTES: usize = 32 * 1024;
 /// connection, and the client may not see its response.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
+#[derive(Debug)]
 pub(super) struct Connection<S> {
     stream: S,
+    caller: Caller,
     pub(super) options: Options,
     pub(super) exchange: Exchange,
     pub(super) output: Output,
-    input: BytesMut,
+    pub(super) input: BytesMut,
     /// Whether the input buffer has grown beyond [`INPUT_BYTES`].
     is_grown: bool,
     /// Bytes of the input that do not contain the end of a head.
@@ -46,9 +48,10 @@ pub(super) struct Connection<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(super) fn new(stream: S, options: Options) -> Self {
+    pub(super) fn new(stream: S, options: Options, caller: Caller) -> Self {
         Self {
             stream,
+            caller,
             options,
             exchange: Exchange::default(),
             output: Output::default(),
@@ -66,29 +69,44 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<Option<Request<Incoming>>>> {
+        Poll::Ready(Ok(match ready!(self.poll_head(context))? {
+            Ok(Some(mut request)) => {
+                *request.body_mut() = self.begin_body(context);
+                Some(request)
+            }
+            Ok(None) => None,
+            Err(error) => {
+                response::write_refusal(self.output.buffer(), error.status());
+                None
+            }
+        }))
+    }
+
+    /// Reads the next head; `None` if the client has closed.
+    #[inline]
+    pub(super) fn poll_head(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<Result<Option<Request<Incoming>>, HeadError>>> {
         loop {
             if self.input.len() > self.seen {
-                let bytes_max = self.options.head_bytes_max;
                 match take_head(
                     &mut self.input,
                     &mut self.seen,
-                    bytes_max,
+                    self.options.head_bytes_max,
+                    self.caller,
                     &mut self.exchange,
                 ) {
-                    Ok(Some(mut request)) => {
-                        *request.body_mut() = self.begin_body(context);
-                        return Poll::Ready(Ok(Some(request)));
-                    }
+                    Ok(Some(request)) => return Poll::Ready(Ok(Ok(Some(request)))),
                     Ok(None) => self.grow_input(INPUT_BYTES),
                     Err(error) => {
-                        response::write_refusal(self.output.buffer(), error.status());
                         self.abandon_request();
-                        return Poll::Ready(Ok(None));
+                        return Poll::Ready(Ok(Err(error)));
                     }
                 }
             }
             if ready!(self.poll_read(context))? == 0 {
-                return Poll::Ready(Ok(None));
+                return Poll::Ready(Ok(Ok(None)));
             }
         }
     }
@@ -122,10 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return self.poll_disconnect(context, Stage::Unanswered).map(Err);
             };
             let (rest, sender) = &mut *body;
-            if std::mem::take(&mut self.exchange.expects_continue) {
-                self.begin_head()
-                    .extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
-            }
+            self.write_continue();
             let Poll::Ready(piece) = self.poll_piece(context, rest) else {
                 self.body = Some(body);
                 return Poll::Pending;
@@ -139,8 +154,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// Buffers `100 Continue`, if the client waits for it.
+    pub(super) fn write_continue(&mut self) {
+        if std::mem::take(&mut self.exchange.expects_continue) {
+            self.begin_head()
+                .extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
+        }
+    }
+
     /// Reads the next piece of a body. Only the last one may be empty.
-    fn poll_piece(
+    pub(super) fn poll_piece(
         &mut self,
         context: &mut Context<'_>,
         rest: &mut Rest,
@@ -258,7 +281,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    pub(super) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.probes.is_some() {
             return Poll::Ready(Ok(0));
         }

@@ -78,6 +78,7 @@ impl fmt::Debug for Incoming {
 /// The connection's end of a streamed body. Dropping it before the last piece fails the body.
 ///
 /// Both ends are usually in one task. A channel would make that task wake itself for each piece, and the runtime another worker.
+#[derive(Debug)]
 pub(super) struct Sender(Arc<Mutex<Handover>>);
 
 struct Receiver {
@@ -86,6 +87,7 @@ struct Receiver {
     remaining: Option<u64>,
 }
 
+#[derive(Debug)]
 struct Handover {
     piece: Option<io::Result<Bytes>>,
     is_ended: bool,

@@ -16,7 +16,7 @@ const ADDED_HEADERS: usize = 5;
 
 /// Why a head is not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum HeadError {
+pub enum HeadError {
     #[error("{0}")]
     Syntax(httparse::Error),
     #[error("its {0} is invalid")]
@@ -43,6 +43,15 @@ impl HeadError {
     }
 }
 
+/// Who sends the requests of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    /// A client or a peer.
+    Client,
+    /// A function's runtime. Its `Host` is not checked, and an empty `Transfer-Encoding` is ignored.
+    Runtime,
+}
+
 /// What a request means for its connection.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Exchange {
@@ -61,6 +70,7 @@ pub(super) fn take_head(
     buffer: &mut BytesMut,
     seen: &mut usize,
     bytes_max: usize,
+    caller: Caller,
     exchange: &mut Exchange,
 ) -> Result<Option<Request<Incoming>>, HeadError> {
     // Empty lines may precede a request. They are dropped, since each would look like the end of a head.
@@ -110,7 +120,7 @@ pub(super) fn take_head(
     if parsed.version == Some(0) {
         *request.version_mut() = Version::HTTP_10;
     }
-    *exchange = read_fields(&mut request, parsed.headers, share)?;
+    *exchange = read_fields(&mut request, parsed.headers, caller, share)?;
     buffer.advance(length);
     *seen = 0;
     Ok(Some(request))
@@ -120,6 +130,7 @@ pub(super) fn take_head(
 fn read_fields(
     request: &mut Request<Incoming>,
     fields: &[httparse::Header<'_>],
+    caller: Caller,
     share: impl Fn(&[u8]) -> Bytes,
 ) -> Result<Exchange, HeadError> {
     let is_http_10 = request.version() == Version::HTTP_10;
@@ -141,6 +152,7 @@ fn read_fields(
                 repeated if repeated == length => continue,
                 Some(_) => return Err(INVALID_LENGTH),
             },
+            TRANSFER_ENCODING if field.value.is_empty() && caller == Caller::Runtime => {}
             TRANSFER_ENCODING => {
                 for coding in field
                     .value
@@ -169,15 +181,19 @@ fn read_fields(
         );
     }
     // Also if the target names a host (RFC 9112, section 3.2).
-    if hosts > 1 || (hosts == 0 && !is_http_10) {
+    if caller == Caller::Client && (hosts > 1 || (hosts == 0 && !is_http_10)) {
         return Err(HeadError::Invalid("host"));
     }
     if has_unknown_coding {
         return Err(HeadError::UnknownCoding);
     }
-    if is_chunked {
+    if is_chunked && length.is_some() {
+        if caller == Caller::Runtime {
+            return Err(INVALID_LENGTH);
+        }
         // A proxy may have read the request by its length, and so have let another one through in its body.
-        is_last |= headers.remove(CONTENT_LENGTH).is_some();
+        headers.remove(CONTENT_LENGTH);
+        is_last = true;
     }
     Ok(Exchange {
         is_http_10,

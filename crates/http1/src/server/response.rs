@@ -153,7 +153,7 @@ pub(super) fn write_refusal(head: &mut Vec<u8>, status: StatusCode) {
     write_framing(head, status, Some(0), &mut Exchange::default());
 }
 
-fn write_status(head: &mut Vec<u8>, status: StatusCode, is_http_10: bool) {
+pub(super) fn write_status(head: &mut Vec<u8>, status: StatusCode, is_http_10: bool) {
     head.extend_from_slice(if is_http_10 {
         b"HTTP/1.0 "
     } else {

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::*;
 
 mod differential;
+mod runtime;
 
 const OPTIONS: Options = Options {
     head_bytes_max: 1024,

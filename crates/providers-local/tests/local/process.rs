@@ -1,8 +1,4 @@
 //! The process provider with real commands under a real guard.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "support/program.rs"]
-mod program;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -23,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use program::{eventually, function, invocation, spec};
+use crate::program::{self, eventually, function, invocation, spec};
 
 const GUARD: &str = env!("CARGO_BIN_EXE_instance-guard");
 

@@ -10,9 +10,9 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::engine::{Cluster, proxy};
-use super::program::{invocation, spec};
 use super::starts::invoke;
 use super::{http, text};
+use crate::program::{invocation, spec};
 
 #[tokio::test]
 async fn local_container_is_frozen_through_its_cgroup() {

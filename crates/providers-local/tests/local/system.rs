@@ -1,22 +1,9 @@
 //! The docker provider against a real engine.
-#![cfg(feature = "docker")]
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "docker/callers.rs"]
 mod callers;
-#[path = "docker/elsewhere.rs"]
-mod elsewhere;
-#[path = "support/engine.rs"]
 mod engine;
-#[path = "docker/freezing.rs"]
 mod freezing;
-#[path = "support/mock_engine.rs"]
-mod mock_engine;
-#[path = "support/program.rs"]
-mod program;
-#[path = "docker/sandboxes.rs"]
 mod sandboxes;
-#[path = "docker/starts.rs"]
 mod starts;
 
 use std::sync::Arc;
@@ -29,8 +16,8 @@ use providers::output::Line;
 use providers::{Error, Launch, ProviderEvent};
 use serde_json::json;
 
-use engine::{Cluster, IMAGE};
-use program::{eventually, function, invocation, spec};
+use self::engine::{Cluster, IMAGE};
+use crate::program::{self, eventually, function, invocation, spec};
 
 fn container(mode: &str, contract: &str, more: serde_json::Value) -> Arc<Function> {
     let mut record = json!({

@@ -8,8 +8,8 @@ use providers::{Launch, Launched};
 use serde_json::json;
 
 use super::engine::Cluster;
-use super::program::{eventually, invocation, spec};
 use super::{container, http, text};
+use crate::program::{eventually, invocation, spec};
 
 /// The address and the token in the environment of a function.
 pub(crate) async fn node_environment(

@@ -66,7 +66,7 @@ impl Cluster {
     /// A node's provider; a later generation stands for the node started again.
     pub(crate) async fn provider(&self, generation: u64) -> Docker {
         let docker = Docker::connect(self.setup(generation));
-        super::program::eventually("the provider finds the engine", || async {
+        crate::program::eventually("the provider finds the engine", || async {
             docker.is_available().then_some(())
         })
         .await;
@@ -254,7 +254,7 @@ async fn import(client: &bollard::Docker) {
     if client.inspect_image(IMAGE).await.is_ok() {
         return;
     }
-    let function = std::fs::read(super::program::build()).expect("the built function can be read");
+    let function = std::fs::read(crate::program::build()).expect("the built function can be read");
     import_file(client, IMAGE, &function).await;
 }
 

@@ -7,8 +7,8 @@ use providers::{Launch, Launched};
 use serde_json::json;
 
 use super::engine::Cluster;
-use super::program::{eventually, invocation, spec};
 use super::{container, http, lines, text};
+use crate::program::{eventually, invocation, spec};
 
 pub(crate) async fn invoke(launched: &Launched, function: &Function, payload: &str) -> String {
     let call = invocation(function, payload);

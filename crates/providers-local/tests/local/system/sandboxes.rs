@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::callers::node_environment;
 use super::engine::{Cluster, proxy};
-use super::program::{eventually, invocation, spec};
 use super::starts::invoke;
 use super::{container, http, next_event, text};
+use crate::program::{eventually, invocation, spec};
 
 fn setup(cluster: &Cluster) -> Setup {
     let mut setup = cluster.setup(1);

@@ -15,7 +15,7 @@ pub(crate) fn build() -> PathBuf {
     // `cargo test` runs tests as threads of one process.
     static BUILDING: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _building = BUILDING.lock();
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/function.rs");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/local/function.rs");
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let built = directory.join("function");
     let modified = |path: &Path| {

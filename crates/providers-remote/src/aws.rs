@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use aws_credential_types::Credentials;
 use bytes::Bytes;
 use config::settings::{CloudSettings, HttpSettings};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use protocol::function::{AwsCredentials, Provider};
 use protocol::invocation::Body;
 use protocol::{Function, FunctionId, Invocation, Reply, Space};
@@ -235,6 +236,16 @@ fn reply(content_type: &str, body: Bytes) -> Reply {
 /// Refuses a payload that is longer than the service accepts.
 fn check_size(service: Service, bytes: usize, bytes_max: usize) -> Result<(), Error> {
     cloud::check_size(service.title(), bytes, bytes_max)
+}
+
+/// Encodes all but the unreserved characters of RFC 3986, as signatures require.
+fn percent_encode(text: &str) -> String {
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 #[cfg(test)]

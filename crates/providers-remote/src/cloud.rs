@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use config::settings::{CloudSettings, HttpSettings};
 use protocol::{Answered, Function, FunctionId, Invocation, Reply, Space};
+use support::Backoff;
 use tokio::time::Instant;
 
 use crate::Error;
@@ -148,11 +149,7 @@ impl Attempts<'_> {
             _ => return Err(error),
         };
         let settings = &self.retry_policy.0;
-        let doubled = settings.backoff.saturating_mul(1 << self.made.min(16));
-        let jitter: f64 = rand::random();
-        let pause = doubled
-            .min(settings.backoff_max)
-            .mul_f64(1.0 + jitter / 2.0);
+        let pause = Backoff::new(settings.backoff, settings.backoff_max).pause_at(self.made);
         let next = Instant::now() + pause.max(requested_pause);
         if self.made >= settings.retries_max || next >= self.until {
             return Err(error);

@@ -38,7 +38,7 @@ use crate::{AnswerLimits, Error, Remote};
 use providers::headers::{EventHeaders, status_failure, timeout_error};
 
 pub use self::client::BuildError;
-pub use self::outbound::{OutboundPolicy, OwnAddresses, Range};
+pub use self::outbound::{OutboundPolicy, OwnAddresses};
 pub use self::post::{Notification, Poster};
 
 /// Authenticates calls of a platform's webhooks, and recognizes the platform's refusals.

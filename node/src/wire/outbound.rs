@@ -6,10 +6,11 @@ use std::sync::Arc;
 use cluster::Membership;
 use config::Settings;
 use config::settings::AuthMode;
+use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use providers_local::docker::is_bridge;
-use providers_remote::http::{OutboundPolicy, OwnAddresses, Range};
+use providers_remote::http::{OutboundPolicy, OwnAddresses};
 
 /// The policy for webhooks, callbacks and destinations. `None` without authentication: then every caller may do everything.
 pub(crate) fn outbound(
@@ -28,7 +29,7 @@ pub(crate) fn outbound(
             apis.into_iter().chain([member.peer.address])
         });
         let nodes = known.chain([advertised]);
-        let nodes = nodes.map(|address| Range::single(address.ip()));
+        let nodes = nodes.map(|address| IpNet::from(address.ip().to_canonical()));
         nodes.chain(machine_ranges()).collect()
     });
     Some(Arc::new(OutboundPolicy::new(&settings.outbound.allow, own)))
@@ -36,7 +37,7 @@ pub(crate) fn outbound(
 
 /// The addresses of this machine's interfaces, and the networks of functions' containers. Read again for each new connection,
 /// which costs one exchange with the kernel, since interfaces change.
-fn machine_ranges() -> Vec<Range> {
+fn machine_ranges() -> Vec<IpNet> {
     let interfaces = match getifaddrs() {
         Ok(interfaces) => interfaces,
         Err(error) => {
@@ -45,17 +46,11 @@ fn machine_ranges() -> Vec<Range> {
         }
     };
     let range = |interface: nix::ifaddrs::InterfaceAddress| {
-        let first = ip(interface.address.as_ref()?)?;
+        let address = ip(interface.address.as_ref()?)?;
         let mask = interface.netmask.as_ref().and_then(ip);
-        Some(
-            match mask.filter(|_| is_bridge(&interface.interface_name)) {
-                Some(mask) => Range {
-                    first,
-                    bits: prefix_len(mask),
-                },
-                None => Range::single(first),
-            },
-        )
+        let mask = mask.filter(|_| is_bridge(&interface.interface_name));
+        let network = mask.and_then(|mask| IpNet::with_netmask(address, mask).ok());
+        Some(network.unwrap_or_else(|| address.to_canonical().into()))
     };
     interfaces.filter_map(range).collect()
 }
@@ -67,24 +62,13 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
     address.as_sockaddr_in6().map(|address| address.ip().into())
 }
 
-/// The prefix length of a network mask.
-fn prefix_len(mask: IpAddr) -> u8 {
-    let ones = match mask {
-        IpAddr::V4(mask) => mask.to_bits().leading_ones(),
-        IpAddr::V6(mask) => mask.to_bits().leading_ones(),
-    };
-    u8::try_from(ones).unwrap_or(u8::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn this_machine_has_a_loopback_address() {
-        let loopback = Range::single(std::net::Ipv4Addr::LOCALHOST.into());
+        let loopback = "127.0.0.1/32".parse().unwrap();
         assert!(machine_ranges().contains(&loopback));
-        assert_eq!(prefix_len("255.255.240.0".parse().unwrap()), 20);
-        assert_eq!(prefix_len("ffff:ffff::".parse().unwrap()), 32);
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::InstanceId;
+use support::Backoff;
 
 use super::Docker;
 use crate::Error;
@@ -27,8 +28,7 @@ pub(super) struct Guard {
 }
 
 /// The pauses between attempts to remove a container.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const REMOVAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// How many removals must succeed if the engine may still be creating the container.
 const LATE_REMOVALS_MIN: u32 = 5;
 
@@ -116,7 +116,7 @@ impl Drop for Guard {
 
 /// Retries until the engine has confirmed the removal `removals_min` times.
 async fn remove(docker: Docker, name: String, removals_min: u32) {
-    let mut pause = PAUSE_MIN;
+    let mut backoff = REMOVAL_BACKOFF;
     let mut removals = 0;
     loop {
         match docker.remove_by_force(&name).await {
@@ -128,8 +128,7 @@ async fn remove(docker: Docker, name: String, removals_min: u32) {
         if removals >= removals_min {
             break;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        backoff.sleep().await;
     }
     docker.shared.instances.starting().remove(&name);
 }

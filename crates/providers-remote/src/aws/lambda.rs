@@ -4,7 +4,7 @@ use bytes::Bytes;
 use protocol::Reply;
 use protocol::function::AwsLambdaProvider;
 
-use super::{Call, Service, check_size, url};
+use super::{Call, Service, check_size, percent_encode, url};
 use crate::Error;
 use crate::http::client::ApiResponse;
 
@@ -20,8 +20,7 @@ pub(super) fn call<'a>(
     payload: &Bytes,
 ) -> Result<Call<'a>, Error> {
     check_size(Service::Lambda, payload.len(), PAYLOAD_BYTES_MAX)?;
-    // The other characters that a name may have need no escape in a path.
-    let name = provider.arn.replace(':', "%3A").replace('$', "%24");
+    let name = percent_encode(&provider.arn);
     let path = format!("/2015-03-31/functions/{name}/invocations");
     Ok(Call {
         service: Service::Lambda,

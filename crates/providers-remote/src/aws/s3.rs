@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use protocol::Space;
 
-use super::DEFAULT_REGION;
 use super::client::{AwsClient, Request, RequestError, TRANSFER_TIMEOUT};
+use super::{DEFAULT_REGION, percent_encode};
 
 /// The pauses before the retries of a request. All three operations are idempotent.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
@@ -110,15 +110,6 @@ fn object_path(bucket: &str, key: &str) -> Result<String, RequestError> {
     }
     let segments: Vec<_> = key.split('/').map(percent_encode).collect();
     Ok(format!("/{bucket}/{}", segments.join("/")))
-}
-
-/// Encodes all but the unreserved characters of RFC 3986, as signatures require.
-fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
 }
 
 #[cfg(test)]

@@ -6,20 +6,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use url::{Host, Url};
 
 /// The addresses of the cluster's nodes and of this machine, as they are known now.
-pub type OwnAddresses = Arc<dyn Fn() -> Vec<Range> + Send + Sync>;
-
-/// A range of addresses with a common prefix.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Range {
-    /// An address of the range.
-    pub first: IpAddr,
-    /// The length of the prefix; a value above the address's length means all its bits.
-    pub bits: u8,
-}
+pub type OwnAddresses = Arc<dyn Fn() -> Vec<IpNet> + Send + Sync>;
 
 /// Decides where requests may go, by the addresses that names resolve to.
 #[derive(Clone)]
@@ -32,7 +24,7 @@ pub struct OutboundPolicy {
 #[derive(Debug, PartialEq, Eq)]
 enum AllowedTarget {
     Host(String),
-    Range(Range),
+    Network(IpNet),
 }
 
 /// Why a request is not sent.
@@ -77,10 +69,10 @@ impl OutboundPolicy {
         let address = effective_address(address);
         let is_allowed = |target: &AllowedTarget| match target {
             AllowedTarget::Host(allowed) => allowed.eq_ignore_ascii_case(host),
-            AllowedTarget::Range(range) => range.contains(address),
+            AllowedTarget::Network(network) => network.contains(&address),
         };
         let is_open =
-            !is_internal(address) && !(self.own)().iter().any(|own| own.contains(address));
+            !is_internal(address) && !(self.own)().iter().any(|own| own.contains(&address));
         match is_open || self.allowed.iter().any(is_allowed) {
             true => Ok(()),
             false => Err(Forbidden {
@@ -141,44 +133,17 @@ impl fmt::Debug for OutboundPolicy {
     }
 }
 
-impl Range {
-    /// One address.
-    pub fn single(address: IpAddr) -> Self {
-        Self {
-            first: address.to_canonical(),
-            bits: u8::MAX,
-        }
-    }
-
-    /// Whether the address has the range's prefix.
-    fn contains(&self, address: IpAddr) -> bool {
-        match (address, self.first) {
-            (IpAddr::V4(address), IpAddr::V4(first)) => {
-                let differing = address.to_bits() ^ first.to_bits();
-                differing.leading_zeros() >= u32::from(self.bits.min(32))
-            }
-            (IpAddr::V6(address), IpAddr::V6(first)) => {
-                let differing = address.to_bits() ^ first.to_bits();
-                differing.leading_zeros() >= u32::from(self.bits.min(128))
-            }
-            _ => false,
-        }
-    }
-}
-
 impl AllowedTarget {
     fn read(entry: &str) -> Self {
-        let (address, bits) = match entry.split_once('/') {
-            Some((address, bits)) => (address, bits.parse().ok()),
-            None => (entry, None),
+        let (address, bits) = entry.split_once('/').unwrap_or((entry, ""));
+        let Ok(address) = address.parse() else {
+            return Self::Host(entry.to_owned());
         };
-        match address.parse::<IpAddr>() {
-            Ok(first) => Self::Range(Range {
-                first,
-                bits: bits.unwrap_or(u8::MAX),
-            }),
-            Err(_) => Self::Host(entry.to_owned()),
-        }
+        let network = bits
+            .parse()
+            .ok()
+            .and_then(|bits| IpNet::new(address, bits).ok());
+        Self::Network(network.unwrap_or_else(|| address.into()))
     }
 }
 
@@ -246,14 +211,8 @@ mod tests {
 
     fn guard(allowed: &[&str]) -> OutboundPolicy {
         let allowed: Vec<_> = allowed.iter().map(|&entry| entry.to_owned()).collect();
-        let own = || {
-            let bridge = Range {
-                first: "172.30.0.1".parse().unwrap(),
-                bits: 24,
-            };
-            vec![Range::single("10.1.0.7".parse().unwrap()), bridge]
-        };
-        let own = Arc::new(own);
+        let own = ["10.1.0.7/32", "172.30.0.1/24"].map(|network| network.parse().unwrap());
+        let own = Arc::new(move || own.to_vec());
         OutboundPolicy::new(&allowed, own)
     }
 

@@ -1,8 +1,10 @@
 //! What the runtimes of functions of type `container` share: the engine and the native runtime.
 
+pub(crate) mod credentials;
 pub(crate) mod disk;
 pub(crate) mod firewall;
 pub(crate) mod package;
+pub(crate) mod reference;
 
 use std::path::PathBuf;
 use std::time::Duration;

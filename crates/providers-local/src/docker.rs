@@ -5,7 +5,6 @@
 
 mod adopt;
 mod body;
-pub(crate) mod credentials;
 mod diagnostics;
 mod discovery;
 mod disk;
@@ -22,7 +21,6 @@ mod logs;
 mod name;
 mod network;
 mod reach;
-pub(crate) mod registry;
 mod run;
 mod sandbox;
 mod watch;

@@ -23,8 +23,8 @@ use tokio_util::task::TaskTracker;
 use self::engine::LocalEngine;
 use crate::Error;
 use crate::containers::micros;
+use crate::containers::reference::Reference;
 use crate::docker::image::unrestricted::registry_options;
-use crate::docker::registry::Reference;
 use providers::import_failure;
 
 /// How often the engine's images are listed and unused images are removed.

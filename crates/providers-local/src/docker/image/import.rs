@@ -12,9 +12,9 @@ use tokio::sync::mpsc;
 
 use super::resolve_present;
 use crate::Error;
+use crate::containers::reference::Reference;
 use crate::docker::Docker;
 use crate::docker::engine::CallError;
-use crate::docker::registry::Reference;
 use providers::import_failure;
 
 /// See [`crate::Launch::import_image`].

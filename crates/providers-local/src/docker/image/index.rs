@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bollard::models::ImageSummary;
 
-use crate::docker::registry::Reference;
+use crate::containers::reference::Reference;
 
 /// The engine's images as last listed, and those found since.
 #[derive(Debug, Default)]

@@ -5,9 +5,9 @@ use bollard::query_parameters::ListImagesOptionsBuilder;
 use config::settings::DockerSettings;
 
 use crate::Error;
-use crate::docker::credentials::credentials;
+use crate::containers::credentials::credentials;
+use crate::containers::reference::Reference;
 use crate::docker::engine::{CallError, Engine};
-use crate::docker::registry::Reference;
 
 pub(crate) async fn list(engine: &Engine) -> Result<Vec<ImageSummary>, CallError> {
     let options = ListImagesOptionsBuilder::new()

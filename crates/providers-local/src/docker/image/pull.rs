@@ -5,9 +5,9 @@ use config::settings::DockerSettings;
 use futures_util::StreamExt;
 
 use crate::Error;
-use crate::docker::credentials::credentials;
+use crate::containers::credentials::credentials;
+use crate::containers::reference::Reference;
 use crate::docker::engine::{CallError, Engine};
-use crate::docker::registry::Reference;
 
 /// Texts in the errors of a missing image or missing access to it: the codes of the OCI Distribution Specification (section
 /// "Error Codes") and the engine's wording of them.

@@ -9,9 +9,9 @@ use tokio::time::timeout;
 
 use super::lookup;
 use crate::Error;
-use crate::docker::credentials::credentials;
+use crate::containers::credentials::credentials;
+use crate::containers::reference::{DEFAULT_REGISTRY, Reference};
 use crate::docker::engine::Engine;
-use crate::docker::registry::{DEFAULT_REGISTRY, Reference};
 
 /// Where Docker looks for the certificate authorities of registries.
 const CERTIFICATES_DIR: &str = "/etc/docker/certs.d";

@@ -11,9 +11,9 @@ use images::{Image, Origin, RegistryOptions, Store};
 
 use super::lock;
 use crate::Error;
+use crate::containers::reference::Reference;
 use crate::docker::engine::Engine;
 use crate::docker::image::{Index, lookup, pull, unrestricted};
-use crate::docker::registry::Reference;
 
 /// How long a hung engine delays a lookup. A missing one fails at once.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,9 +8,9 @@ use tokio::time::timeout;
 
 use super::{Images, Shared, lock};
 use crate::Error;
-use crate::docker::credentials::credentials;
+use crate::containers::credentials::credentials;
+use crate::containers::reference::Reference;
 use crate::docker::image::count_pull;
-use crate::docker::registry::Reference;
 
 type Fetched = Result<Arc<Image>, Error>;
 

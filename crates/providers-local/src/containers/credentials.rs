@@ -17,7 +17,7 @@ use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use super::registry::{DEFAULT_REGISTRY, DEFAULT_REGISTRY_INDEX, Reference};
+use super::reference::{DEFAULT_REGISTRY, DEFAULT_REGISTRY_INDEX, Reference};
 use crate::Error;
 
 /// The address of Docker Hub in credentials. Engines compare it with the registry from which they pull, and pull without

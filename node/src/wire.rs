@@ -63,7 +63,7 @@ pub(crate) struct Backends<'a> {
     /// Which addresses webhooks may call; `None` if any.
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
     /// What containers must not reach on other machines.
-    pub(crate) blocked: providers_local::docker::BlockedDestinations,
+    pub(crate) blocked: providers_local::BlockedDestinations,
     /// Calls AWS with the node's credentials.
     pub(crate) aws: providers_remote::aws::AwsClient,
     /// The URL of the engine if `docker.host` is not set.
@@ -273,7 +273,7 @@ impl Backends<'_> {
         let secrets = SecretDirs::open(&settings.secrets.dir, self.identity.node_id());
         let answer_limits = AnswerLimits::new(&settings.limits);
         let packages = self.packages(tracker, stop)?;
-        let setup = providers_local::docker::Setup {
+        let setup = providers_local::Setup {
             packages: Some(packages.clone()),
             settings: settings.docker.clone(),
             containers: settings.containers.clone(),

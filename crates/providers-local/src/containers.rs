@@ -3,8 +3,11 @@
 pub(crate) mod credentials;
 pub(crate) mod disk;
 pub(crate) mod firewall;
+#[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod package;
 pub(crate) mod reference;
+#[cfg(any(feature = "docker", feature = "native"))]
+pub(crate) mod registry;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -65,6 +68,11 @@ pub(crate) const BRIDGE_PREFIX: &str = "hth";
 pub(crate) const PORT_DEFAULT: u16 = 8080;
 /// Where a container finds the files of its secrets.
 pub(crate) const SECRETS_DIR: &str = "/run/secrets";
+
+/// Whether an interface of this machine is the bridge of a network of function containers, of any cluster.
+pub fn is_bridge(interface: &str) -> bool {
+    interface.starts_with(BRIDGE_PREFIX)
+}
 
 /// The part of a function's record that describes its container.
 ///

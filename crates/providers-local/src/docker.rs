@@ -45,15 +45,14 @@ use self::name::labels;
 use self::network::Networks;
 use self::reach::EngineLocation;
 use self::sandbox::Spares;
+use crate::containers::Setup;
 use crate::containers::firewall::Firewall;
+use crate::containers::registry::registry_options;
 use crate::watchers::Watchers;
 use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
 
 pub use self::engine::find_engine;
 pub use self::leftovers::remove_leftovers;
-pub use self::network::is_bridge;
-pub use crate::containers::Setup;
-pub use crate::containers::firewall::{BlockedDestinations, ClusterEndpoints};
 
 /// Functions of type `container`. Clones share everything.
 #[derive(Debug, Clone)]
@@ -297,7 +296,7 @@ impl Launch for Docker {
 
     async fn resolve_public(&self, image: &str) -> Result<String, Error> {
         let Shared { engine, setup, .. } = &*self.shared;
-        let registries = unrestricted::registry_options(&setup.settings, &setup.containers);
+        let registries = registry_options(&setup.settings, &setup.containers);
         unrestricted::resolve_public(engine, &setup.settings, &registries, image).await
     }
 }

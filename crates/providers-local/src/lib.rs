@@ -4,12 +4,12 @@
     not(all(feature = "docker", feature = "native")),
     allow(
         dead_code,
+        unused_imports,
         reason = "each runtime of containers uses a part of the shared code"
     )
 )]
 
 mod callers;
-#[cfg(feature = "docker")]
 mod containers;
 mod contract;
 #[cfg(feature = "docker")]
@@ -26,5 +26,7 @@ use providers::{
 };
 
 pub use callers::{Callers, Instance};
+pub use containers::firewall::{BlockedDestinations, ClusterEndpoints};
+pub use containers::{Setup, is_bridge};
 pub use contract::lambda::Lambda;
 pub use secrets::SecretDirs;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use config::settings::ContainerRuntime;
 use providers::Launch;
-use providers_local::docker::{Docker, Setup};
+use providers_local::Setup;
+use providers_local::docker::Docker;
 
 use crate::node::StartError;
 

@@ -11,7 +11,7 @@ use cluster::membership::Members;
 use config::Settings;
 use config::settings::{AuthMode, QueueBackend};
 use futures_util::future::join_all;
-use providers_local::docker::{BlockedDestinations, ClusterEndpoints};
+use providers_local::{BlockedDestinations, ClusterEndpoints};
 use queue::Queue;
 use reqwest::Url;
 use tokio::sync::watch;

@@ -9,7 +9,7 @@ use config::settings::AuthMode;
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
-use providers_local::docker::is_bridge;
+use providers_local::is_bridge;
 use providers_remote::http::{OutboundPolicy, OwnAddresses};
 
 /// The policy for webhooks, callbacks and destinations. `None` without authentication: then every caller may do everything.

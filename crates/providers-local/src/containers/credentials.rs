@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bollard::auth::DockerCredentials;
 use config::settings::DockerSettings;
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
@@ -27,6 +26,15 @@ const DEFAULT_REGISTRY_ADDRESS: &str = "https://index.docker.io/v1/";
 const NOT_FOUND: &str = "credentials not found";
 /// The user name by which a helper marks an identity token.
 const TOKEN_USER: &str = "<token>";
+
+/// A login to a registry: a user with a password, or an identity token.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Login {
+    pub(crate) username: Option<String>,
+    pub(crate) password: Option<String>,
+    pub(crate) identitytoken: Option<String>,
+    pub(crate) serveraddress: Option<String>,
+}
 
 /// The part of Docker's `config.json` with credentials.
 #[derive(Default, Deserialize)]
@@ -62,7 +70,7 @@ struct HelperAnswer {
 pub(crate) async fn credentials(
     settings: &DockerSettings,
     reference: &Reference<'_>,
-) -> Result<Option<DockerCredentials>, Error> {
+) -> Result<Option<Login>, Error> {
     let registry = reference.registry();
     let names = match registry {
         DEFAULT_REGISTRY => &[DEFAULT_REGISTRY, DEFAULT_REGISTRY_INDEX][..],
@@ -92,7 +100,7 @@ async fn read_client_config(
     file: &Path,
     registry: &str,
     timeout: Duration,
-) -> Result<Option<DockerCredentials>, String> {
+) -> Result<Option<Login>, String> {
     let text = tokio::fs::read(file)
         .await
         .map_err(|error| error.to_string())?;
@@ -133,7 +141,7 @@ async fn run_helper(
     program: &str,
     registry: &str,
     timeout: Duration,
-) -> Result<Option<DockerCredentials>, String> {
+) -> Result<Option<Login>, String> {
     let run = async {
         let mut child = Command::new(program)
             .arg("get")
@@ -168,20 +176,20 @@ async fn run_helper(
     }))
 }
 
-fn with_password(registry: &str, user: &str, password: &str) -> DockerCredentials {
-    DockerCredentials {
+fn with_password(registry: &str, user: &str, password: &str) -> Login {
+    Login {
         username: Some(user.to_owned()),
         password: Some(password.to_owned()),
         serveraddress: Some(address(registry).to_owned()),
-        ..DockerCredentials::default()
+        ..Login::default()
     }
 }
 
-fn with_token(registry: &str, token: &str) -> DockerCredentials {
-    DockerCredentials {
+fn with_token(registry: &str, token: &str) -> Login {
+    Login {
         identitytoken: Some(token.to_owned()),
         serveraddress: Some(address(registry).to_owned()),
-        ..DockerCredentials::default()
+        ..Login::default()
     }
 }
 

@@ -170,8 +170,3 @@ pub(super) async fn resolve_present(docker: &Docker, image: &str) -> Result<Opti
 pub(super) async fn resolve_remote(docker: &Docker, image: &str) -> Result<String, Error> {
     lookup::resolve_remote(&docker.shared.engine, &docker.shared.setup.settings, image).await
 }
-
-pub(crate) fn count_pull(is_ok: bool) {
-    let outcome = if is_ok { "ok" } else { "failed" };
-    metrics::counter!("hearth_image_pulls_total", "outcome" => outcome).increment(1);
-}

@@ -208,11 +208,6 @@ const MTU: &str = "com.docker.network.driver.mtu";
 const LISTINGS_MAX: u32 = 20;
 const LISTING_PAUSE: Duration = Duration::from_millis(50);
 
-/// Whether an interface of this machine is the bridge of a network of function containers, of any cluster.
-pub fn is_bridge(interface: &str) -> bool {
-    interface.starts_with(BRIDGE_PREFIX)
-}
-
 /// The name of a network's bridge, within the kernel's limit of 15 characters. All nodes that share an engine derive the same
 /// name, and each engine has another one. The engines of a cluster have networks of equal names and may share a machine, so a
 /// node recognises its own engine's bridge by this name.
@@ -302,7 +297,7 @@ mod tests {
         assert_ne!(name_of("hearth-c", "1"), name_of("hearth-c", "2"));
         assert_ne!(name_of("hearth-c", "1"), name_of("hearth-c-internal", "1"));
         let name = name_of("hearth-c", "1");
-        assert!(name.len() <= 15 && is_bridge(&name), "{name}");
+        assert!(name.len() <= 15 && crate::is_bridge(&name), "{name}");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The images of the native runtime. They come from the node's store, else from a local engine, else from their registry.
 
+#[cfg_attr(not(feature = "docker"), path = "images/no_engine.rs")]
 mod engine;
 mod fetch;
 
@@ -24,7 +25,7 @@ use self::engine::LocalEngine;
 use crate::Error;
 use crate::containers::micros;
 use crate::containers::reference::Reference;
-use crate::docker::image::unrestricted::registry_options;
+use crate::containers::registry::registry_options;
 use providers::import_failure;
 
 /// How often the engine's images are listed and unused images are removed.

@@ -15,8 +15,8 @@ use futures_util::StreamExt;
 use protocol::{Function, Generation, NodeId};
 use providers::output::Line;
 use providers::{AnswerLimits, Error, FoundInstance, Launch, Outputs};
-use providers_local::docker::{Docker, Setup};
-use providers_local::{Callers, Lambda, SecretDirs};
+use providers_local::docker::Docker;
+use providers_local::{Callers, Lambda, SecretDirs, Setup};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -50,7 +50,7 @@ fn node(engine: &MockEngine, settings: DockerSettings) -> Node {
             ..ContainersSettings::default()
         },
         packages: None,
-        blocked: providers_local::docker::BlockedDestinations::default(),
+        blocked: providers_local::BlockedDestinations::default(),
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits::new(&LimitsSettings::default()),
         cluster: "mock".into(),

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::*;
 
-async fn resolve(settings: &DockerSettings, image: &str) -> Option<DockerCredentials> {
+async fn resolve(settings: &DockerSettings, image: &str) -> Option<Login> {
     credentials(settings, &Reference::parse(image))
         .await
         .unwrap()

@@ -1,13 +1,26 @@
 //! Asks an engine about images, for both runtimes.
 
+use bollard::auth::DockerCredentials;
 use bollard::models::{ImageInspect, ImageSummary};
 use bollard::query_parameters::ListImagesOptionsBuilder;
 use config::settings::DockerSettings;
 
 use crate::Error;
-use crate::containers::credentials::credentials;
+use crate::containers::credentials::{Login, credentials};
 use crate::containers::reference::Reference;
 use crate::docker::engine::{CallError, Engine};
+
+impl From<Login> for DockerCredentials {
+    fn from(login: Login) -> Self {
+        Self {
+            username: login.username,
+            password: login.password,
+            identitytoken: login.identitytoken,
+            serveraddress: login.serveraddress,
+            ..Self::default()
+        }
+    }
+}
 
 pub(crate) async fn list(engine: &Engine) -> Result<Vec<ImageSummary>, CallError> {
     let options = ListImagesOptionsBuilder::new()
@@ -72,7 +85,9 @@ pub(crate) async fn resolve_remote(
     settings: &DockerSettings,
     image: &str,
 ) -> Result<String, Error> {
-    let credentials = credentials(settings, &Reference::parse(image)).await?;
+    let credentials = credentials(settings, &Reference::parse(image))
+        .await?
+        .map(Into::into);
     let resolved = engine
         .call_within(
             settings.resolve_timeout,

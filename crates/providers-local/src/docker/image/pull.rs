@@ -7,6 +7,7 @@ use futures_util::StreamExt;
 use crate::Error;
 use crate::containers::credentials::credentials;
 use crate::containers::reference::Reference;
+use crate::containers::registry::count_pull;
 use crate::docker::engine::{CallError, Engine};
 
 /// Texts in the errors of a missing image or missing access to it: the codes of the OCI Distribution Specification (section
@@ -67,7 +68,7 @@ pub(crate) async fn pull(
         .from_image(from)
         .tag(tag)
         .build();
-    let credentials = credentials(settings, &reference).await?;
+    let credentials = credentials(settings, &reference).await?.map(Into::into);
     let pulled = engine
         .call_within(
             settings.pull_timeout,
@@ -82,7 +83,7 @@ pub(crate) async fn pull(
             },
         )
         .await;
-    super::count_pull(pulled.is_ok());
+    count_pull(pulled.is_ok());
     match pulled {
         Ok(()) => Ok(()),
         Err(CallError::Answered { status, message }) => Err(classify(image, status, message)),

@@ -3,34 +3,19 @@
 use std::collections::BTreeMap;
 
 use bollard::models::ImageInspect;
-use config::settings::{ContainersSettings, DockerSettings};
-use images::{Credentials, Registry, RegistryOptions};
-use tokio::time::timeout;
+use config::settings::DockerSettings;
+use images::RegistryOptions;
 
 use super::lookup;
 use crate::Error;
 use crate::containers::credentials::credentials;
 use crate::containers::reference::{DEFAULT_REGISTRY, Reference};
+use crate::containers::registry;
 use crate::docker::engine::Engine;
-
-/// Where Docker looks for the certificate authorities of registries.
-const CERTIFICATES_DIR: &str = "/etc/docker/certs.d";
 
 /// The repositories of images that are built under a name without a registry, by hand or by `hearth build`. Docker Hub has no
 /// private images of the operator there.
 const BUILD_REPOSITORIES: [&str; 2] = ["docker.io/library/", "docker.io/hearth/"];
-
-/// How the node's own client reaches registries.
-pub(crate) fn registry_options(
-    docker: &DockerSettings,
-    containers: &ContainersSettings,
-) -> RegistryOptions {
-    RegistryOptions {
-        insecure: containers.insecure_registries.clone(),
-        certificates_dir: CERTIFICATES_DIR.into(),
-        timeout: docker.resolve_timeout,
-    }
-}
 
 /// See [`crate::Launch::resolve_local`].
 pub(crate) async fn resolve_local(
@@ -84,40 +69,14 @@ pub(crate) async fn resolve_public(
     registries: &RegistryOptions,
     image: &str,
 ) -> Result<String, Error> {
-    let not_found = |why: String| Error::ImageNotFound {
-        image: image.to_owned(),
-        why,
-    };
-    if image.starts_with("sha256:") {
-        return Err(not_found("an image id names no registry".into()));
-    }
-    let asks_engine = is_of_docker_hub(image) && engine.is_available();
-    let limit = settings.resolve_timeout / if asks_engine { 2 } else { 1 };
-    let direct = async {
-        let registry = Registry::connect(image, None, Credentials::Anonymous, registries);
-        Box::pin(registry).await?.resolve().await
-    };
-    let why = match timeout(limit, direct).await {
-        Ok(Ok(digest)) => return Ok(digest),
-        Ok(Err(images::Error::NotFound(_))) => {
-            let why = "its registry does not serve it without a login";
-            return Err(not_found(why.into()));
-        }
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("its registry did not answer within {limit:?}"),
-    };
     let anonymous = DockerSettings {
         registries: BTreeMap::new(),
         credentials_file: None,
         ..settings.clone()
     };
-    if asks_engine
-        && let Ok(Ok(digest)) =
-            timeout(limit, lookup::resolve_remote(engine, &anonymous, image)).await
-    {
-        return Ok(digest);
-    }
-    Err(not_found(why))
+    let asks_engine = is_of_docker_hub(image) && engine.is_available();
+    let fallback = asks_engine.then(|| lookup::resolve_remote(engine, &anonymous, image));
+    registry::resolve_public(registries, image, fallback).await
 }
 
 /// Whether an engine looks a reference up at Docker Hub. It takes a first part with capital letters for a host, and gets the

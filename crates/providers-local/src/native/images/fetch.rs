@@ -10,7 +10,7 @@ use super::{Images, Shared, lock};
 use crate::Error;
 use crate::containers::credentials::credentials;
 use crate::containers::reference::Reference;
-use crate::docker::image::count_pull;
+use crate::containers::registry::count_pull;
 
 type Fetched = Result<Arc<Image>, Error>;
 

@@ -16,8 +16,8 @@ use config::settings::{
 use futures_util::StreamExt;
 use protocol::{Generation, NodeId};
 use providers::{AnswerLimits, Launch, Outputs};
-use providers_local::docker::{Docker, Setup};
-use providers_local::{Callers, Lambda, SecretDirs};
+use providers_local::docker::Docker;
+use providers_local::{Callers, Lambda, SecretDirs, Setup};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::mpsc;
@@ -150,7 +150,7 @@ pub(crate) fn setup(
             spare_sandboxes: 0,
             ..ContainersSettings::default()
         },
-        blocked: providers_local::docker::BlockedDestinations::default(),
+        blocked: providers_local::BlockedDestinations::default(),
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits {
             whole: 1 << 20,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bollard::query_parameters::KillContainerOptions;
 use protocol::Function;
 use providers::{Launch, Launched, ProviderEvent};
-use providers_local::docker::{Docker, Setup};
+use providers_local::Setup;
+use providers_local::docker::Docker;
 use serde_json::json;
 
 use super::callers::node_environment;

@@ -1,0 +1,62 @@
+//! The node's own requests to registries, for both runtimes.
+
+use config::settings::{ContainersSettings, DockerSettings};
+use images::{Credentials, Registry, RegistryOptions};
+use tokio::time::timeout;
+
+use crate::Error;
+
+/// Where Docker looks for the certificate authorities of registries.
+const CERTIFICATES_DIR: &str = "/etc/docker/certs.d";
+
+/// How the node's own client reaches registries.
+pub(crate) fn registry_options(
+    docker: &DockerSettings,
+    containers: &ContainersSettings,
+) -> RegistryOptions {
+    RegistryOptions {
+        insecure: containers.insecure_registries.clone(),
+        certificates_dir: CERTIFICATES_DIR.into(),
+        timeout: docker.resolve_timeout,
+    }
+}
+
+/// Resolves a reference without credentials. If its registry cannot be reached, `fallback` gets half of the time.
+pub(crate) async fn resolve_public(
+    registries: &RegistryOptions,
+    image: &str,
+    fallback: Option<impl Future<Output = Result<String, Error>>>,
+) -> Result<String, Error> {
+    let not_found = |why: String| Error::ImageNotFound {
+        image: image.to_owned(),
+        why,
+    };
+    if image.starts_with("sha256:") {
+        return Err(not_found("an image id names no registry".into()));
+    }
+    let limit = registries.timeout / if fallback.is_some() { 2 } else { 1 };
+    let direct = async {
+        let registry = Registry::connect(image, None, Credentials::Anonymous, registries);
+        Box::pin(registry).await?.resolve().await
+    };
+    let why = match timeout(limit, direct).await {
+        Ok(Ok(digest)) => return Ok(digest),
+        Ok(Err(images::Error::NotFound(_))) => {
+            let why = "its registry does not serve it without a login";
+            return Err(not_found(why.into()));
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("its registry did not answer within {limit:?}"),
+    };
+    if let Some(fallback) = fallback
+        && let Ok(Ok(digest)) = timeout(limit, fallback).await
+    {
+        return Ok(digest);
+    }
+    Err(not_found(why))
+}
+
+pub(crate) fn count_pull(is_ok: bool) {
+    let outcome = if is_ok { "ok" } else { "failed" };
+    metrics::counter!("hearth_image_pulls_total", "outcome" => outcome).increment(1);
+}

@@ -23,7 +23,7 @@ const EXIT_UNAVAILABLE: u8 = 69;
 
 fn main() -> ExitCode {
     let first = std::env::args_os().nth(1).unwrap_or_default();
-    #[cfg(feature = "native")]
+    #[cfg(feature = "native-standalone")]
     if first == providers_local::native::INIT_COMMAND {
         return providers_local::native::init();
     }

@@ -21,7 +21,6 @@ use protocol::peer::PROTOCOL_VERSION;
 use providers::{AnswerLimits, Launch, Outputs};
 use providers_local::process::{self, Process};
 use providers_local::{Callers, Lambda, SecretDirs};
-use providers_remote::http::OutboundPolicy;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -31,19 +30,29 @@ use crate::node::StartError;
 use crate::telemetry::Metrics;
 
 mod archives;
+#[cfg_attr(not(feature = "aws"), path = "wire/without_aws.rs")]
 mod aws;
 mod containers;
+#[cfg(feature = "http")]
 mod destinations;
 mod firewall;
+#[cfg(feature = "http")]
 mod outbound;
 mod queue;
+#[cfg(feature = "http")]
 mod remotes;
+#[cfg(not(feature = "http"))]
+mod without_http;
 
-pub(crate) use aws::{Sqs, aws_client};
+pub(crate) use aws::{AwsClient, Sqs, aws_client};
+#[cfg(feature = "http")]
 pub(crate) use destinations::destinations;
 pub(crate) use firewall::blocked_destinations;
-pub(crate) use outbound::outbound;
+#[cfg(feature = "http")]
+pub(crate) use outbound::{OutboundPolicy, outbound};
 pub(crate) use queue::{QueueParts, queue, queue_limits};
+#[cfg(not(feature = "http"))]
+pub(crate) use without_http::{OutboundPolicy, destinations, outbound};
 
 /// The share of the machine's memory for instances, unless `executor.memory_max` is set.
 const MEMORY_SHARE: (u64, u64) = (3, 4);
@@ -61,11 +70,12 @@ pub(crate) struct Backends<'a> {
     /// The limits of callers, functions and spaces.
     pub(crate) quotas: Quotas,
     /// Which addresses webhooks may call; `None` if any.
+    #[cfg_attr(not(feature = "http"), expect(dead_code))]
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
     /// What containers must not reach on other machines.
     pub(crate) blocked: providers_local::BlockedDestinations,
     /// Calls AWS with the node's credentials.
-    pub(crate) aws: providers_remote::aws::AwsClient,
+    pub(crate) aws: AwsClient,
     /// The URL of the engine if `docker.host` is not set.
     pub(crate) default_engine: Option<String>,
 }
@@ -293,10 +303,13 @@ impl Backends<'_> {
         };
         let container = containers::open(setup, self.default_engine.clone()).await?;
         let launchers = Launchers {
-            container: Some(container),
+            container,
             process: self.processes(&outputs, secrets, tracker, stop)?,
         };
+        #[cfg(feature = "http")]
         let remotes = self.remotes(answer_limits, tracker, stop)?;
+        #[cfg(not(feature = "http"))]
+        let remotes = actors::Remotes::default();
         Ok(Parts {
             settings: Arc::clone(settings),
             node_id: self.identity.node_id().clone(),
@@ -332,6 +345,12 @@ impl Backends<'_> {
         stop: &CancellationToken,
     ) -> Result<Option<Arc<dyn Launch>>, StartError> {
         if !self.settings.process.allow {
+            return Ok(None);
+        }
+        if !cfg!(feature = "process") {
+            tracing::warn!(
+                "this node runs no processes: process.allow is set, but this hearth was built without the feature process"
+            );
             return Ok(None);
         }
         let program = std::env::current_exe().map_err(|error| {

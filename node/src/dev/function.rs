@@ -10,6 +10,8 @@ use anyhow::{Context, bail};
 use config::Settings;
 use config::settings::DockerSettings;
 use protocol::Space;
+#[cfg(feature = "docker")]
+use providers_local::docker::find_engine;
 use tokio::process::Command;
 
 use super::changes::Files;
@@ -138,8 +140,13 @@ impl Deployments {
         if !has_builder {
             return None;
         }
-        providers_local::docker::find_engine(&self.docker).await
+        find_engine(&self.docker).await
     }
+}
+
+#[cfg(not(feature = "docker"))]
+async fn find_engine(_: &DockerSettings) -> Option<String> {
+    None
 }
 
 /// The current directory, if it has a `hearth.toml` that is not the node's settings file.

@@ -7,9 +7,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cluster::PeerClient;
 use cluster::membership::Members;
-use packages::{Error, ObjectStore, Packages, Peers};
-use protocol::{Deadline, NodeId, Space};
-use providers_remote::aws::{RequestError, S3};
+use packages::{Error, Packages, Peers};
+use protocol::{Deadline, NodeId};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -41,7 +40,7 @@ impl Backends<'_> {
                 members: self.membership.members(),
                 client: Arc::clone(&self.client),
             }),
-            objects: Arc::new(S3Objects(S3::new(self.aws.clone()))),
+            objects: super::aws::object_store(&self.aws),
             tasks: tracker.clone(),
             stop: stop.clone(),
         });
@@ -77,41 +76,4 @@ impl Peers for ClusterPeers {
         let answer = self.client.query(&member.peer, query, deadline).await;
         answer.map_err(|error| Error::Unavailable(error.to_string()))
     }
-}
-
-#[derive(Debug)]
-struct S3Objects(S3);
-
-#[async_trait]
-impl ObjectStore for S3Objects {
-    async fn get(
-        &self,
-        named_by: Option<&Space>,
-        bucket: &str,
-        key: &str,
-        version: Option<&str>,
-        bytes_max: u64,
-    ) -> Result<Bytes, Error> {
-        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        let object = self.0.get(named_by, bucket, key, version, bytes_max).await;
-        object.map_err(|error| {
-            let message = format!("Error occurred while GetObject of s3://{bucket}/{key}: {error}");
-            match error.is_transient() {
-                true => Error::Unavailable(message),
-                false => Error::Invalid(message),
-            }
-        })
-    }
-
-    async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Result<(), Error> {
-        self.0.put(bucket, key, body).await.map_err(write_failed)
-    }
-
-    async fn delete(&self, bucket: &str, key: &str) -> Result<(), Error> {
-        self.0.delete(bucket, key).await.map_err(write_failed)
-    }
-}
-
-fn write_failed(error: RequestError) -> Error {
-    Error::Unavailable(format!("writing to packages.bucket: {error}"))
 }

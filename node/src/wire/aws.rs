@@ -1,5 +1,6 @@
 //! The node's own access to AWS.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -7,8 +8,10 @@ use bytes::Bytes;
 use config::Settings;
 use config::settings::AuthMode;
 use events::sources::{SqsApi, SqsError};
+use packages::{Error, ObjectStore};
 use protocol::Space;
-use providers_remote::aws::{AwsClient, RequestError};
+pub(crate) use providers_remote::aws::AwsClient;
+use providers_remote::aws::{RequestError, S3};
 
 use super::cluster_error;
 use crate::node::StartError;
@@ -44,4 +47,46 @@ impl SqsApi for Sqs {
             _ => SqsError::Refused(format!("{operation}: {error}")),
         })
     }
+}
+
+/// S3 for zip archives.
+pub(super) fn object_store(client: &AwsClient) -> Arc<dyn ObjectStore> {
+    Arc::new(S3Objects(S3::new(client.clone())))
+}
+
+#[derive(Debug)]
+struct S3Objects(S3);
+
+#[async_trait]
+impl ObjectStore for S3Objects {
+    async fn get(
+        &self,
+        named_by: Option<&Space>,
+        bucket: &str,
+        key: &str,
+        version: Option<&str>,
+        bytes_max: u64,
+    ) -> Result<Bytes, Error> {
+        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+        let object = self.0.get(named_by, bucket, key, version, bytes_max).await;
+        object.map_err(|error| {
+            let message = format!("Error occurred while GetObject of s3://{bucket}/{key}: {error}");
+            match error.is_transient() {
+                true => Error::Unavailable(message),
+                false => Error::Invalid(message),
+            }
+        })
+    }
+
+    async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Result<(), Error> {
+        self.0.put(bucket, key, body).await.map_err(write_failed)
+    }
+
+    async fn delete(&self, bucket: &str, key: &str) -> Result<(), Error> {
+        self.0.delete(bucket, key).await.map_err(write_failed)
+    }
+}
+
+fn write_failed(error: RequestError) -> Error {
+    Error::Unavailable(format!("writing to packages.bucket: {error}"))
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use config::settings::ContainerRuntime;
 use providers::Launch;
 use providers_local::Setup;
-use providers_local::docker::Docker;
 
 use crate::node::StartError;
 
-/// Opens the runtime that `containers.runtime` selects, and removes what the node left in the other one.
+/// Opens the runtime that `containers.runtime` selects, and removes what the node left in the other one. `None` if
+/// it selects an engine, and the node was built without the feature `docker`.
 pub(super) async fn open(
     mut setup: Setup,
     default_engine: Option<String>,
-) -> Result<Arc<dyn Launch>, StartError> {
+) -> Result<Option<Arc<dyn Launch>>, StartError> {
     let wanted = setup.containers.runtime;
     let engine_reason = match wanted {
         ContainerRuntime::Engine => Some("containers.runtime is \"engine\""),
@@ -28,15 +28,27 @@ pub(super) async fn open(
                 _ => "the node has the rights for it, and no setting needs an engine",
             };
             tracing::info!(why, "containers run in the native runtime");
+            #[cfg(feature = "docker")]
             setup
                 .tasks
                 .spawn(providers_local::docker::remove_leftovers(setup.clone()));
-            Ok(native)
+            Ok(Some(native))
         }
         Err(why) if wanted == ContainerRuntime::Native => Err(StartError::NativeRuntime(why)),
+        #[cfg(feature = "docker")]
         Err(why) => {
             tracing::info!(why, "containers run in an engine");
-            Ok(Arc::new(Docker::connect(setup)))
+            Ok(Some(Arc::new(providers_local::docker::Docker::connect(
+                setup,
+            ))))
+        }
+        #[cfg(not(feature = "docker"))]
+        Err(why) => {
+            tracing::warn!(
+                why,
+                "this node runs no containers: they need an engine, and this hearth was built without the feature docker"
+            );
+            Ok(None)
         }
     }
 }
@@ -55,7 +67,7 @@ fn engine_setting(setup: &Setup) -> Option<&'static str> {
 }
 
 /// Returns the native runtime, or why it is not used.
-#[cfg(feature = "native")]
+#[cfg(feature = "native-standalone")]
 async fn open_native(
     setup: &Setup,
     engine_reason: Option<&str>,
@@ -66,8 +78,9 @@ async fn open_native(
     let binary =
         std::env::current_exe().map_err(|error| format!("finding the node's binary: {error}"))?;
     let drawback = (!Native::can_resolve_names()).then_some(NO_NAME_SERVER);
-    let is_auto = setup.containers.runtime == ContainerRuntime::Auto;
-    if let Some(why) = engine_reason.or_else(|| drawback.filter(|_| is_auto)) {
+    let may_use_engine =
+        cfg!(feature = "docker") && setup.containers.runtime == ContainerRuntime::Auto;
+    if let Some(why) = engine_reason.or_else(|| drawback.filter(|_| may_use_engine)) {
         Native::remove_leftovers(setup, &binary).await;
         return Err(why.to_owned());
     }
@@ -77,7 +90,7 @@ async fn open_native(
     Ok(Arc::new(Native::open(setup.clone(), &binary).await?))
 }
 
-#[cfg(not(feature = "native"))]
+#[cfg(not(feature = "native-standalone"))]
 async fn open_native(_: &Setup, engine_reason: Option<&str>) -> Result<Arc<dyn Launch>, String> {
     Err(engine_reason
         .unwrap_or("this hearth was built without the feature native")

@@ -10,7 +10,8 @@ use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use providers_local::is_bridge;
-use providers_remote::http::{OutboundPolicy, OwnAddresses};
+pub(crate) use providers_remote::http::OutboundPolicy;
+use providers_remote::http::OwnAddresses;
 
 /// The policy for webhooks, callbacks and destinations. `None` without authentication: then every caller may do everything.
 pub(crate) fn outbound(

@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use actors::Remotes;
 use providers::{AnswerLimits, Remote};
-use providers_remote::aws::Aws;
 use providers_remote::http::Webhook;
-use providers_remote::openwhisk::OpenWhisk;
-use providers_remote::{azure, gcloud};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -24,19 +21,60 @@ impl Backends<'_> {
         let settings = self.settings;
         let policy = || self.outbound.clone();
         let webhook = Webhook::new(&settings.http, limits, policy()).map_err(cluster_error)?;
-        let cloud_settings = (&settings.http, &settings.cloud);
-        let aws = Aws::new(cloud_settings, &self.aws, limits, policy()).map_err(cluster_error)?;
-        let gcloud =
-            gcloud::new_webhook(cloud_settings, limits, policy()).map_err(cluster_error)?;
-        let azure = azure::new_webhook(cloud_settings, limits, policy()).map_err(cluster_error)?;
-        let openwhisk = OpenWhisk::new(cloud_settings, limits, policy()).map_err(cluster_error)?;
-        Ok(Remotes {
+        let remotes = Remotes {
             http: remote(webhook.with_idle_sweeper(tracker, stop.clone())),
-            aws: remote(aws),
-            gcloud: remote(gcloud),
-            azure: remote(azure),
-            openwhisk: remote(openwhisk),
-        })
+            ..Remotes::default()
+        };
+        #[cfg(feature = "aws")]
+        let remotes = {
+            let built = providers_remote::aws::Aws::new(
+                (&settings.http, &settings.cloud),
+                &self.aws,
+                limits,
+                policy(),
+            );
+            Remotes {
+                aws: remote(built.map_err(cluster_error)?),
+                ..remotes
+            }
+        };
+        #[cfg(feature = "gcloud")]
+        let remotes = {
+            let built = providers_remote::gcloud::new_webhook(
+                (&settings.http, &settings.cloud),
+                limits,
+                policy(),
+            );
+            Remotes {
+                gcloud: remote(built.map_err(cluster_error)?),
+                ..remotes
+            }
+        };
+        #[cfg(feature = "azure")]
+        let remotes = {
+            let built = providers_remote::azure::new_webhook(
+                (&settings.http, &settings.cloud),
+                limits,
+                policy(),
+            );
+            Remotes {
+                azure: remote(built.map_err(cluster_error)?),
+                ..remotes
+            }
+        };
+        #[cfg(feature = "openwhisk")]
+        let remotes = {
+            let built = providers_remote::openwhisk::OpenWhisk::new(
+                (&settings.http, &settings.cloud),
+                limits,
+                policy(),
+            );
+            Remotes {
+                openwhisk: remote(built.map_err(cluster_error)?),
+                ..remotes
+            }
+        };
+        Ok(remotes)
     }
 }
 

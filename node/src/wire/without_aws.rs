@@ -1,0 +1,65 @@
+//! Replaces `aws.rs` without the feature `aws`: every request to SQS or S3 is refused.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use config::Settings;
+use events::sources::{SqsApi, SqsError};
+use packages::{Error, ObjectStore};
+use protocol::Space;
+
+use crate::node::StartError;
+
+const MISSING: &str = "this hearth was built without the feature aws";
+
+#[derive(Debug, Clone)]
+pub(crate) struct AwsClient;
+
+pub(crate) fn aws_client(_: &Settings) -> Result<AwsClient, StartError> {
+    Ok(AwsClient)
+}
+
+#[derive(Debug)]
+pub(crate) struct Sqs(pub(crate) AwsClient);
+
+#[async_trait]
+impl SqsApi for Sqs {
+    async fn call(
+        &self,
+        _: &Space,
+        _: &str,
+        _: &str,
+        _: Bytes,
+        _: Duration,
+    ) -> Result<Bytes, SqsError> {
+        Err(SqsError::Refused(MISSING.into()))
+    }
+}
+
+pub(super) fn object_store(client: &AwsClient) -> Arc<dyn ObjectStore> {
+    Arc::new(client.clone())
+}
+
+#[async_trait]
+impl ObjectStore for AwsClient {
+    async fn get(
+        &self,
+        _: Option<&Space>,
+        _: &str,
+        _: &str,
+        _: Option<&str>,
+        _: u64,
+    ) -> Result<Bytes, Error> {
+        Err(Error::Invalid(MISSING.into()))
+    }
+
+    async fn put(&self, _: &str, _: &str, _: Bytes) -> Result<(), Error> {
+        Err(Error::Unavailable(MISSING.into()))
+    }
+
+    async fn delete(&self, _: &str, _: &str) -> Result<(), Error> {
+        Err(Error::Unavailable(MISSING.into()))
+    }
+}

@@ -1,0 +1,44 @@
+//! Replaces `outbound.rs` and `destinations.rs` without the feature `http`: the node calls no URL of a user.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use cluster::Membership;
+use config::Settings;
+use events::{Destinations, WebhookRequest};
+use protocol::{Component, Effect, ErrorCode, Failure};
+
+use crate::node::StartError;
+
+#[derive(Debug)]
+pub(crate) enum OutboundPolicy {}
+
+pub(crate) fn outbound(_: &Settings, _: &Membership) -> Option<Arc<OutboundPolicy>> {
+    None
+}
+
+pub(crate) fn destinations(
+    settings: &Settings,
+    _: Option<Arc<OutboundPolicy>>,
+) -> Result<Destinations, StartError> {
+    Ok(Destinations {
+        settings: settings.destinations.clone(),
+        post: Arc::new(NoPoster),
+    })
+}
+
+#[derive(Debug)]
+struct NoPoster;
+
+#[async_trait]
+impl events::Post for NoPoster {
+    async fn post(&self, _: &str, _: WebhookRequest) -> Result<(), Failure> {
+        let message = "no URL can be notified: this hearth was built without the feature http";
+        Err(Failure::new(
+            ErrorCode::Internal,
+            Component::Provider,
+            Effect::Refused,
+            message,
+        ))
+    }
+}

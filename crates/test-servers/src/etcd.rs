@@ -7,6 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::io::AsyncWriteExt;
 
+use crate::http;
 use crate::process::Process;
 use crate::wait::until;
 
@@ -164,15 +165,13 @@ impl Etcd {
     }
 
     async fn wait_healthy(&self) {
-        let url = format!("{}/health", self.url());
         until("etcd is healthy", Duration::from_secs(20), || async {
             assert!(
                 self.process.status().is_none(),
                 "etcd ended at once:\n{}",
                 self.process.log()
             );
-            let answer = crate::api::client().get(&url).send().await;
-            answer.is_ok_and(|answer| answer.status().is_success())
+            http::get(&self.address(), "/health").await.is_some()
         })
         .await;
     }

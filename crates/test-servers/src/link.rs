@@ -35,7 +35,7 @@ impl Link {
     ///
     /// # Panics
     /// When the address is taken.
-    pub(crate) async fn between(address: SocketAddr, target: String) -> Self {
+    pub async fn between(address: SocketAddr, target: String) -> Self {
         let listener = TcpListener::bind(address).await.expect("bind on loopback");
         let address = listener
             .local_addr()

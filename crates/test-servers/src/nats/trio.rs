@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use reqwest::Client;
 use serde_json::Value;
 
 use super::{Launch, Nats};
-use crate::api::client;
+use crate::http;
 use crate::ports::Ports;
 use crate::wait::{eventually, until};
 
@@ -22,9 +21,8 @@ const AGREED: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Trio {
     servers: Vec<Nats>,
-    /// The URLs of the servers' monitoring endpoints.
+    /// The addresses of the servers' monitoring endpoints.
     monitors: Vec<String>,
-    client: Client,
 }
 
 impl Trio {
@@ -41,7 +39,7 @@ impl Trio {
         for (place, route) in all.iter().enumerate() {
             let name = name(place);
             let monitor = ports.take();
-            monitors.push(format!("http://{host}:{monitor}"));
+            monitors.push(format!("{host}:{monitor}"));
             let more = [
                 ("--name", name.clone()),
                 ("--cluster_name", "trio".to_owned()),
@@ -58,11 +56,7 @@ impl Trio {
                 ..Launch::new(dir, &name, host, ports.take())
             }));
         }
-        let trio = Self {
-            servers,
-            monitors,
-            client: client(),
-        };
+        let trio = Self { servers, monitors };
         join_all(trio.servers.iter().map(Nats::wait_ready)).await;
         until("three NATS servers have a leader", AGREED, || async {
             let status = trio.fetch_json(0, "/jsz").await;
@@ -152,16 +146,15 @@ impl Trio {
     }
 
     async fn fetch_json(&self, place: usize, path: &str) -> Option<Value> {
-        const SOON: Duration = Duration::from_secs(1);
-        let url = format!("{}{path}", self.monitors[place]);
-        let answer = self.client.get(url).timeout(SOON).send().await.ok()?;
-        answer.json().await.ok()
+        let body = http::get(&self.monitors[place], path).await?;
+        serde_json::from_str(&body).ok()
     }
 }
 
 /// The server that `scripts/deps.sh` installs: Debian's version can lose messages that several replicas have acknowledged.
 fn program() -> PathBuf {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/tools/nats/bin/nats-server");
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools/nats/bin/nats-server");
     assert!(
         path.is_file(),
         "{} is missing: make deps installs it",

@@ -21,7 +21,7 @@ mod fault;
 mod listing;
 mod member;
 #[cfg(feature = "test-util")]
-pub mod server;
+pub mod testing;
 mod urls;
 
 pub use attempts::{Attempt, Attempts};

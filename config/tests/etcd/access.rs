@@ -6,13 +6,13 @@ fn as_user(etcd: &Etcd, user: &str, password: &str) -> EtcdSettings {
     EtcdSettings {
         user: Some(user.into()),
         password: Some(Secret::new(password)),
-        ..settings([etcd.url.clone()])
+        ..settings([etcd.url()])
     }
 }
 
 /// Creates users and turns authentication on: `hearth` has full access to the keys of the cluster `test`, and `other` has none.
 async fn require_authentication(etcd: &Etcd) {
-    let mut admin = etcd.client().await;
+    let mut admin = plain_client(etcd.url()).await;
     for user in ["root", "hearth", "other"] {
         admin.user_add(user, "password", None).await.unwrap();
         admin.role_add(user).await.unwrap();
@@ -25,7 +25,7 @@ async fn require_authentication(etcd: &Etcd) {
 
 #[tokio::test]
 async fn configured_user_works_without_etcd_authentication() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let store = connect(&as_user(&etcd, "hearth", "password")).await;
     store.check_access().await.unwrap();
     store.put("a", "1".into(), None).await.unwrap();
@@ -39,11 +39,11 @@ async fn configured_user_works_without_etcd_authentication() {
 
 #[tokio::test]
 async fn start_fails_with_advice_when_etcd_denies_access() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     require_authentication(&etcd).await;
     for (settings, expected) in [
         (
-            settings([etcd.url.clone()]),
+            settings([etcd.url()]),
             "etcd asks for a user: set store.etcd.user",
         ),
         (
@@ -69,7 +69,7 @@ async fn start_fails_with_advice_when_etcd_denies_access() {
         })
         .await;
         assert!(
-            message.contains(expected) && message.contains(&etcd.url),
+            message.contains(expected) && message.contains(&etcd.url()),
             "{message}"
         );
         assert!(!message.contains("wrong one"), "{message}");
@@ -80,16 +80,16 @@ async fn start_fails_with_advice_when_etcd_denies_access() {
 
 #[tokio::test]
 async fn unreachable_etcd_does_not_block_the_start() {
-    let down = Etcd::down();
+    let down = Etcd::unstarted();
     connect(&as_user(&down, "hearth", "password"))
         .await
         .check_access()
         .await
         .unwrap();
-    let hanging = Etcd::start().await;
+    let hanging = Etcd::temporary().await;
     hanging.stop();
     let begun = Instant::now();
-    connect(&settings([hanging.url.clone()]))
+    connect(&settings([hanging.url()]))
         .await
         .check_access()
         .await

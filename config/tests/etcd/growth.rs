@@ -4,8 +4,8 @@ use super::*;
 
 #[tokio::test]
 async fn full_etcd_refuses_writes_but_not_deletions() {
-    let etcd = Etcd::start_with(&["--quota-backend-bytes=2000000".to_owned()]).await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary_with(&["--quota-backend-bytes=2000000"]).await;
+    let store = connect(&settings([etcd.url()])).await;
     let value = Bytes::from(vec![b'v'; 100_000]);
     until("the quota is used up", async || {
         let written = store.put("k", value.clone(), None).await;
@@ -27,12 +27,12 @@ async fn full_etcd_refuses_writes_but_not_deletions() {
 
 #[tokio::test]
 async fn store_compacts_old_history() {
-    let etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     let first = store.put("k", "1".into(), None).await.unwrap();
     store.put("k", "2".into(), None).await.unwrap();
     store.start_compaction(Duration::from_secs(1));
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     until("the first revision is gone", async || {
         let then = etcd_client::GetOptions::new().with_revision(i64::try_from(first.0).unwrap());
         let read = client.get("x", Some(then)).await;

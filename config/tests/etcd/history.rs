@@ -10,14 +10,14 @@ use super::*;
 
 /// Moves the revision with the writes of another program.
 async fn advance(etcd: &Etcd) {
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     for _ in 0..20 {
         client.put("other", "x", None).await.unwrap();
     }
 }
 
 async fn compact(etcd: &Etcd) {
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let written = client.put("other", "x", None).await.unwrap();
     let revision = written.header().unwrap().revision();
     client.compact(revision, None).await.unwrap();
@@ -26,7 +26,7 @@ async fn compact(etcd: &Etcd) {
 /// Starts and stops a node, and returns whether it has ever found another history.
 async fn run_node(etcd: &Etcd, data_dir: &Path) -> bool {
     let (history, stop) = (History::open(data_dir).await, CancellationToken::new());
-    let settings = settings([etcd.url.clone()]);
+    let settings = settings([etcd.url()]);
     let store = EtcdStore::connect_with_history(&settings, "test", history.clone());
     let store = Arc::new(store.await.unwrap());
     let epoch = history.verify(&*store).await.unwrap();
@@ -37,9 +37,9 @@ async fn run_node(etcd: &Etcd, data_dir: &Path) -> bool {
 
 #[tokio::test]
 async fn restore_resets_every_watch() {
-    let mut etcd = Etcd::start().await;
-    let proxy = Proxy::to(&etcd).await;
-    let store = connect(&settings([proxy.url.clone()])).await;
+    let mut etcd = Etcd::temporary().await;
+    let link = Link::to(etcd.address()).await;
+    let store = connect(&settings([link.url()])).await;
     store.put("old", "1".into(), None).await.unwrap();
     let mut watched = empty(&store).await;
     let mut watch = store.watch("", watched.revision);
@@ -51,10 +51,10 @@ async fn restore_resets_every_watch() {
     store.delete("old", None).await.unwrap();
     watched.until(&mut watch, &["new"]).await;
 
-    proxy.cut();
+    link.cut();
     etcd.restore().await;
     advance(&etcd).await;
-    proxy.heal();
+    link.heal();
     watched.until(&mut watch, &["old"]).await;
     assert!(matches!(next(&mut quiet).await, WatchEvent::Reset(_)));
     assert!(store.history().epoch().began_at_ms.is_some());
@@ -65,8 +65,8 @@ async fn restore_resets_every_watch() {
 
 #[tokio::test]
 async fn node_that_was_down_tells_a_restore_from_later_commits() {
-    let mut etcd = Etcd::start().await;
-    let other_node = connect(&settings([etcd.url.clone()])).await;
+    let mut etcd = Etcd::temporary().await;
+    let other_node = connect(&settings([etcd.url()])).await;
     for (is_restored, is_compacted) in [(false, false), (false, true), (true, false), (true, true)]
     {
         let dir = tempfile::tempdir().unwrap();
@@ -93,12 +93,12 @@ async fn node_that_was_down_tells_a_restore_from_later_commits() {
 
 #[tokio::test]
 async fn deleting_all_keys_is_another_history() {
-    let etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     store.put("k", "1".into(), None).await.unwrap();
     let before = store.history().verify(&store).await.unwrap();
     let all = etcd_client::DeleteOptions::new().with_prefix();
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     client.delete("hearth/", Some(all)).await.unwrap();
     assert_ne!(store.history().verify(&store).await.unwrap(), before);
 }
@@ -106,10 +106,10 @@ async fn deleting_all_keys_is_another_history() {
 /// Newer releases of etcd send no progress to a watch that starts after their revision.
 #[tokio::test]
 async fn watch_of_a_quiet_etcd_stays_fresh() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let slow = EtcdSettings {
         watch_silence_max: PATIENCE * 2,
-        ..settings([etcd.url.clone()])
+        ..settings([etcd.url()])
     };
     let store = connect(&slow).await;
     let revision = store.put("k", "1".into(), None).await.unwrap();

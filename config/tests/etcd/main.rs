@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::Store;
+use config::etcd::testing::{plain_client, settings};
 use config::settings::{EtcdSettings, Secret};
 use config::store::conformance::{self, WatchedRecords};
 use config::store::{
     Error, EtcdStore, Listing, Precondition, Revision, Transaction, Watch, WatchEvent, Write,
 };
 use protocol::{Effect, ErrorCode};
+use test_servers::{Etcd, Link};
 use tokio::time::{Instant, sleep, timeout};
-
-use config::etcd::server::{Etcd, Proxy, settings};
 
 mod access;
 mod growth;
@@ -55,8 +55,8 @@ async fn next(watch: &mut Watch) -> WatchEvent {
 
 #[tokio::test]
 async fn passes_store_conformance_suite() {
-    let etcd = Etcd::start().await;
-    let settings = settings([etcd.url.clone()]);
+    let etcd = Etcd::temporary().await;
+    let settings = settings([etcd.url()]);
     let clusters = AtomicU32::new(0);
     conformance::all(|| {
         let cluster = format!("cluster-{}", clusters.fetch_add(1, Ordering::Relaxed));
@@ -68,8 +68,8 @@ async fn passes_store_conformance_suite() {
 
 #[tokio::test]
 async fn clusters_and_prefixes_do_not_see_each_other() {
-    let etcd = Etcd::start().await;
-    let one = settings([etcd.url.clone()]);
+    let etcd = Etcd::temporary().await;
+    let one = settings([etcd.url()]);
     let other_prefix = EtcdSettings {
         prefix: "else".into(),
         ..one.clone()
@@ -98,7 +98,7 @@ async fn clusters_and_prefixes_do_not_see_each_other() {
     let last = store.put("l", "v".into(), None).await.unwrap();
     watched.until(&mut watch, &["k", "l"]).await;
     assert_eq!(watched.revisions, [revision, last]);
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     assert_eq!(
         client.get("hearth/a/k", None).await.unwrap().kvs()[0].value(),
         b"v"
@@ -107,10 +107,10 @@ async fn clusters_and_prefixes_do_not_see_each_other() {
 
 #[tokio::test]
 async fn compacted_history_resets_the_watch() {
-    let etcd = Etcd::start().await;
-    let proxy = Proxy::to(&etcd).await;
-    let direct = connect(&settings([etcd.url.clone()])).await;
-    let store = connect(&settings([proxy.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let link = Link::to(etcd.address()).await;
+    let direct = connect(&settings([etcd.url()])).await;
+    let store = connect(&settings([link.url()])).await;
     let first = direct.put("a", "1".into(), None).await.unwrap();
     let mut watched = empty(&store).await;
     let mut watch = store.watch("", watched.revision);
@@ -119,15 +119,15 @@ async fn compacted_history_resets_the_watch() {
     assert_eq!(watched.resets, 0);
 
     // While the watch is cut off, its revision is compacted.
-    proxy.cut();
+    link.cut();
     direct.delete("a", None).await.unwrap();
     let last = direct.put("c", "1".into(), None).await.unwrap();
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     client
         .compact(i64::try_from(last.0).unwrap(), None)
         .await
         .unwrap();
-    proxy.heal();
+    link.heal();
     watched.until(&mut watch, &["b", "c"]).await;
     assert_eq!(watched.resets, 1);
     direct.put("d", "1".into(), None).await.unwrap();
@@ -143,15 +143,15 @@ async fn compacted_history_resets_the_watch() {
 
 #[tokio::test]
 async fn watch_survives_an_etcd_restart() {
-    let mut etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let mut etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     store.put("a", "1".into(), None).await.unwrap();
     let mut watched = empty(&store).await;
     let mut watch = store.watch("", watched.revision);
     let mut written = vec![store.put("b", "1".into(), None).await.unwrap()];
     watched.until(&mut watch, &["a", "b"]).await;
 
-    etcd.kill();
+    etcd.kill9();
     let error = store.get("a").await.unwrap_err();
     assert_eq!(
         (error.code(), error.effect()),
@@ -164,9 +164,8 @@ async fn watch_survives_an_etcd_restart() {
         (ErrorCode::StoreUnavailable, Effect::Refused),
         "{error}"
     );
-    assert!(error.to_string().contains(&etcd.url), "{error}");
-    etcd.run();
-    etcd.ready().await;
+    assert!(error.to_string().contains(&etcd.url()), "{error}");
+    etcd.restart().await;
     written.push(store.put("c", "1".into(), None).await.unwrap());
     watched.until(&mut watch, &["a", "b", "c"]).await;
     assert_eq!((watched.resets, watched.revisions), (0, written));
@@ -183,10 +182,10 @@ async fn watch_survives_an_etcd_restart() {
 
 #[tokio::test]
 async fn a_store_is_made_while_etcd_is_down() {
-    let mut etcd = Etcd::down();
+    let mut etcd = Etcd::unstarted();
     let short = EtcdSettings {
         operation_timeout: Duration::from_millis(300),
-        ..settings([etcd.url.clone()])
+        ..settings([etcd.url()])
     };
     let begun = Instant::now();
     let store = connect(&short).await;
@@ -195,8 +194,7 @@ async fn a_store_is_made_while_etcd_is_down() {
     assert!(begun.elapsed() < Duration::from_secs(5));
     assert_eq!(error.code(), ErrorCode::StoreUnavailable);
     assert!(error.to_string().contains("refused"), "{error}");
-    etcd.run();
-    etcd.ready().await;
+    etcd.restart().await;
     until("a write succeeds", async || {
         store.put("a", "1".into(), None).await.is_ok()
     })
@@ -210,10 +208,10 @@ async fn a_store_is_made_while_etcd_is_down() {
 
 #[tokio::test]
 async fn a_stopped_server_is_noticed() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let short = EtcdSettings {
         operation_timeout: Duration::from_secs(1),
-        ..settings([etcd.url.clone()])
+        ..settings([etcd.url()])
     };
     let store = connect(&short).await;
     store.put("a", "1".into(), None).await.unwrap();
@@ -250,7 +248,7 @@ async fn a_stopped_server_is_noticed() {
         store.staleness() > Duration::from_millis(1500)
     })
     .await;
-    etcd.go_on();
+    etcd.cont();
     until("a write succeeds", async || {
         store.put("c", "1".into(), None).await.is_ok()
     })
@@ -261,8 +259,8 @@ async fn a_stopped_server_is_noticed() {
 
 #[tokio::test]
 async fn a_watch_leaves_a_stopped_member_for_another() {
-    let members = Etcd::start_three().await;
-    let all = settings(members.iter().map(|member| member.url.clone()));
+    let members = Etcd::temporary_trio().await;
+    let all = settings(members.iter().map(Etcd::url));
     let store = connect(&all).await;
     store.put("a", "1".into(), None).await.unwrap();
     let mut watched = empty(&store).await;
@@ -272,10 +270,7 @@ async fn a_watch_leaves_a_stopped_member_for_another() {
 
     // The watch has followed this one.
     members[0].stop();
-    let others = connect(&settings(
-        members[1..].iter().map(|member| member.url.clone()),
-    ))
-    .await;
+    let others = connect(&settings(members[1..].iter().map(Etcd::url))).await;
     let begun = Instant::now();
     others.put("c", "1".into(), None).await.unwrap();
     watched.until(&mut watch, &["a", "b", "c"]).await;
@@ -290,19 +285,19 @@ async fn a_watch_leaves_a_stopped_member_for_another() {
         .unwrap();
     watched.until(&mut watch, &["a", "b", "c", "d"]).await;
     assert_eq!(watched.resets, 0);
-    members[0].go_on();
+    members[0].cont();
 }
 
 #[tokio::test]
 async fn with_one_of_three_members_killed_every_operation_succeeds() {
-    let mut members = Etcd::start_three().await;
-    let store = connect(&settings(members.iter().map(|member| member.url.clone()))).await;
+    let mut members = Etcd::temporary_trio().await;
+    let store = connect(&settings(members.iter().map(Etcd::url))).await;
     let mut watched = empty(&store).await;
     let mut watch = store.watch("", watched.revision);
     let mut written = Vec::new();
     // One of the three is the leader.
     for (killed, member) in members.iter_mut().enumerate() {
-        member.kill();
+        member.kill9();
         for index in 0..15 {
             let key = format!("{killed}/{index}");
             let first = store
@@ -330,8 +325,7 @@ async fn with_one_of_three_members_killed_every_operation_succeeds() {
                 .unwrap();
             written.extend([first, second, third, gone]);
         }
-        member.run();
-        member.ready().await;
+        member.restart().await;
     }
     let last = *written.last().unwrap();
     while watched.revision < last {
@@ -342,8 +336,8 @@ async fn with_one_of_three_members_killed_every_operation_succeeds() {
 
 #[tokio::test]
 async fn write_with_lost_answer_is_applied_once() {
-    let etcd = Etcd::start().await;
-    let direct = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let direct = connect(&settings([etcd.url()])).await;
     let mut watched = empty(&direct).await;
     let mut watch = direct.watch("", watched.revision);
     let mut written = Vec::new();
@@ -356,10 +350,10 @@ async fn write_with_lost_answer_is_applied_once() {
     .enumerate()
     {
         // The first endpoint of each store loses its answers; the store learns the outcome from the second one.
-        let proxy = Proxy::to(&etcd).await;
-        let store = connect(&settings([proxy.url.clone(), etcd.url.clone()])).await;
+        let link = Link::to(etcd.address()).await;
+        let store = connect(&settings([link.url(), etcd.url()])).await;
         assert_eq!(store.get("k").await.unwrap().is_some(), index > 0);
-        proxy.lose_answers();
+        link.lose_responses();
         let revision = store
             .put("k", index.to_string().into(), guard)
             .await
@@ -372,10 +366,10 @@ async fn write_with_lost_answer_is_applied_once() {
         written.push(revision);
     }
     // A conflict is still reported as one.
-    let proxy = Proxy::to(&etcd).await;
-    let store = connect(&settings([proxy.url.clone(), etcd.url.clone()])).await;
+    let link = Link::to(etcd.address()).await;
+    let store = connect(&settings([link.url(), etcd.url()])).await;
     store.get("k").await.unwrap();
-    proxy.lose_answers();
+    link.lose_responses();
     let error = store
         .put("k", "x".into(), Some(Precondition::Absent))
         .await
@@ -385,10 +379,10 @@ async fn write_with_lost_answer_is_applied_once() {
         "{error}"
     );
     // And a removal.
-    let proxy = Proxy::to(&etcd).await;
-    let store = connect(&settings([proxy.url.clone(), etcd.url.clone()])).await;
+    let link = Link::to(etcd.address()).await;
+    let store = connect(&settings([link.url(), etcd.url()])).await;
     store.get("k").await.unwrap();
-    proxy.lose_answers();
+    link.lose_responses();
     written.push(
         store
             .delete("k", Some(Precondition::Present))
@@ -404,8 +398,8 @@ async fn write_with_lost_answer_is_applied_once() {
 
 #[tokio::test]
 async fn an_etcd_that_lost_its_data_is_noticed() {
-    let mut etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let mut etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     for index in 0..20 {
         store
             .put(&format!("k{index}"), "1".into(), None)
@@ -418,10 +412,7 @@ async fn an_etcd_that_lost_its_data_is_noticed() {
     while watched.revisions.is_empty() {
         watched.apply(next(&mut watch).await);
     }
-    etcd.kill();
-    etcd.wipe();
-    etcd.run();
-    etcd.ready().await;
+    etcd.replace(None).await;
     watched.until(&mut watch, &[]).await;
     assert_eq!(watched.resets, 1);
     store.put("new", "1".into(), None).await.unwrap();
@@ -431,8 +422,8 @@ async fn an_etcd_that_lost_its_data_is_noticed() {
 
 #[tokio::test]
 async fn a_large_backlog_comes_whole() {
-    let etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     let start = store.put("start", "".into(), None).await.unwrap();
     // Larger than etcd puts into one message: one commit comes in fragments.
     let value = vec![b'v'; 200_000];
@@ -470,8 +461,8 @@ async fn a_large_backlog_comes_whole() {
 
 #[tokio::test]
 async fn expired_etcd_token_is_renewed() {
-    let mut etcd = Etcd::start().await;
-    let mut admin = etcd.client().await;
+    let mut etcd = Etcd::temporary().await;
+    let mut admin = plain_client(etcd.url()).await;
     admin
         .user_add("root", "secret of root", None)
         .await
@@ -488,7 +479,7 @@ async fn expired_etcd_token_is_renewed() {
     admin.user_grant_role("hearth", "hearth").await.unwrap();
     admin.auth_enable().await.unwrap();
 
-    let open = settings([etcd.url.clone()]);
+    let open = settings([etcd.url()]);
     let error = connect(&open)
         .await
         .put("k", "v".into(), None)
@@ -521,8 +512,7 @@ async fn expired_etcd_token_is_renewed() {
     store.put("a", "1".into(), None).await.unwrap();
     watched.until(&mut watch, &["a"]).await;
     // Tokens do not survive a restart of the server.
-    etcd.kill();
-    etcd.run();
+    etcd.restart().await;
     until("a write succeeds", async || {
         store.put("b", "1".into(), None).await.is_ok()
     })

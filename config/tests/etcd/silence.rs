@@ -6,8 +6,8 @@ const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[tokio::test]
 async fn optional_read_fails_fast_while_etcd_hangs() {
-    let etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     store.put("a/1", "1".into(), None).await.unwrap();
     let get = async || store.get_within("a/1", READ_TIMEOUT).await;
     let list = async || store.list_within("a/", READ_TIMEOUT).await;
@@ -33,21 +33,18 @@ async fn optional_read_fails_fast_while_etcd_hangs() {
         assert!(get().await.is_err() && list().await.is_err());
     }
     assert!(begun.elapsed() < 10 * READ_TIMEOUT, "{:?}", begun.elapsed());
-    etcd.go_on();
+    etcd.cont();
     until("etcd answers again", &both_answer).await;
 }
 
 #[tokio::test]
 async fn another_member_answers_for_one_that_hangs() {
-    let members = Etcd::start_three().await;
-    let store = connect(&settings(members.iter().map(|member| member.url.clone()))).await;
+    let members = Etcd::temporary_trio().await;
+    let store = connect(&settings(members.iter().map(Etcd::url))).await;
     store.put("a", "1".into(), None).await.unwrap();
     // The others elect another leader if it was that one.
     members[0].stop();
-    let others = connect(&settings(
-        members[1..].iter().map(|member| member.url.clone()),
-    ))
-    .await;
+    let others = connect(&settings(members[1..].iter().map(Etcd::url))).await;
     others.put("b", "1".into(), None).await.unwrap();
     let timeout = Duration::from_secs(3);
     for _ in 0..3 {
@@ -56,5 +53,5 @@ async fn another_member_answers_for_one_that_hangs() {
         assert!(found.is_some(), "the other members answer");
         assert!(begun.elapsed() < timeout, "{:?}", begun.elapsed());
     }
-    members[0].go_on();
+    members[0].cont();
 }

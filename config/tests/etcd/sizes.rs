@@ -13,8 +13,8 @@ async fn fill(store: &EtcdStore, prefix: &str, count: usize, bytes: usize) {
 /// Small ones come first, so that the pages are long when the large ones begin.
 #[tokio::test]
 async fn records_that_exceed_one_answer_together_are_listed() {
-    let etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     fill(&store, "a/", 200, 10).await;
     fill(&store, "b/", 70, 1_000_000).await;
     let all = store.list("").await.unwrap();
@@ -30,8 +30,8 @@ async fn records_that_exceed_one_answer_together_are_listed() {
 /// Etcd refuses the first one itself, and its transport the others.
 #[tokio::test]
 async fn oversized_record_is_refused_as_too_large() {
-    let etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     for bytes in [1_600_000, 3_000_000, 20_000_000] {
         let refused = store.put("large", vec![b'v'; bytes].into(), None).await;
         let refused = refused.unwrap_err();
@@ -49,10 +49,10 @@ async fn oversized_record_is_refused_as_too_large() {
 
 #[tokio::test]
 async fn a_listing_is_whole_while_history_is_compacted() {
-    let etcd = Etcd::start().await;
-    let store = connect(&settings([etcd.url.clone()])).await;
+    let etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
     fill(&store, "k/", 300, 10).await;
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     for _ in 0..50 {
         // One more compaction during a listing could make it fail.
         let compact = async {

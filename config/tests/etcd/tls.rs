@@ -1,62 +1,21 @@
 //! TLS with a CA and certificates that the test creates.
 
-use std::path::{Path, PathBuf};
+use test_servers::Authority;
 
-use config::Store;
-use config::etcd::server::{Etcd, settings};
-use config::settings::EtcdSettings;
-use config::store::EtcdStore;
-use config::store::conformance::WatchedRecords;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-
-use crate::until;
-
-fn params(name: &str) -> CertificateParams {
-    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params
-}
-
-fn write(dir: &Path, name: &str, text: &str) -> PathBuf {
-    let path = dir.join(name);
-    std::fs::write(&path, text).unwrap();
-    path
-}
-
-fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
-    let mut params = params(name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
-}
-
-/// A certificate and its key, as files.
-fn certificate(
-    dir: &Path,
-    name: &str,
-    authority: &CertifiedIssuer<'static, KeyPair>,
-) -> (PathBuf, PathBuf) {
-    let key = KeyPair::generate().unwrap();
-    let certificate = params(name).signed_by(&key, authority).unwrap();
-    (
-        write(dir, &format!("{name}.crt"), &certificate.pem()),
-        write(dir, &format!("{name}.key"), &key.serialize_pem()),
-    )
-}
+use super::*;
 
 #[tokio::test]
 async fn tls_works_with_an_authority_and_a_client_certificate() {
-    let dir = tempfile::tempdir().unwrap();
-    let trusted = authority("trusted");
-    let ca_file = write(dir.path(), "ca.crt", &trusted.pem());
-    let (server, server_key) = certificate(dir.path(), "server", &trusted);
-    let (client, client_key) = certificate(dir.path(), "client", &trusted);
-    let etcd = Etcd::start_with_tls(&ca_file, &server, &server_key);
+    let trusted = Authority::new("trusted");
+    let (server, server_key) = trusted.issue("server");
+    let (client, client_key) = trusted.issue("client");
+    let etcd = Etcd::temporary_with_tls(&trusted.ca_file, &server, &server_key);
 
     let right = EtcdSettings {
-        ca_file: Some(ca_file),
+        ca_file: Some(trusted.ca_file.clone()),
         cert_file: Some(client),
         key_file: Some(client_key),
-        ..settings([etcd.url.clone()])
+        ..settings([etcd.url()])
     };
     let store = EtcdStore::connect(&right, "test").await.unwrap();
     until("the server answers", async || store.list("").await.is_ok()).await;
@@ -70,7 +29,7 @@ async fn tls_works_with_an_authority_and_a_client_certificate() {
         key_file: None,
         ..right.clone()
     };
-    let short = std::time::Duration::from_millis(500);
+    let short = Duration::from_millis(500);
     let refused = EtcdStore::connect(
         &EtcdSettings {
             operation_timeout: short,
@@ -81,16 +40,16 @@ async fn tls_works_with_an_authority_and_a_client_certificate() {
     .await
     .unwrap();
     refused.get("a").await.unwrap_err();
-    let other = write(dir.path(), "other.crt", &authority("other").pem());
+    let other = Authority::new("other");
     let wrong = EtcdSettings {
-        ca_file: Some(other),
+        ca_file: Some(other.ca_file.clone()),
         operation_timeout: short,
         ..right.clone()
     };
     let refused = EtcdStore::connect(&wrong, "test").await.unwrap();
     refused.get("a").await.unwrap_err();
     let missing = EtcdSettings {
-        ca_file: Some(dir.path().join("none")),
+        ca_file: Some(trusted.ca_file.with_file_name("none")),
         ..right
     };
     let error = EtcdStore::connect(&missing, "test").await.unwrap_err();

@@ -1,24 +1,30 @@
-//! An etcd with one member.
+//! The members of an etcd cluster: usually a single one.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::io::AsyncWriteExt;
 
-use crate::http;
 use crate::process::Process;
+use crate::scratch::Scratch;
 use crate::wait::until;
+use crate::{LOOPBACK, START_TIMEOUT, http};
 
 /// One etcd member; its data outlives [`Etcd::kill9`].
 #[derive(Debug)]
 pub struct Etcd {
+    process: Option<Process>,
     dir: PathBuf,
+    scheme: &'static str,
     host: String,
     client_port: u16,
     peer_port: u16,
-    process: Process,
+    /// All members as `NAME=URL`, separated by commas; `None` if it is the only one.
+    members: Option<String>,
+    flags: Vec<String>,
+    /// Dropped after the process.
+    _scratch: Option<Scratch>,
 }
 
 impl Etcd {
@@ -27,22 +33,80 @@ impl Etcd {
     /// # Panics
     /// When etcd is not on the `PATH`, or does not get healthy.
     pub async fn start(dir: &Path, host: &str, client_port: u16, peer_port: u16) -> Self {
-        let process = spawn(dir, host, client_port, peer_port);
-        let host = host.to_owned();
-        let etcd = Self {
+        let mut etcd = Self::new(dir, host, client_port, peer_port);
+        etcd.restart().await;
+        etcd
+    }
+
+    /// Starts a member on loopback with a directory and ports of its own, and waits until it is healthy.
+    pub async fn temporary() -> Self {
+        Self::temporary_with(&[]).await
+    }
+
+    /// Like [`Etcd::temporary`], with further flags.
+    pub async fn temporary_with(flags: &[&str]) -> Self {
+        let mut etcd = Self::unstarted();
+        etcd.flags = flags.iter().map(ToString::to_string).collect();
+        etcd.restart().await;
+        etcd
+    }
+
+    /// Starts a member that requires a client certificate. Does not wait until it is healthy: the check would need one.
+    pub fn temporary_with_tls(ca_file: &Path, cert_file: &Path, key_file: &Path) -> Self {
+        let mut etcd = Self::unstarted();
+        etcd.scheme = "https";
+        etcd.flags = vec![
+            "--client-cert-auth".to_owned(),
+            format!("--trusted-ca-file={}", ca_file.display()),
+            format!("--cert-file={}", cert_file.display()),
+            format!("--key-file={}", key_file.display()),
+        ];
+        etcd.spawn();
+        etcd
+    }
+
+    /// Starts a cluster of three members, and waits until all are healthy.
+    pub async fn temporary_trio() -> [Self; 3] {
+        let mut trio = [(); 3].map(|()| Self::unstarted());
+        let members = trio.each_ref().map(Self::member).join(",");
+        for etcd in &mut trio {
+            etcd.members = Some(members.clone());
+            etcd.spawn();
+        }
+        for etcd in &trio {
+            etcd.wait_healthy().await;
+        }
+        trio
+    }
+
+    /// Like [`Etcd::temporary`], but down until [`Etcd::restart`].
+    pub fn unstarted() -> Self {
+        let scratch = Scratch::new();
+        let (client_port, peer_port) = (scratch.ports.take(), scratch.ports.take());
+        let etcd = Self::new(scratch.dir.path(), LOOPBACK, client_port, peer_port);
+        Self {
+            _scratch: Some(scratch),
+            ..etcd
+        }
+    }
+
+    fn new(dir: &Path, host: &str, client_port: u16, peer_port: u16) -> Self {
+        Self {
+            process: None,
             dir: dir.to_owned(),
-            host,
+            scheme: "http",
+            host: host.to_owned(),
             client_port,
             peer_port,
-            process,
-        };
-        etcd.wait_healthy().await;
-        etcd
+            members: None,
+            flags: Vec::new(),
+            _scratch: None,
+        }
     }
 
     /// Its client URL.
     pub fn url(&self) -> String {
-        format!("http://{}:{}", self.host, self.client_port)
+        format!("{}://{}", self.scheme, self.address())
     }
 
     /// Its client address.
@@ -52,24 +116,37 @@ impl Etcd {
 
     /// Kills it with SIGKILL.
     pub fn kill9(&self) {
-        self.process.kill9();
+        self.process().kill9();
     }
 
     /// Stops it with SIGSTOP: connections stay open, but get no response.
     pub fn stop(&self) {
-        self.process.signal(Signal::SIGSTOP);
+        self.process().stop();
     }
 
     /// Resumes it after [`Etcd::stop`].
     pub fn cont(&self) {
-        self.process.signal(Signal::SIGCONT);
+        self.process().signal(Signal::SIGCONT);
     }
 
-    /// Restarts it with the same data and ports, and waits until it is healthy.
+    /// Kills it if it runs, starts it with the same data and ports, and waits until it is healthy.
     pub async fn restart(&mut self) {
-        self.process.kill9();
-        self.process = spawn(&self.dir, &self.host, self.client_port, self.peer_port);
+        self.spawn();
         self.wait_healthy().await;
+    }
+
+    /// Copies its data directory for [`Etcd::restore`].
+    pub fn back_up(&self) {
+        self.stop();
+        self.copy("etcd", "etcd-backup");
+        self.cont();
+    }
+
+    /// Restarts it with the data of [`Etcd::back_up`], and so with the same cluster id.
+    pub async fn restore(&mut self) {
+        self.wipe();
+        self.copy("etcd-backup", "etcd");
+        self.restart().await;
     }
 
     /// Replaces its data with a snapshot of `etcdctl snapshot save`, or with none, and waits until it is healthy.
@@ -77,21 +154,13 @@ impl Etcd {
     /// # Panics
     /// When the snapshot cannot be restored.
     pub async fn replace(&mut self, snapshot: Option<&Path>) {
-        self.process.kill9();
-        let data_dir = self.dir.join("etcd");
-        std::fs::remove_dir_all(&data_dir).expect("remove the data of etcd");
+        self.wipe();
         if let Some(snapshot) = snapshot {
-            let peer = format!("http://{}:{}", self.host, self.peer_port);
-            self.etcdctl(&[
-                "snapshot",
-                "restore",
-                &snapshot.display().to_string(),
-                "--name=only",
-                &format!("--data-dir={}", data_dir.display()),
-                &format!("--initial-cluster=only={peer}"),
-                &format!("--initial-advertise-peer-urls={peer}"),
-            ])
-            .await;
+            let snapshot = snapshot.display().to_string();
+            let flags = self.member_flags();
+            let mut arguments = vec!["snapshot", "restore", &snapshot];
+            arguments.extend(flags.iter().map(String::as_str));
+            self.etcdctl(&arguments).await;
         }
         self.restart().await;
     }
@@ -164,45 +233,72 @@ impl Etcd {
             .collect()
     }
 
+    fn process(&self) -> &Process {
+        self.process.as_ref().expect("etcd was started")
+    }
+
+    fn spawn(&mut self) {
+        self.process = None;
+        let mut command = Command::new("etcd");
+        command
+            .args(self.member_flags())
+            .arg(format!("--listen-client-urls={}", self.url()))
+            .arg(format!("--advertise-client-urls={}", self.url()))
+            .arg(format!("--listen-peer-urls={}", self.peer_url()))
+            .args(["--logger=zap", "--log-level=warn", "--bcrypt-cost=4"])
+            .args(&self.flags);
+        if self.members.is_none() {
+            // A single member can elect itself faster than with the default timeouts.
+            command.args(["--heartbeat-interval=20", "--election-timeout=200"]);
+        }
+        // Writes survive a killed process without fsync, which takes seconds on a busy disk. Optimized builds are benchmarks, which
+        // measure etcd as it runs in production.
+        if cfg!(debug_assertions) {
+            command.arg("--unsafe-no-fsync");
+        }
+        let (name, log) = (
+            "etcd (install it with make deps)",
+            self.dir.join("etcd.log"),
+        );
+        self.process = Some(Process::spawn(name, command, &log));
+    }
+
+    /// The flags that both a start and the restore of a snapshot need.
+    fn member_flags(&self) -> [String; 4] {
+        let members = self.members.clone().unwrap_or_else(|| self.member());
+        [
+            format!("--name={}", self.peer_port),
+            format!("--data-dir={}", self.dir.join("etcd").display()),
+            format!("--initial-advertise-peer-urls={}", self.peer_url()),
+            format!("--initial-cluster={members}"),
+        ]
+    }
+
+    /// Its entry in the list of members. The peer port serves as its name.
+    fn member(&self) -> String {
+        format!("{}={}", self.peer_port, self.peer_url())
+    }
+
+    fn peer_url(&self) -> String {
+        format!("http://{}:{}", self.host, self.peer_port)
+    }
+
+    fn wipe(&self) {
+        self.kill9();
+        std::fs::remove_dir_all(self.dir.join("etcd")).expect("remove the data of etcd");
+    }
+
+    fn copy(&self, from: &str, to: &str) {
+        let mut copy = Command::new("cp");
+        copy.args(["-aT", from, to]).current_dir(&self.dir);
+        assert!(copy.status().expect("run cp").success(), "{copy:?}");
+    }
+
     async fn wait_healthy(&self) {
-        until("etcd is healthy", Duration::from_secs(20), || async {
-            assert!(
-                self.process.status().is_none(),
-                "etcd ended at once:\n{}",
-                self.process.log()
-            );
+        until("etcd is healthy", START_TIMEOUT, || async {
+            self.process().assert_running();
             http::get(&self.address(), "/health").await.is_some()
         })
         .await;
     }
-}
-
-fn spawn(dir: &Path, host: &str, client_port: u16, peer_port: u16) -> Process {
-    let client = format!("http://{host}:{client_port}");
-    let peer = format!("http://{host}:{peer_port}");
-    let mut command = Command::new("etcd");
-    command
-        .arg("--data-dir")
-        .arg(dir.join("etcd"))
-        .args(["--name", "only", "--log-level", "warn", "--enable-v2=false"])
-        .args([
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-        ])
-        .args([
-            "--listen-peer-urls",
-            &peer,
-            "--initial-advertise-peer-urls",
-            &peer,
-        ])
-        .arg(format!("--initial-cluster=only={peer}"))
-        // A single member can elect itself faster than with the default timeouts.
-        .args(["--heartbeat-interval", "20", "--election-timeout", "200"]);
-    Process::spawn(
-        "etcd (install it with make deps)",
-        command,
-        &dir.join("etcd.log"),
-    )
 }

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::net::TcpStream;
 
 use crate::process::Process;
+use crate::scratch::Scratch;
 use crate::wait::until;
+use crate::{LOOPBACK, START_TIMEOUT};
 
 mod trio;
 
@@ -17,20 +18,15 @@ pub use trio::Trio;
 /// One NATS server; its data outlives [`Nats::kill9`].
 #[derive(Debug)]
 pub struct Nats {
-    launch: Launch,
-    process: Process,
-}
-
-/// The parameters to start a server, and to restart it.
-#[derive(Debug)]
-struct Launch {
+    process: Option<Process>,
     host: String,
     port: u16,
-    data: String,
+    data: PathBuf,
     log: PathBuf,
     program: PathBuf,
-    /// Further options, for a server of a cluster.
-    more: Vec<String>,
+    flags: Vec<String>,
+    /// Dropped after the process.
+    _scratch: Option<Scratch>,
 }
 
 impl Nats {
@@ -39,7 +35,7 @@ impl Nats {
     /// # Panics
     /// When nats-server is not installed, or does not accept any.
     pub async fn start(dir: &Path, port: u16) -> Self {
-        Self::start_on(dir, "127.0.0.1", port).await
+        Self::start_on(dir, LOOPBACK, port).await
     }
 
     /// Starts a server that listens on `host`, and waits until it accepts connections.
@@ -47,85 +43,106 @@ impl Nats {
     /// # Panics
     /// When nats-server is not installed, or does not accept any.
     pub async fn start_on(dir: &Path, host: &str, port: u16) -> Self {
-        let launch = Launch::new(dir, "nats", host, port);
-        let nats = Self::spawn(launch);
-        nats.wait_ready().await;
+        let mut nats = Self::new(dir, "nats", host, port);
+        nats.restart().await;
         nats
     }
 
-    fn spawn(launch: Launch) -> Self {
-        let process = launch.spawn();
-        Self { launch, process }
+    /// Starts a server on loopback with a directory and a port of its own, and waits until it accepts connections.
+    pub async fn temporary() -> Self {
+        let mut nats = Self::unstarted();
+        nats.restart().await;
+        nats
+    }
+
+    /// Like [`Nats::temporary`], with the text of a configuration file.
+    pub async fn temporary_with(configuration: &str) -> Self {
+        let mut nats = Self::unstarted();
+        let file = nats.data.with_extension("conf");
+        std::fs::write(&file, configuration).expect("write the configuration of NATS");
+        nats.flags = vec![format!("--config={}", file.display())];
+        nats.restart().await;
+        nats
+    }
+
+    /// Like [`Nats::temporary`], but down until [`Nats::restart`].
+    pub fn unstarted() -> Self {
+        let scratch = Scratch::new();
+        let nats = Self::new(scratch.dir.path(), "nats", LOOPBACK, scratch.ports.take());
+        Self {
+            _scratch: Some(scratch),
+            ..nats
+        }
+    }
+
+    fn new(dir: &Path, name: &str, host: &str, port: u16) -> Self {
+        Self {
+            process: None,
+            host: host.to_owned(),
+            port,
+            data: dir.join(name),
+            log: dir.join(format!("{name}.log")),
+            program: "nats-server".into(),
+            flags: Vec::new(),
+            _scratch: None,
+        }
     }
 
     /// Its URL.
     pub fn url(&self) -> String {
-        format!("nats://{}:{}", self.launch.host, self.launch.port)
+        format!("nats://{}", self.address())
+    }
+
+    /// Its client address.
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
     }
 
     /// Kills it with SIGKILL.
     pub fn kill9(&self) {
-        self.process.kill9();
+        self.process().kill9();
     }
 
     /// Stops it with SIGSTOP: connections stay open, but get no response.
     pub fn stop(&self) {
-        self.process.signal(Signal::SIGSTOP);
+        self.process().stop();
     }
 
     /// Resumes it after [`Nats::stop`].
     pub fn cont(&self) {
-        self.process.signal(Signal::SIGCONT);
+        self.process().signal(Signal::SIGCONT);
     }
 
-    /// Restarts it with the same data and port, and waits until it accepts connections.
+    /// Kills it if it runs, starts it with the same data and port, and waits until it accepts connections.
     pub async fn restart(&mut self) {
-        self.process.kill9();
-        self.process = self.launch.spawn();
+        self.spawn();
         self.wait_ready().await;
     }
 
-    async fn wait_ready(&self) {
-        until(
-            "NATS accepts connections",
-            Duration::from_secs(20),
-            || async {
-                assert!(
-                    self.process.status().is_none(),
-                    "nats-server ended at once:\n{}",
-                    self.process.log()
-                );
-                TcpStream::connect((self.launch.host.as_str(), self.launch.port))
-                    .await
-                    .is_ok()
-            },
-        )
-        .await;
-    }
-}
-
-impl Launch {
-    fn new(dir: &Path, name: &str, host: &str, port: u16) -> Self {
-        Self {
-            host: host.to_owned(),
-            port,
-            data: dir.join(name).display().to_string(),
-            log: dir.join(format!("{name}.log")),
-            program: "nats-server".into(),
-            more: Vec::new(),
-        }
+    fn process(&self) -> &Process {
+        self.process.as_ref().expect("NATS was started")
     }
 
-    fn spawn(&self) -> Process {
+    fn spawn(&mut self) {
+        self.process = None;
         // On Debian it is in a directory that only root has in its PATH.
         let path = std::env::var("PATH").unwrap_or_default();
         let mut command = Command::new(&self.program);
         command
             .env("PATH", format!("{path}:/usr/local/sbin:/usr/sbin:/sbin"))
             .args(["--addr", &self.host, "--port", &self.port.to_string()])
-            .args(["--jetstream", "--store_dir", &self.data])
-            .args(&self.more);
+            .args(["--jetstream", "--store_dir"])
+            .arg(&self.data)
+            .args(&self.flags);
         let name = "nats-server (install it with make deps)";
-        Process::spawn(name, command, &self.log)
+        self.process = Some(Process::spawn(name, command, &self.log));
+    }
+
+    async fn wait_ready(&self) {
+        until("NATS accepts connections", START_TIMEOUT, || async {
+            self.process().assert_running();
+            TcpStream::connect(self.address()).await.is_ok()
+        })
+        .await;
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use crate::wait::eventually;
@@ -63,6 +64,16 @@ impl Process {
         }
     }
 
+    /// Sends SIGSTOP, and waits until all its threads have stopped.
+    pub fn stop(&self) {
+        self.signal(Signal::SIGSTOP);
+        // `WNOWAIT` leaves the state to the next call, and the exit status to `Child`.
+        let flags = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
+        if self.status().is_none() {
+            waitid(Id::Pid(Pid::from_raw(self.id())), flags).expect("wait for a child of ours");
+        }
+    }
+
     /// Kills it with SIGKILL, and waits until it has ended.
     pub fn kill9(&self) {
         let mut child = self.child.lock().expect("no holder panics");
@@ -86,6 +97,12 @@ impl Process {
             .expect("no holder panics")
             .try_wait()
             .expect("wait for a child of ours")
+    }
+
+    /// Panics with its log if it has ended.
+    pub(crate) fn assert_running(&self) {
+        let name = &self.name;
+        assert!(self.status().is_none(), "{name} ended:\n{}", self.log());
     }
 
     /// Waits until it has ended.

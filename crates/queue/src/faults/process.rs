@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use config::etcd::server::settings;
+use config::etcd::testing::settings;
 use config::settings::JetStreamSettings;
 use protocol::{Component, Effect, ErrorCode, Failure, Generation, NodeId};
 use serde::{Deserialize, Serialize};

@@ -6,17 +6,11 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 
-use config::etcd::server::Etcd;
 use tempfile::TempDir;
+use test_servers::{Etcd, Nats};
 
 use super::process::{ORDER, Order, Place, VICTIM};
 use super::verdict::broken_promises;
-
-#[path = "../../tests/jetstream/server.rs"]
-#[expect(dead_code, reason = "only other tests use all of it")]
-mod nats;
-
-use nats::Nats;
 
 /// The visits of a point on which a process is killed. Each point is reached at least once.
 const TIMES: [i64; 3] = [1, 4, 11];
@@ -43,9 +37,9 @@ async fn a_queue_on_disk_loses_nothing_wherever_it_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_in_etcd_loses_nothing_wherever_it_is_killed() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let in_etcd = |name: &str, _: &Path| Place::Etcd {
-        url: etcd.url.clone(),
+        url: etcd.url(),
         cluster: name.to_owned(),
     };
     tokio::task::block_in_place(|| check_all("etcd.", &in_etcd));
@@ -53,7 +47,7 @@ async fn a_queue_in_etcd_loses_nothing_wherever_it_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_in_nats_loses_nothing_wherever_it_is_killed() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let in_nats = |name: &str, _: &Path| Place::JetStream {
         url: nats.url(),
         cluster: name.to_owned(),

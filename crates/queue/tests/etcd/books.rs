@@ -17,7 +17,7 @@ async fn audit(queue: &EtcdQueue) -> Audit {
 
 /// Deletes the keys of all deliveries, except the first `spared` ones.
 async fn delete_held(etcd: &Etcd, spared: usize) {
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let all = GetOptions::new().with_prefix().with_keys_only();
     let page = client.get("", Some(all)).await.unwrap();
     let keys = page.kvs().iter().map(|record| record.key_str().unwrap());
@@ -30,7 +30,7 @@ async fn delete_held(etcd: &Etcd, spared: usize) {
 
 #[tokio::test]
 async fn a_key_that_was_deleted_by_hand_is_missed() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let node = cluster.node("n1").await;
     enqueue(&node, 5).await;
@@ -55,14 +55,14 @@ async fn a_key_that_was_deleted_by_hand_is_missed() {
 
 #[tokio::test]
 async fn moved_delivery_is_counted_on_both_nodes() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let first = cluster.node("n1").await;
     let ids = enqueue(&first, 4).await;
     let leased = lease_all(&first, &ids).await;
     let second = cluster.node("n2").await;
     // Ends the session of the first node, which starts another one when it notices.
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let all = GetOptions::new().with_prefix();
     let page = client.get("", Some(all)).await.unwrap();
     let of_first = page.kvs().iter().find(|record| {

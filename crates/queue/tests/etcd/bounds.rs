@@ -14,7 +14,7 @@ fn large(bytes: usize) -> Vec<Delivery> {
 
 #[tokio::test]
 async fn batch_too_large_for_etcd_is_refused() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let queue = Cluster::on(&etcd).node("n1").await;
     let refused = queue.enqueue(large(1 << 20)).await;
     assert!(
@@ -30,7 +30,7 @@ async fn batch_too_large_for_etcd_is_refused() {
 
 #[tokio::test]
 async fn bytes_of_the_cluster_are_bounded() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let small = |name| Options {
         cluster_bytes_max: 1_000_000,
@@ -56,14 +56,14 @@ async fn bytes_of_the_cluster_are_bounded() {
 /// Events are refused long before etcd would refuse everything, and accepted again when it has room.
 #[tokio::test]
 async fn full_etcd_refuses_new_events() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let options = Options {
         storage_max: 16 << 20,
         ..options("n1")
     };
     let queue = cluster.node_with(options).await;
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     for number in 0..9 {
         let value = vec![b'v'; 1_000_000];
         client
@@ -92,9 +92,9 @@ async fn full_etcd_refuses_new_events() {
 /// Many callers share a transaction: there are far fewer of these than of events.
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_share_transactions() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let queue = Arc::new(Cluster::on(&etcd).node("n1").await);
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let before = client
         .get("x", None)
         .await
@@ -126,7 +126,7 @@ async fn callers_share_transactions() {
 /// Old history is removed, and current records stay.
 #[tokio::test]
 async fn old_history_is_compacted() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let options = Options {
         compact_after: Duration::from_secs(1),
@@ -134,7 +134,7 @@ async fn old_history_is_compacted() {
     };
     let queue = cluster.node_with(options).await;
     let ids = enqueue(&queue, 5).await;
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let now = client
         .get("x", None)
         .await

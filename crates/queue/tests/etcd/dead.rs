@@ -1,7 +1,6 @@
 //! Dead letters of a cluster.
 
 use bytes::Bytes;
-use config::etcd::server::Proxy;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::{Error, Outcome};
 
@@ -27,7 +26,7 @@ pub(super) async fn listed(queue: &EtcdQueue) -> BTreeSet<DeliveryId> {
 /// Every node lists all dead letters, and redrives and purges those of others.
 #[tokio::test]
 async fn all_nodes_list_the_same_dead_letters() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let (one, other) = (cluster.node("n1").await, cluster.node("n2").await);
     let mut ids = fill_dlq(&one, 40).await;
@@ -61,14 +60,14 @@ async fn all_nodes_list_the_same_dead_letters() {
 /// Two nodes may write dead letters in the same microsecond: no page ends between the two.
 #[tokio::test]
 async fn dead_letters_at_one_position_are_all_listed() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let queue = cluster.node("n1").await;
     let ids = fill_dlq(&queue, 6).await;
     let letters = queue.list_dlq(0, 10).await.unwrap();
     // The third and the fourth one get the position of the second.
     let same = letters[1].position;
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let prefix = "hearth/test/queue/dead/";
     for letter in &letters[2..4] {
         let under = format!("{prefix}{:016x}.", letter.position);
@@ -103,22 +102,22 @@ async fn dead_letters_at_one_position_are_all_listed() {
 
 #[tokio::test]
 async fn purge_whose_answer_is_lost_may_have_happened() {
-    let etcd = Etcd::start().await;
-    let proxy = Proxy::to(&etcd).await;
+    let etcd = Etcd::temporary().await;
+    let link = Link::to(etcd.address()).await;
     let mut cluster = Cluster::on(&etcd);
     let other = cluster.node("n2").await;
     // With a second endpoint the node finds out what happened.
     for has_second in [true, false] {
-        let second = has_second.then(|| etcd.url.clone());
+        let second = has_second.then(|| etcd.url());
         cluster.settings = EtcdSettings {
             operation_timeout: Duration::from_secs(2),
-            ..settings([proxy.url.clone()].into_iter().chain(second))
+            ..settings([link.url()].into_iter().chain(second))
         };
         let queue = cluster.node(if has_second { "n3" } else { "n4" }).await;
         let id = *fill_dlq(&queue, 1).await.first().unwrap();
         assert!(listed(&queue).await.contains(&id));
         // Only the request that removes a letter has both of its keys.
-        proxy.lose_answers_from(&["/queue/dead/", "/queue/dead-name/"]);
+        link.lose_responses_from(&["/queue/dead/", "/queue/dead-name/"]);
         let purged = queue.purge(id).await;
         let is_expected = match purged {
             Ok(is_purged) => is_purged && has_second,
@@ -127,14 +126,14 @@ async fn purge_whose_answer_is_lost_may_have_happened() {
         };
         assert!(is_expected, "{purged:?}, {has_second}");
         assert!(!listed(&other).await.contains(&id));
-        proxy.heal();
+        link.heal();
     }
 }
 
 /// Two nodes that redrive the same one at once make one delivery of it.
 #[tokio::test]
 async fn dead_letter_is_redriven_once() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let (one, other) = (cluster.node("n1").await, cluster.node("n2").await);
     for id in fill_dlq(&one, 10).await {
@@ -151,7 +150,7 @@ async fn oldest_dead_letters_are_dropped() {
         (1_000, 3_000, 3_600_000, 7),
         (1_000, u64::MAX, 1, 0),
     ] {
-        let etcd = Etcd::start().await;
+        let etcd = Etcd::temporary().await;
         let cluster = Cluster::on(&etcd);
         let options = Options {
             dead_len_max: len_max,
@@ -166,7 +165,7 @@ async fn oldest_dead_letters_are_dropped() {
         })
         .await;
         assert!(listed(&queue).await.is_subset(&ids));
-        let mut client = etcd.client().await;
+        let mut client = plain_client(etcd.url()).await;
         let all = etcd_client::GetOptions::new()
             .with_prefix()
             .with_count_only();

@@ -21,14 +21,14 @@ async fn fill(client: &mut etcd_client::Client) {
 
 #[tokio::test]
 async fn dead_letters_are_read_and_purged_while_etcd_is_out_of_space_and_then_all_goes_on() {
-    let etcd = Etcd::start_with(&[format!("--quota-backend-bytes={QUOTA_BYTES}")]).await;
+    let etcd = Etcd::temporary_with(&[&format!("--quota-backend-bytes={QUOTA_BYTES}")]).await;
     let cluster = Cluster::on(&etcd);
     let queue = cluster.node("n1").await;
     let mut ids = fill_dlq(&queue, 5).await;
     assert_eq!(listed(&queue).await, ids);
     let running = enqueue(&queue, 1).await;
     let running = lease_all(&queue, &running).await.remove(0);
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     fill(&mut client).await;
 
     let refused = queue.enqueue(conformance::deliveries("f", 1)).await;

@@ -10,12 +10,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use config::etcd::server::{Etcd, settings};
+use config::etcd::testing::{plain_client, settings};
 use config::settings::EtcdSettings;
 use protocol::{Generation, NodeId};
 use queue::backend::etcd::{FailureDetector, Meters, Options};
 use queue::backend::{Limits, conformance};
 use queue::{Delivery, DeliveryId, EtcdQueue, Leased, Permits, Queue};
+use test_servers::{Etcd, Link};
 use tokio::time::{Instant, sleep};
 
 mod books;
@@ -57,7 +58,7 @@ struct Cluster {
 impl Cluster {
     fn on(etcd: &Etcd) -> Self {
         Self {
-            settings: settings([etcd.url.clone()]),
+            settings: settings([etcd.url()]),
             deaths: Arc::default(),
         }
     }
@@ -136,8 +137,8 @@ fn ids_of(leased: &[Leased]) -> BTreeSet<DeliveryId> {
 
 #[tokio::test]
 async fn passes_store_conformance_suite() {
-    let etcd = Etcd::start().await;
-    let settings = settings([etcd.url.clone()]);
+    let etcd = Etcd::temporary().await;
+    let settings = settings([etcd.url()]);
     let clusters = AtomicU32::new(0);
     conformance::all(|limits| {
         let cluster = format!("cluster-{}", clusters.fetch_add(1, Ordering::Relaxed));

@@ -1,6 +1,5 @@
 //! An etcd that is killed, hangs, or is down.
 
-use config::etcd::server::Proxy;
 use protocol::Effect;
 use queue::{Error, Outcome};
 
@@ -12,12 +11,12 @@ fn one() -> Vec<Delivery> {
 
 #[tokio::test]
 async fn accepted_events_survive_a_killed_etcd() {
-    let mut etcd = Etcd::start().await;
+    let mut etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let queue = cluster.node("n1").await;
     let mut ids = enqueue(&queue, 50).await;
     let leased = queue.lease(Permits { free: 8, total: 8 }).await.unwrap();
-    etcd.kill();
+    etcd.kill9();
     let started = Instant::now();
     let unknown = one();
     let unknown_id = unknown[0].id;
@@ -39,7 +38,7 @@ async fn accepted_events_survive_a_killed_etcd() {
             .unwrap();
         ids.remove(&leased.lease.id);
     }
-    etcd.run();
+    etcd.restart().await;
     until("events are accepted again", async || {
         let more = one();
         let id = more[0].id;
@@ -63,7 +62,7 @@ async fn accepted_events_survive_a_killed_etcd() {
 /// The error says that the event may have been accepted.
 #[tokio::test]
 async fn an_etcd_that_hangs_is_told_within_the_timeout() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let mut cluster = Cluster::on(&etcd);
     cluster.settings.operation_timeout = Duration::from_secs(1);
     let queue = cluster
@@ -92,7 +91,7 @@ async fn an_etcd_that_hangs_is_told_within_the_timeout() {
         started.elapsed() < Duration::from_secs(1),
         "it is known by now"
     );
-    etcd.go_on();
+    etcd.cont();
     until("events are accepted again", async || {
         queue.enqueue(one()).await.is_ok()
     })
@@ -114,17 +113,17 @@ async fn an_etcd_that_hangs_is_told_within_the_timeout() {
 /// A transaction whose answer is lost is executed once, and reported as done.
 #[tokio::test]
 async fn a_lost_answer_is_found_again() {
-    let etcd = Etcd::start().await;
-    let proxy = Proxy::to(&etcd).await;
+    let etcd = Etcd::temporary().await;
+    let link = Link::to(etcd.address()).await;
     let mut cluster = Cluster::on(&etcd);
-    cluster.settings = settings([proxy.url.clone(), etcd.url.clone()]);
+    cluster.settings = settings([link.url(), etcd.url()]);
     let queue = cluster.node("n1").await;
     let mut ids = enqueue(&queue, 3).await;
-    proxy.lose_answers();
+    link.lose_responses();
     ids.extend(enqueue(&queue, 3).await);
     let leased = lease_all(&queue, &ids).await;
     assert_eq!(leased.len(), 6);
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let all = etcd_client::GetOptions::new()
         .with_prefix()
         .with_count_only();
@@ -138,13 +137,13 @@ async fn a_lost_answer_is_found_again() {
 /// A node that etcd does not hear for longer than its session delivers nothing more, and starts a new session.
 #[tokio::test]
 async fn a_node_that_is_cut_off_gives_up_what_it_has() {
-    let etcd = Etcd::start().await;
-    let proxy = Proxy::to(&etcd).await;
+    let etcd = Etcd::temporary().await;
+    let link = Link::to(etcd.address()).await;
     let mut cluster = Cluster::on(&etcd);
     let other = cluster.node("n2").await;
     cluster.settings = EtcdSettings {
         operation_timeout: Duration::from_millis(500),
-        ..settings([proxy.url.clone()])
+        ..settings([link.url()])
     };
     let cut = cluster
         .node_with(Options {
@@ -155,7 +154,7 @@ async fn a_node_that_is_cut_off_gives_up_what_it_has() {
         .await;
     let ids = enqueue(&cut, 10).await;
     let leased = lease_all(&cut, &ids).await;
-    proxy.cut();
+    link.cut();
     until("its leases are lost", async || {
         cut.extend(&leased[0].lease).await.is_err()
     })
@@ -167,7 +166,7 @@ async fn a_node_that_is_cut_off_gives_up_what_it_has() {
     assert_eq!(refused.effect(), Effect::Refused, "{refused}");
     let taken = lease_all(&other, &ids).await;
     assert!(taken.iter().all(|leased| leased.attempts == 1));
-    proxy.heal();
+    link.heal();
     until("it accepts again", async || {
         cut.enqueue(one()).await.is_ok()
     })
@@ -176,12 +175,12 @@ async fn a_node_that_is_cut_off_gives_up_what_it_has() {
 
 #[tokio::test]
 async fn a_queue_is_opened_while_etcd_is_down() {
-    let mut etcd = Etcd::down();
+    let mut etcd = Etcd::unstarted();
     let cluster = Cluster::on(&etcd);
     let queue = cluster.node("n1").await;
     let refused = queue.enqueue(one()).await.unwrap_err();
     assert!(matches!(refused, Error::Unavailable(_)), "{refused}");
-    etcd.run();
+    etcd.restart().await;
     until("events are accepted", async || {
         queue.enqueue(one()).await.is_ok()
     })
@@ -191,7 +190,7 @@ async fn a_queue_is_opened_while_etcd_is_down() {
 /// The node writes nothing after the restore, so no failed transaction tells it.
 #[tokio::test]
 async fn restored_deliveries_of_an_idle_node_are_delivered() {
-    let mut etcd = Etcd::start().await;
+    let mut etcd = Etcd::temporary().await;
     let queue = Cluster::on(&etcd).node("n1").await;
     let ids = enqueue(&queue, 3).await;
     etcd.back_up();

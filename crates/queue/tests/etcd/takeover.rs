@@ -31,7 +31,7 @@ async fn finish(queues: &[&EtcdQueue], ids: &BTreeSet<DeliveryId>) -> Vec<Leased
 
 #[tokio::test]
 async fn a_restarted_node_delivers_what_it_held() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let before = cluster.node("n1").await;
     let ids = enqueue(&before, 20).await;
@@ -64,7 +64,7 @@ async fn a_restarted_node_delivers_what_it_held() {
 /// When a node dies right after it queued a slot of a schedule, another one queues it again.
 #[tokio::test]
 async fn duplicate_enqueue_is_taken_over_once() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let (dies, lives) = (cluster.node("n1").await, cluster.node("n2").await);
     let both = conformance::deliveries("f", 5);
@@ -91,7 +91,7 @@ async fn duplicate_enqueue_is_taken_over_once() {
 /// Each delivery moves to one of the remaining nodes, within 3 s after gossip knows of the death.
 #[tokio::test]
 async fn work_of_a_dead_node_is_taken_over() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let dies = cluster.node("n1").await;
     let (second, third) = (cluster.node("n2").await, cluster.node("n3").await);
@@ -114,7 +114,7 @@ async fn work_of_a_dead_node_is_taken_over() {
 
 #[tokio::test]
 async fn deliveries_are_taken_over_when_the_session_of_a_dead_node_ends() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let dies = cluster.node_with(short("n1")).await;
     let other = cluster.node("n2").await;
@@ -126,7 +126,7 @@ async fn deliveries_are_taken_over_when_the_session_of_a_dead_node_ends() {
 /// A node that gossip takes for dead, but that etcd hears, keeps its deliveries.
 #[tokio::test]
 async fn node_alive_in_etcd_keeps_its_deliveries() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let alive = cluster.node("n1").await;
     let other = cluster.node("n2").await;
@@ -151,13 +151,13 @@ async fn node_alive_in_etcd_keeps_its_deliveries() {
 /// A node whose session ended loses its leases and can settle nothing. Then it continues with a new session.
 #[tokio::test]
 async fn a_node_whose_session_ended_settles_nothing() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let silent = cluster.node("n1").await;
     let other = cluster.node("n2").await;
     let ids = enqueue(&silent, 5).await;
     let leased = lease_all(&silent, &ids).await;
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let all = etcd_client::GetOptions::new().with_prefix();
     let sessions = client
         .get("hearth/test/queue/session/", Some(all))
@@ -190,7 +190,7 @@ async fn a_node_whose_session_ended_settles_nothing() {
 /// A node that shuts down writes what ended. The others get the rest at once, and it has cost no attempt.
 #[tokio::test]
 async fn a_node_that_ends_in_order_leaves_what_waits() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let leaves = cluster.node("n1").await;
     let stays = cluster.node("n2").await;
@@ -219,7 +219,7 @@ async fn a_node_that_ends_in_order_leaves_what_waits() {
         let ran = [cut.lease.id, tried.lease.id].contains(&leased.lease.id);
         assert_eq!(leased.attempts, u32::from(ran));
     }
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     until("nothing of it is left in etcd", async || {
         let all = etcd_client::GetOptions::new()
             .with_prefix()
@@ -234,7 +234,7 @@ async fn a_node_that_ends_in_order_leaves_what_waits() {
 /// Deliveries that wait for longer than a second move to a node with free permits, which costs no attempt.
 #[tokio::test]
 async fn a_node_without_permits_leaves_what_waits_to_others() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let (busy, idle) = (cluster.node("n1").await, cluster.node("n2").await);
     let ids = enqueue(&busy, 300).await;
@@ -254,7 +254,7 @@ async fn a_node_without_permits_leaves_what_waits_to_others() {
         let settled = busy.settle(&leased.lease, Outcome::Delivered).await;
         settled.unwrap();
     }
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     until("nothing is left in etcd", async || {
         let all = etcd_client::GetOptions::new()
             .with_prefix()
@@ -271,7 +271,7 @@ async fn a_node_without_permits_leaves_what_waits_to_others() {
 /// A node that takes over a batch does not repeat the deliveries that have ended.
 #[tokio::test]
 async fn ended_deliveries_of_a_batch_are_not_repeated() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let dies = cluster.node("n1").await;
     let event: Vec<Delivery> = conformance::deliveries("f", 200);
@@ -292,7 +292,7 @@ async fn ended_deliveries_of_a_batch_are_not_repeated() {
     dies.settle(&leased[160].lease, again).await.unwrap();
     // These are written after the changes above.
     enqueue(&dies, 3).await;
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     until("all changes are written", async || {
         let all = etcd_client::GetOptions::new()
             .with_prefix()
@@ -325,7 +325,7 @@ async fn ended_deliveries_of_a_batch_are_not_repeated() {
 
 #[tokio::test]
 async fn a_delivery_is_cancelled_through_any_node() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let (holder, other, third) = (
         cluster.node("n1").await,
@@ -345,7 +345,7 @@ async fn a_delivery_is_cancelled_through_any_node() {
     );
     assert_eq!(other.cancel(DeliveryId::random()).await, Ok(false));
     assert_eq!(holder.stats().waiting, 1);
-    let mut client = etcd.client().await;
+    let mut client = plain_client(etcd.url()).await;
     let all = etcd_client::GetOptions::new().with_prefix();
     let left = client
         .get("hearth/test/queue/cancel/", Some(all))

@@ -1,9 +1,9 @@
 //! Streams with other settings, and access to NATS: users, tokens, keys, TLS.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use config::settings::Secret;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use test_servers::Authority;
 
 use super::*;
 
@@ -38,7 +38,7 @@ async fn create_stream(nats: &Nats, config: serde_json::Value) {
 
 #[tokio::test]
 async fn a_stream_that_is_something_else_is_named_with_its_field() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let held = serde_json::json!({
         "name": "hearth-c-held", "subjects": ["hearth.c.held.>"], "retention": "limits", "storage": "memory",
         "num_replicas": 1, "max_msgs_per_subject": 1, "discard": "new",
@@ -59,7 +59,7 @@ async fn a_stream_that_is_something_else_is_named_with_its_field() {
 /// The limits of a stream are changed to those of the settings, and its records stay.
 #[tokio::test]
 async fn stream_limits_are_updated() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let with_len_max = |len_max| {
         let mut options = patient(options(&nats.url(), "c"));
         options.settings.len_max = len_max;
@@ -85,7 +85,7 @@ async fn stream_limits_are_updated() {
 
 #[tokio::test]
 async fn replicas_that_nats_does_not_keep_are_refused() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let mut options = options(&nats.url(), "c");
     options.settings.replicas = 3;
     let error = refused(options).await.to_string();
@@ -102,13 +102,13 @@ async fn accounts_with_limits_work_and_name_what_is_too_much() {
              no_auth_user: ours"
         )
     };
-    let nats = Nats::start_with(&account("max_file: 128M, max_streams: 3")).await;
+    let nats = Nats::temporary_with(&account("max_file: 128M, max_streams: 3")).await;
     assert_accepts(options(&nats.url(), "c")).await;
     for limits in [
         "max_file: 10M",
         "max_file: 128M, disk_max_stream_bytes: 10M",
     ] {
-        let nats = Nats::start_with(&account(limits)).await;
+        let nats = Nats::temporary_with(&account(limits)).await;
         let error = refused(options(&nats.url(), "c")).await.to_string();
         for part in [
             "hearth-c-held",
@@ -127,7 +127,7 @@ async fn account_of_the_size_of_held_and_dead_letters_works_with_an_older_stream
     let account = format!(
         "accounts {{ OURS {{ users: [{{ user: ours, password: x }}], {limits} }} }}\nno_auth_user: ours"
     );
-    let nats = Nats::start_with(&account).await;
+    let nats = Nats::temporary_with(&account).await;
     let nodes = serde_json::json!({
         "name": "hearth-c-nodes", "subjects": ["hearth.c.node.*"], "retention": "limits", "storage": "file",
         "num_replicas": 1, "max_msgs_per_subject": 1, "discard": "old", "max_age": 3_600_000_000_000_u64, "max_bytes": -1,
@@ -135,7 +135,7 @@ async fn account_of_the_size_of_held_and_dead_letters_works_with_an_older_stream
     create_stream(&nats, nodes).await;
     assert_accepts(options(&nats.url(), "c")).await;
 
-    let nats = Nats::start_with(&account).await;
+    let nats = Nats::temporary_with(&account).await;
     let error = refused(options(&nats.url(), "c")).await.to_string();
     assert!(
         error.contains("hearth-c-nodes") && error.contains("1048576 bytes"),
@@ -146,7 +146,7 @@ async fn account_of_the_size_of_held_and_dead_letters_works_with_an_older_stream
 
 #[tokio::test]
 async fn users_and_passwords_work() {
-    let nats = Nats::start_with(r#"authorization { user: "hearth", password: "right" }"#).await;
+    let nats = Nats::temporary_with(r#"authorization { user: "hearth", password: "right" }"#).await;
     let with = |password: &str| {
         let mut options = options(&nats.url(), "c");
         options.settings.user = Some("hearth".into());
@@ -159,7 +159,7 @@ async fn users_and_passwords_work() {
 
 #[tokio::test]
 async fn tokens_work() {
-    let nats = Nats::start_with(r#"authorization { token: "right" }"#).await;
+    let nats = Nats::temporary_with(r#"authorization { token: "right" }"#).await;
     let with = |token: &str| {
         let mut options = options(&nats.url(), "c");
         options.settings.token = Some(Secret::new(token));
@@ -173,7 +173,8 @@ async fn tokens_work() {
 async fn nkeys_work() {
     let seed = "SUACSSL3UAHUDXKFSNVUZRF5UHPMWZ6BFDTJ7M6USDXIEDNPPQYYYCU3VY";
     let user = "UDXU4RCSJNZOIQHZNWXHXORDPRTGNJAHAHFRGZNEEJCPQTT2M7NLCNF4";
-    let nats = Nats::start_with(&format!("authorization {{ users: [{{ nkey: {user} }}] }}")).await;
+    let nats =
+        Nats::temporary_with(&format!("authorization {{ users: [{{ nkey: {user} }}] }}")).await;
     let with = |seed: &str| {
         let mut options = options(&nats.url(), "c");
         options.settings.nkey = Some(Secret::new(seed));
@@ -188,8 +189,9 @@ async fn nkeys_work() {
 
 #[tokio::test]
 async fn unusable_creds_file_is_named() {
-    let nats = Nats::start().await;
-    let file = nats.dir().join("user.creds");
+    let nats = Nats::temporary().await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("user.creds");
     let with = || {
         let mut options = options(&nats.url(), "c");
         options.settings.creds_file = Some(file.clone());
@@ -208,49 +210,16 @@ async fn unusable_creds_file_is_named() {
     );
 }
 
-fn params(name: &str) -> CertificateParams {
-    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params
-}
-
-fn write(dir: &Path, name: &str, text: &str) -> PathBuf {
-    let path = dir.join(name);
-    std::fs::write(&path, text).unwrap();
-    path
-}
-
-fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
-    let mut params = params(name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
-}
-
-/// A certificate and its key, as files.
-fn certificate(
-    dir: &Path,
-    name: &str,
-    authority: &CertifiedIssuer<'static, KeyPair>,
-) -> (PathBuf, PathBuf) {
-    let key = KeyPair::generate().unwrap();
-    let certificate = params(name).signed_by(&key, authority).unwrap();
-    (
-        write(dir, &format!("{name}.crt"), &certificate.pem()),
-        write(dir, &format!("{name}.key"), &key.serialize_pem()),
-    )
-}
-
 #[tokio::test]
 async fn tls_works_with_an_authority_and_a_client_certificate() {
-    let dir = tempfile::tempdir().unwrap();
-    let ours = authority("ours");
-    let ca_file = write(dir.path(), "ca.crt", &ours.pem());
-    let (server, server_key) = certificate(dir.path(), "server", &ours);
-    let (client, client_key) = certificate(dir.path(), "client", &ours);
+    let ours = Authority::new("ours");
+    let ca_file = &ours.ca_file;
+    let (server, server_key) = ours.issue("server");
+    let (client, client_key) = ours.issue("client");
     let tls = format!(
         "tls {{ cert_file: {server:?}, key_file: {server_key:?}, ca_file: {ca_file:?}, verify: true }}"
     );
-    let nats = Nats::start_with(&tls).await;
+    let nats = Nats::temporary_with(&tls).await;
     let with = |ca_file: &PathBuf, has_certificate: bool| {
         let mut options = options(&nats.url(), "c");
         options.settings.ca_file = Some(ca_file.clone());
@@ -258,11 +227,11 @@ async fn tls_works_with_an_authority_and_a_client_certificate() {
         options.settings.key_file = has_certificate.then(|| client_key.clone());
         options
     };
-    assert_accepts(with(&ca_file, true)).await;
-    assert_refuses(with(&ca_file, false)).await;
-    let other = write(dir.path(), "other.crt", &authority("other").pem());
-    assert_refuses(with(&other, true)).await;
-    let error = refused(with(&dir.path().join("none"), true))
+    assert_accepts(with(ca_file, true)).await;
+    assert_refuses(with(ca_file, false)).await;
+    let other = Authority::new("other");
+    assert_refuses(with(&other.ca_file, true)).await;
+    let error = refused(with(&ca_file.with_file_name("none"), true))
         .await
         .to_string();
     assert!(

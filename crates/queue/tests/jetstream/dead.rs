@@ -10,9 +10,9 @@ use metrics::Counter;
 use queue::backend::conformance;
 use queue::backend::jetstream::{Meters, Options};
 use queue::{DeliveryId, JetStreamQueue, Queue};
+use test_servers::Nats;
 
 use super::nodes::dlq_outcome;
-use super::server::Nats;
 use super::{Unknown, next, options_of, patient, until};
 
 /// Makes this many dead letters, one after the other, and returns their ids in that order.
@@ -53,7 +53,7 @@ async fn oldest_dead_letters_are_dropped_and_counted() {
         (1_000, 3_000, 3_600_000, 3..=8),
         (1_000, 1 << 30, 1, 0..=0),
     ] {
-        let nats = Nats::start().await;
+        let nats = Nats::temporary().await;
         let dropped = Arc::new(AtomicU64::new(0));
         let options = |node| {
             let mut options = patient(options_of(node, &nats.url(), "c"));
@@ -85,7 +85,7 @@ async fn oldest_dead_letters_are_dropped_and_counted() {
 /// However quickly they come, none is dropped without being counted: letters wait while the stream is full.
 #[tokio::test]
 async fn a_flood_of_dead_letters_is_counted_to_the_last() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let dropped = Arc::new(AtomicU64::new(0));
     let mut options = patient(options_of("a", &nats.url(), "c"));
     options.dead_len_max = 5;

@@ -14,9 +14,8 @@ use protocol::{Generation, NodeId};
 use queue::backend::jetstream::{Meters, OpenError, Options};
 use queue::backend::{FailureDetector, conformance};
 use queue::{JetStreamQueue, Leased, Permits, Queue};
+use test_servers::Nats;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::server::Nats;
 
 mod access;
 mod books;
@@ -24,7 +23,6 @@ mod dead;
 mod nodes;
 mod outage;
 mod process;
-mod server;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -115,7 +113,7 @@ async fn next(queue: &dyn Queue) -> Vec<Leased> {
 
 #[tokio::test]
 async fn passes_store_conformance_suite() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let clusters = AtomicU32::new(0);
     conformance::all(|limits| {
         let cluster = format!("c{}", clusters.fetch_add(1, Ordering::Relaxed));

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::{DeliveryId, Error, Outcome, Stats};
 use serde_json::json;
+use test_servers::Link;
 
 use super::*;
-use crate::server::Proxy;
 
 pub(super) fn dlq_outcome() -> Outcome {
     let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
@@ -36,9 +36,10 @@ async fn assert_nothing_left(nats: &Nats, cluster: &str) {
 /// A node that is cut off loses its deliveries to another one, and can change nothing when it is back.
 #[tokio::test]
 async fn a_node_that_was_cut_off_settles_nothing() {
-    let nats = Nats::start().await;
-    let proxy = Proxy::to(&nats).await;
-    let cut = open(patient(options_of("cut", &proxy.url, "c"))).await;
+    let nats = Nats::temporary().await;
+    let link = Link::to(nats.address()).await;
+    let url = format!("nats://{}", link.address());
+    let cut = open(patient(options_of("cut", &url, "c"))).await;
     let other = open(patient(options_of("other", &nats.url(), "c"))).await;
     let sent = [
         conformance::deliveries("one", 1),
@@ -59,7 +60,7 @@ async fn a_node_that_was_cut_off_settles_nothing() {
         .position(|leased| leased.delivery.function_id.to_string() == "three");
     let ended = before.remove(ended.unwrap());
     cut.settle(&ended.lease, Outcome::Delivered).await.unwrap();
-    proxy.cut();
+    link.cut();
     let mut taken = Vec::new();
     while taken.len() < 4 {
         taken.extend(next(&other).await);
@@ -73,7 +74,7 @@ async fn a_node_that_was_cut_off_settles_nothing() {
         cut.lease(MANY).await.unwrap().is_empty()
     })
     .await;
-    proxy.heal();
+    link.heal();
     for (leased, outcome) in before
         .iter()
         .zip([Outcome::Delivered, again(), dlq_outcome()])
@@ -104,7 +105,7 @@ async fn a_node_that_was_cut_off_settles_nothing() {
 /// A node that shuts down leaves waiting deliveries to the others at once, and none of them counts an attempt.
 #[tokio::test]
 async fn a_node_that_ends_leaves_what_waits() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let options_of = |node| {
         let mut options = patient(options_of(node, &nats.url(), "c"));
         // A takeover after the session timeout would take longer than the test.
@@ -127,7 +128,7 @@ async fn a_node_that_ends_leaves_what_waits() {
 /// A restarted node has its deliveries again at once, with their attempts.
 #[tokio::test]
 async fn a_restarted_node_has_what_it_had() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let options = || patient(options(&nats.url(), "c"));
     let before = open(options()).await;
     let sent = conformance::deliveries("f", 2);
@@ -146,7 +147,7 @@ async fn a_restarted_node_has_what_it_had() {
 /// A delivery that is cancelled, dead, redriven or purged on one node is so on all.
 #[tokio::test]
 async fn nodes_see_what_others_have() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let [one, other] = ["a", "b"].map(|node| patient(options_of(node, &nats.url(), "c")));
     let (one, other) = (open(one).await, open(other).await);
     let sent = conformance::deliveries("f", 3);
@@ -195,7 +196,7 @@ async fn nodes_see_what_others_have() {
 /// A node that dies between writing a dead letter and ending the delivery leaves one dead letter, even if it turns out to be alive.
 #[tokio::test]
 async fn dead_letter_is_kept_by_the_node_that_takes_over() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let client = async_nats::connect(nats.url()).await.unwrap();
     let request = async |action: &str, body: serde_json::Value| {
         let subject = format!("$JS.API.STREAM.MSG.{action}");

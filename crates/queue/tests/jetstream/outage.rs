@@ -19,7 +19,7 @@ struct Book {
 /// A server that is killed several times loses no accepted event, while events come and go.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_accepted_is_lost_when_nats_is_killed() {
-    let mut nats = Nats::start().await;
+    let mut nats = Nats::temporary().await;
     let queue = Arc::new(open(patient(options(&nats.url(), "c"))).await);
     let book = Arc::new(Mutex::new(Book::default()));
     let stop = tokio_util::sync::CancellationToken::new();
@@ -69,10 +69,10 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
             book.lock().unwrap().accepted.len() >= enough
         })
         .await;
-        nats.kill();
+        nats.kill9();
         // In one of the rounds this is longer than a session.
         sleep(Duration::from_millis(500 * round as u64)).await;
-        nats.run();
+        nats.restart().await;
     }
     until("more were accepted after the last restart", async || {
         book.lock().unwrap().accepted.len() >= 1_200
@@ -107,7 +107,7 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
 /// A queue opens without NATS, refuses events in time and says what to do, and works when NATS is there.
 #[tokio::test]
 async fn a_queue_waits_for_nats() {
-    let mut nats = Nats::down("");
+    let mut nats = Nats::unstarted();
     let queue = open(options(&nats.url(), "c")).await;
     let began = Instant::now();
     let refused = queue.enqueue(conformance::deliveries("f", 1)).await;
@@ -124,7 +124,7 @@ async fn a_queue_waits_for_nats() {
         "{why}"
     );
     assert_eq!(queue.stats(), Stats::default());
-    nats.run();
+    nats.restart().await;
     until("it takes events", async || {
         queue.enqueue(conformance::deliveries("f", 1)).await.is_ok()
     })
@@ -139,22 +139,21 @@ async fn a_queue_waits_for_nats() {
 /// The end of a delivery during an outage is written afterwards.
 #[tokio::test]
 async fn an_end_during_an_outage_is_told_afterwards() {
-    let mut nats = Nats::start().await;
+    let mut nats = Nats::temporary().await;
     let queue = open(patient(options(&nats.url(), "c"))).await;
     queue
         .enqueue(conformance::deliveries("f", 2))
         .await
         .unwrap();
     let leased = queue.lease(MANY).await.unwrap();
-    nats.kill();
+    nats.kill9();
     for leased in &leased {
         queue
             .settle(&leased.lease, Outcome::Delivered)
             .await
             .unwrap();
     }
-    nats.run();
-    nats.ready().await;
+    nats.restart().await;
     let client = async_nats::connect(nats.url()).await.unwrap();
     until("nothing is left in NATS", async || {
         let subject = "$JS.API.STREAM.INFO.hearth-c-held";
@@ -167,7 +166,7 @@ async fn an_end_during_an_outage_is_told_afterwards() {
 
 #[tokio::test]
 async fn events_beyond_the_stream_limit_are_refused() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let mut options = patient(options(&nats.url(), "c"));
     options.settings.len_max = 2;
     let queue = open(options).await;
@@ -207,7 +206,7 @@ async fn events_beyond_the_stream_limit_are_refused() {
 /// A killed server may restore records that were deleted just before. Their deliveries are not repeated.
 #[tokio::test]
 async fn records_restored_by_a_killed_server_are_not_redelivered() {
-    let mut nats = Nats::start().await;
+    let mut nats = Nats::temporary().await;
     let queue = open(patient(options(&nats.url(), "c"))).await;
     for function in ["one", "three"] {
         let count = if function == "one" { 1 } else { 3 };
@@ -226,9 +225,7 @@ async fn records_restored_by_a_killed_server_are_not_redelivered() {
             ended += 1;
         }
     }
-    nats.kill();
-    nats.run();
-    nats.ready().await;
+    nats.restart().await;
     let client = async_nats::connect(nats.url()).await.unwrap();
     until(
         "nothing is left in NATS, and nothing of it runs",

@@ -80,7 +80,7 @@ async fn settle_all(survivor: &JetStreamQueue, taken: &[Leased]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deliveries_of_a_killed_process_are_taken_over() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let survivor = open(patient(options_of("survivor", &nats.url(), "c"))).await;
     let mut other = Other::start(&nats);
     other.wait_for(&["leased"]);
@@ -97,7 +97,7 @@ async fn deliveries_of_a_killed_process_are_taken_over() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_process_that_was_stopped_for_too_long_settles_nothing() {
-    let nats = Nats::start().await;
+    let nats = Nats::temporary().await;
     let survivor = open(patient(options_of("survivor", &nats.url(), "c"))).await;
     let mut other = Other::start(&nats);
     other.wait_for(&["leased"]);

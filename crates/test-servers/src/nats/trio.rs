@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::Value;
 
-use super::{Launch, Nats};
+use super::Nats;
 use crate::http;
 use crate::ports::Ports;
 use crate::wait::{eventually, until};
@@ -40,21 +40,23 @@ impl Trio {
             let name = name(place);
             let monitor = ports.take();
             monitors.push(format!("{host}:{monitor}"));
-            let more = [
+            let flags = [
                 ("--name", name.clone()),
                 ("--cluster_name", "trio".to_owned()),
                 ("--cluster", route.clone()),
                 ("--routes", all.join(",")),
                 ("--http_port", monitor.to_string()),
             ];
-            let more = more
+            let flags = flags
                 .into_iter()
                 .flat_map(|(flag, value)| [flag.to_owned(), value]);
-            servers.push(Nats::spawn(Launch {
+            let mut server = Nats {
                 program: program.clone(),
-                more: more.collect(),
-                ..Launch::new(dir, &name, host, ports.take())
-            }));
+                flags: flags.collect(),
+                ..Nats::new(dir, &name, host, ports.take())
+            };
+            server.spawn();
+            servers.push(server);
         }
         let trio = Self { servers, monitors };
         join_all(trio.servers.iter().map(Nats::wait_ready)).await;

@@ -1,0 +1,27 @@
+//! Settings and a plain client, for the tests of all crates that use etcd.
+
+use std::time::Duration;
+
+use etcd_client::Client;
+
+use crate::settings::EtcdSettings;
+
+/// Settings with short times.
+pub fn settings(endpoints: impl IntoIterator<Item = String>) -> EtcdSettings {
+    EtcdSettings {
+        endpoints: endpoints.into_iter().collect(),
+        operation_timeout: Duration::from_secs(6),
+        watch_progress_interval: Duration::from_millis(300),
+        watch_silence_max: Duration::from_millis(1500),
+        backoff_max: Duration::from_millis(300),
+        ..EtcdSettings::default()
+    }
+}
+
+/// A client that reads and changes keys past the store and the queue.
+///
+/// # Panics
+/// When the URL is invalid.
+pub async fn plain_client(url: String) -> Client {
+    Client::connect([url], None).await.expect("a valid URL")
+}

@@ -19,6 +19,8 @@ mod secrets;
 mod signing;
 mod spaces;
 mod sweep;
+#[cfg(test)]
+mod tests;
 mod users;
 mod verify;
 

@@ -9,6 +9,8 @@ mod layer;
 mod manifest;
 mod registry;
 mod store;
+#[cfg(test)]
+mod system;
 
 pub use error::Error;
 pub use oci_spec::image::Config;

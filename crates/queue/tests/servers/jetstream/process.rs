@@ -11,7 +11,7 @@ use super::*;
 
 /// The environment variable that tells the process where NATS is.
 const URL: &str = "QUEUE_TEST_NATS";
-const OTHER: &str = "process::another_process_holds_deliveries";
+const OTHER: &str = "jetstream::process::another_process_holds_deliveries";
 
 /// A process that accepts four deliveries, leases them, and settles them on request.
 struct Other {

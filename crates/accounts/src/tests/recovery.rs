@@ -3,11 +3,11 @@
 use std::fs::File;
 use std::time::SystemTime;
 
-use accounts::{Recovery, Role};
 use protocol::UserLimits;
 use protocol::api::RECOVERY_TOKEN_FILE;
 
 use super::*;
+use crate::{Recovery, Role};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const NEW: &str = "a new password";

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::*;
+use super::support::*;
 
 #[test]
 fn all_formats_give_the_same_image() {

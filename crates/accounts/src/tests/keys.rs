@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use accounts::{Denied, Error, NewKey, Scope};
 use config::settings::AuthSettings;
 use protocol::ErrorCode;
 
-use crate::{EMAIL, check, login, new_key, node, refused, settings, sign_up, store};
+use super::{EMAIL, check, login, new_key, node, refused, settings, sign_up, store};
+use crate::{Denied, Error, NewKey, Scope};
 
 #[tokio::test]
 async fn key_works_within_its_scopes_until_revoked() {

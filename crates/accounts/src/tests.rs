@@ -1,7 +1,5 @@
 //! The accounts of two nodes that share a store.
 
-#![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
-
 mod keys;
 mod logins;
 mod recovery;
@@ -12,7 +10,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use accounts::{Accounts, Args, Caller, Denied, Error, NewKey, Scope, User, Verdict};
 use config::settings::{AuthSettings, Secret};
 use config::store::MemoryStore;
 use config::{Keyring, Store};
@@ -20,6 +17,8 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use vault::Vault;
+
+use crate::{Accounts, Args, Caller, Denied, Error, NewKey, Scope, User, Verdict};
 
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const EMAIL: &str = "ada@example.com";
@@ -90,7 +89,7 @@ async fn sign_up(accounts: &Accounts, email: &str) -> User {
 }
 
 /// Logs in, and retries while the node does not know its signing key yet.
-async fn login(accounts: &Accounts, email: &str) -> accounts::Tokens {
+async fn login(accounts: &Accounts, email: &str) -> crate::Tokens {
     let tried = async {
         loop {
             match accounts.login(email, &Secret::new(PASSWORD), HERE).await {

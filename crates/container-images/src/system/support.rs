@@ -6,11 +6,12 @@ use std::process::Command;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use images::{Error, Image, Imported, Origin, Store};
 use rustix::mount::{MountFlags, mount};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
+
+use crate::{Error, Image, Imported, Origin, Store};
 
 pub(crate) const MIB: usize = 1024 * 1024;
 pub(crate) const MODIFIED: u64 = 1_700_000_000;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accounts::{Caller, Error, Events, Role, Scope, SpaceSettings};
 use config::Store;
 use config::settings::{AuthMode, AuthSettings, Secret, SignUp};
 
-use crate::{EMAIL, PASSWORD, check, login, node, settings, sign_up, store};
+use super::{EMAIL, PASSWORD, check, login, node, settings, sign_up, store};
+use crate::{Caller, Error, Events, Role, Scope, SpaceSettings};
 
 #[tokio::test]
 async fn role_and_space_changes_apply_immediately() {

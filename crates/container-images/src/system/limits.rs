@@ -2,9 +2,8 @@
 
 use std::fs;
 
-use images::Store;
-
-use crate::support::*;
+use super::support::*;
+use crate::Store;
 
 /// A layer that takes about 108,000 bytes.
 fn layer(name: &str) -> Vec<u8> {

@@ -1,10 +1,5 @@
 //! The queue in etcd over real etcd servers, which are killed, stopped and restarted on the way.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "test code, of which the lint exempts only the test functions themselves"
-)]
-
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,7 +12,9 @@ use queue::backend::etcd::{FailureDetector, Meters, Options};
 use queue::backend::{Limits, conformance};
 use queue::{Delivery, DeliveryId, EtcdQueue, Leased, Permits, Queue};
 use test_servers::{Etcd, Link};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+
+use crate::{PATIENCE, until};
 
 mod books;
 mod bounds;
@@ -26,8 +23,6 @@ mod full;
 mod outage;
 mod takeover;
 
-/// How long something that must happen may take, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
 const MANY: Permits = Permits {
     free: 10_000,
     total: 10_000,
@@ -94,14 +89,6 @@ fn options(node: &str) -> Options {
         dead_len_max: 1_000,
         dead_bytes_max: 1 << 20,
         dead_age_max: Duration::from_secs(3_600),
-    }
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !holds().await {
-        assert!(start.elapsed() < PATIENCE, "{what} did not come true");
-        sleep(Duration::from_millis(20)).await;
     }
 }
 

@@ -1,10 +1,5 @@
 //! The queue in NATS, with real servers that are killed and cut off, and with other processes that are killed and stopped.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "test code, of which the lint exempts only the test functions themselves"
-)]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,14 +12,14 @@ use queue::{JetStreamQueue, Leased, Permits, Queue};
 use test_servers::Nats;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::{PATIENCE, until};
+
 mod access;
 mod books;
 mod dead;
 mod nodes;
 mod outage;
 mod process;
-
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// As many permits as a test needs.
 const MANY: Permits = Permits {
@@ -85,14 +80,6 @@ async fn open(options: Options) -> JetStreamQueue {
 async fn refused(options: Options) -> OpenError {
     let opened = JetStreamQueue::open(options, Arc::new(Unknown), Meters::none()).await;
     opened.expect_err("the queue cannot be opened")
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !holds().await {
-        assert!(start.elapsed() < PATIENCE, "{what} did not come true");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Waits for deliveries and leases them, as the loop does.

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use images::{Credentials, Error, Registry, RegistryOptions};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
-use crate::support::*;
+use super::support::*;
+use crate::{Credentials, Error, Registry, RegistryOptions};
 
 const HOST: &str = "127.0.0.1:5000";
 /// The user `ada` with the password `secret`.

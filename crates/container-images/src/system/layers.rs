@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::mount::{MountFlags, mount};
 use tar::EntryType;
 
-use crate::support::*;
+use super::support::*;
 
 fn xattr(path: &Path, name: &str) -> Option<Vec<u8>> {
     let mut value = [0; 64];

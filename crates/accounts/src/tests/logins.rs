@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use accounts::{Denied, Error, Scope, UserState};
 use config::settings::{AuthSettings, Secret};
 
-use crate::{
+use super::{
     EMAIL, HERE, PASSWORD, check, login, new_key, node, refused, settings, sign_up, store,
 };
+use crate::{Denied, Error, Scope, UserState};
 
 #[tokio::test]
 async fn token_works_on_all_nodes_until_logout() {

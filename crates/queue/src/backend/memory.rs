@@ -466,7 +466,7 @@ mod tests {
     use crate::audit;
 
     #[tokio::test(start_paused = true)]
-    async fn passes_store_conformance_suite() {
+    async fn passes_queue_conformance_suite() {
         let make = |limits| async move { MemoryQueue::new(limits, Meters::none()) };
         Box::pin(conformance::all(make)).await;
     }

@@ -123,7 +123,7 @@ fn ids_of(leased: &[Leased]) -> BTreeSet<DeliveryId> {
 }
 
 #[tokio::test]
-async fn passes_store_conformance_suite() {
+async fn passes_queue_conformance_suite() {
     let etcd = Etcd::temporary().await;
     let settings = settings([etcd.url()]);
     let clusters = AtomicU32::new(0);

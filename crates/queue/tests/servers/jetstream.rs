@@ -99,7 +99,7 @@ async fn next(queue: &dyn Queue) -> Vec<Leased> {
 }
 
 #[tokio::test]
-async fn passes_store_conformance_suite() {
+async fn passes_queue_conformance_suite() {
     let nats = Nats::temporary().await;
     let clusters = AtomicU32::new(0);
     conformance::all(|limits| {

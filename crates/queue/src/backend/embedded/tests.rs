@@ -67,7 +67,7 @@ async fn enqueue_at_last(queue: &EmbeddedQueue, deliveries: &[Delivery]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn passes_store_conformance_suite() {
+async fn passes_queue_conformance_suite() {
     let directory = tempfile::tempdir().unwrap();
     let mut count = 0;
     conformance::all(|limits| {

@@ -95,7 +95,7 @@ async fn unreachable_etcd_does_not_block_the_start() {
         .await
         .unwrap();
     assert!(
-        begun.elapsed() < Duration::from_secs(3),
+        begun.elapsed() < settings([]).operation_timeout,
         "{:?}",
         begun.elapsed()
     );

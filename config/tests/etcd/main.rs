@@ -183,15 +183,12 @@ async fn watch_survives_an_etcd_restart() {
 #[tokio::test]
 async fn a_store_is_made_while_etcd_is_down() {
     let mut etcd = Etcd::unstarted();
-    let short = EtcdSettings {
-        operation_timeout: Duration::from_millis(300),
-        ..settings([etcd.url()])
-    };
+    let settings = settings([etcd.url()]);
     let begun = Instant::now();
-    let store = connect(&short).await;
+    let store = connect(&settings).await;
     let mut watch = store.watch("", Revision(0));
     let error = store.list("").await.unwrap_err();
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    assert!(begun.elapsed() < settings.operation_timeout);
     assert_eq!(error.code(), ErrorCode::StoreUnavailable);
     assert!(error.to_string().contains("refused"), "{error}");
     etcd.restart().await;
@@ -209,15 +206,16 @@ async fn a_store_is_made_while_etcd_is_down() {
 #[tokio::test]
 async fn a_stopped_server_is_noticed() {
     let etcd = Etcd::temporary().await;
+    let usual = settings([etcd.url()]);
     let short = EtcdSettings {
         operation_timeout: Duration::from_secs(1),
-        ..settings([etcd.url()])
+        ..usual.clone()
     };
-    let store = connect(&short).await;
-    store.put("a", "1".into(), None).await.unwrap();
-    let mut watched = empty(&store).await;
+    let (writer, store) = (connect(&usual).await, connect(&short).await);
+    writer.put("a", "1".into(), None).await.unwrap();
+    let mut watched = empty(&writer).await;
     let mut watch = store.watch("", watched.revision);
-    store.put("b", "1".into(), None).await.unwrap();
+    writer.put("b", "1".into(), None).await.unwrap();
     watched.until(&mut watch, &["a", "b"]).await;
 
     etcd.stop();
@@ -228,7 +226,7 @@ async fn a_stopped_server_is_noticed() {
             false => store.get("a").await.unwrap_err(),
         };
         assert!(
-            begun.elapsed() < Duration::from_secs(4),
+            begun.elapsed() < usual.operation_timeout,
             "{:?}",
             begun.elapsed()
         );

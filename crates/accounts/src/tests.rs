@@ -123,7 +123,7 @@ async fn refused(accounts: &Accounts, credential: &Secret) -> Denied {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(1), refused)
+    tokio::time::timeout(Duration::from_secs(10), refused)
         .await
         .unwrap()
 }

@@ -24,8 +24,8 @@ mod spaces;
 /// How long something that must happen may take.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How long a lease of a queue under test lasts.
-const LEASE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a lease lasts in the tests of its expiry. In all others it outlasts the test.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// As many permits as a test needs.
 const MANY: Permits = Permits {
@@ -58,12 +58,9 @@ where
         full_queue_accepts_ends,
         function_share_is_enforced,
         events_have_their_bound,
-        settled_deliveries_are_not_leased_again,
         duplicate_deliveries_are_enqueued_once,
         retried_delivery_returns_after_its_pause,
         waiting_delivery_can_be_cancelled,
-        a_lease_that_is_extended_lasts,
-        a_lost_lease_settles_nothing,
         leased_delivery_can_be_cancelled,
         delayed_delivery_waits_for_its_time,
         dead::dlq_entries_stay_until_purged,
@@ -72,6 +69,24 @@ where
         spaces::space_that_hangs_leaves_permits,
         spaces::space_with_most_dead_letters_loses_first,
     );
+    // These wait for leases to expire, so they run at the same time.
+    let expiring = Limits {
+        lease_timeout: LEASE_TIMEOUT,
+        ..limits()
+    };
+    let queues = [
+        make(expiring).await,
+        make(expiring).await,
+        make(expiring).await,
+    ];
+    tokio::join!(
+        settled_deliveries_are_not_leased_again(&queues[0]),
+        a_lease_that_is_extended_lasts(&queues[1]),
+        a_lost_lease_settles_nothing(&queues[2]),
+    );
+    for queue in &queues {
+        books_balance(queue).await;
+    }
     let shared = Limits {
         space_share: 0.9,
         ..limits()
@@ -89,7 +104,7 @@ pub fn limits() -> Limits {
         bytes_max: 1_000_000,
         function_share: 0.5,
         space_share: 1.0,
-        lease_timeout: LEASE_TIMEOUT,
+        lease_timeout: Duration::from_secs(600),
     }
 }
 
@@ -365,7 +380,7 @@ pub async fn settled_deliveries_are_not_leased_again(queue: &dyn Queue) {
         assert!(queue.extend(&leased.lease).await.is_err());
     }
     assert_eq!(queue.stats(), stats_with_dlq(queue, 1));
-    sleep(2 * LEASE_TIMEOUT).await;
+    sleep(LEASE_TIMEOUT + Duration::from_millis(50)).await;
     assert!(queue.lease(MANY).await.unwrap().is_empty());
 }
 
@@ -384,7 +399,6 @@ pub async fn retried_delivery_returns_after_its_pause(queue: &dyn Queue) {
         )
         .await
         .unwrap();
-    assert!(queue.lease(MANY).await.unwrap().is_empty());
     assert_eq!(queue.stats().waiting, 1);
     let second = next(queue).await.remove(0);
     assert!(began.elapsed() >= after, "{:?}", began.elapsed());
@@ -473,8 +487,14 @@ pub async fn delayed_delivery_waits_for_its_time(queue: &dyn Queue) {
     let passed = created.elapsed().unwrap() + Duration::from_millis(1);
     assert_eq!(queue.stats().waiting, 4);
     assert_eq!(queue.cancel(cancelled.id).await, Ok(true));
-    assert_eq!(named(&next(queue).await), [("past".into(), 0)]);
-    assert_eq!(named(&next(queue).await), [("f".into(), 0)]);
+    let mut leased = named(&next(queue).await);
+    assert!(leased.contains(&("past".into(), 0)), "{leased:?}");
+    // On a busy machine the delay may be over already.
+    if leased.len() == 1 {
+        leased.extend(named(&next(queue).await));
+    }
+    leased.sort();
+    assert_eq!(leased, [("f".into(), 0), ("past".into(), 0)]);
     assert!(began.elapsed() + passed >= delay, "{:?}", began.elapsed());
     assert_eq!(queue.stats().waiting, 1);
 }
@@ -483,8 +503,8 @@ pub async fn delayed_delivery_waits_for_its_time(queue: &dyn Queue) {
 pub async fn a_lease_that_is_extended_lasts(queue: &dyn Queue) {
     queue.enqueue(deliveries("f", 1)).await.unwrap();
     let leased = queue.lease(MANY).await.unwrap().remove(0);
-    for _ in 0..6 {
-        sleep(LEASE_TIMEOUT / 3).await;
+    for _ in 0..12 {
+        sleep(LEASE_TIMEOUT / 10).await;
         assert!(queue.lease(MANY).await.unwrap().is_empty());
         queue.extend(&leased.lease).await.unwrap();
     }

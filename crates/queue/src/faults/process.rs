@@ -152,10 +152,7 @@ async fn use_queue(order: &Order) {
 }
 
 async fn open(order: &Order) -> Arc<dyn Queue> {
-    let limits = Limits {
-        lease_timeout: Duration::from_secs(600),
-        ..conformance::limits()
-    };
+    let limits = conformance::limits();
     let (node, generation) = ("n1".parse().unwrap(), Generation(order.generation));
     let (dead_len_max, dead_bytes_max) = (1_000, 1 << 20);
     let dead_age_max = Duration::from_secs(3_600);

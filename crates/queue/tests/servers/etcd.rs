@@ -82,13 +82,29 @@ fn options(node: &str) -> Options {
         node: node.parse().unwrap(),
         generation: Generation(1),
         session_timeout: Duration::from_secs(10),
-        operation_timeout: Duration::from_secs(3),
+        operation_timeout: PATIENCE,
         cluster_bytes_max: 1 << 30,
         storage_max: 2 << 30,
         compact_after: Duration::from_secs(300),
         dead_len_max: 1_000,
         dead_bytes_max: 1 << 20,
         dead_age_max: Duration::from_secs(3_600),
+    }
+}
+
+/// A node whose session a test waits out. It refuses events for a moment after it stalled for a fifth of the timeout.
+fn with_short_session(options: Options) -> Options {
+    Options {
+        session_timeout: Duration::from_secs(4),
+        ..options
+    }
+}
+
+/// A node that does not wait for a session when it starts.
+fn without_session(options: Options) -> Options {
+    Options {
+        operation_timeout: Duration::from_millis(100),
+        ..options
     }
 }
 

@@ -8,9 +8,9 @@ use config::settings::JetStreamSettings;
 use protocol::{Generation, NodeId};
 use queue::backend::jetstream::{Meters, OpenError, Options};
 use queue::backend::{FailureDetector, conformance};
-use queue::{JetStreamQueue, Leased, Permits, Queue};
+use queue::{JetStreamQueue, Leased, Permits, Queue, Stats};
 use test_servers::Nats;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::{PATIENCE, until};
 
@@ -27,7 +27,7 @@ const MANY: Permits = Permits {
     total: 1_000,
 };
 
-/// A queue of the node `n1` with short times.
+/// A queue of the node `n1`.
 fn options(url: &str, cluster: &str) -> Options {
     options_of("n1", url, cluster)
 }
@@ -37,8 +37,8 @@ fn options_of(node: &str, url: &str, cluster: &str) -> Options {
         limits: conformance::limits(),
         settings: JetStreamSettings {
             servers: vec![url.to_owned()],
-            operation_timeout: Duration::from_secs(2),
-            session_timeout: Duration::from_secs(1),
+            operation_timeout: Duration::from_secs(10),
+            session_timeout: Duration::from_secs(10),
             // Servers reserve this much disk space, for each test.
             bytes_max: "64MiB".parse().unwrap(),
             ..JetStreamSettings::default()
@@ -52,10 +52,11 @@ fn options_of(node: &str, url: &str, cluster: &str) -> Options {
     }
 }
 
-/// Leases that outlast a test.
-fn patient(options: Options) -> Options {
-    let mut options = options;
-    options.limits.lease_timeout = Duration::from_secs(600);
+/// The session timeout of a test that waits for it. A node that stalls for a fifth of it leases nothing until its next heartbeat.
+const SHORT_SESSION: Duration = Duration::from_secs(2);
+
+fn with_short_session(mut options: Options) -> Options {
+    options.settings.session_timeout = SHORT_SESSION;
     options
 }
 
@@ -98,16 +99,38 @@ async fn next(queue: &dyn Queue) -> Vec<Leased> {
         .expect("a delivery is due in time")
 }
 
+/// Leases deliveries until there are this many.
+async fn lease_at_least(queue: &dyn Queue, count: usize) -> Vec<Leased> {
+    let mut leased = Vec::new();
+    while leased.len() < count {
+        leased.extend(next(queue).await);
+    }
+    leased
+}
+
+/// Waits until NATS has no deliveries of the cluster `c`, and checks that the queue leases none meanwhile.
+async fn wait_until_empty(nats: &Nats, queue: &dyn Queue) {
+    let client = async_nats::connect(nats.url()).await.unwrap();
+    until("nothing is left in NATS", async || {
+        assert!(queue.lease(MANY).await.unwrap().is_empty());
+        let info = client.request("$JS.API.STREAM.INFO.hearth-c-held", "".into());
+        let info: serde_json::Value = serde_json::from_slice(&info.await.unwrap().payload).unwrap();
+        info["state"]["messages"] == 0
+    })
+    .await;
+    assert_eq!(queue.stats(), Stats::default());
+}
+
 #[tokio::test]
 async fn passes_queue_conformance_suite() {
     let nats = Nats::temporary().await;
     let clusters = AtomicU32::new(0);
     conformance::all(|limits| {
         let cluster = format!("c{}", clusters.fetch_add(1, Ordering::Relaxed));
-        let options = Options {
-            limits,
-            ..options(&nats.url(), &cluster)
-        };
+        let mut options = options(&nats.url(), &cluster);
+        options.limits = limits;
+        // Dead letters are dropped after each sweep.
+        options.settings.sweep_interval = Duration::from_millis(500);
         open(options)
     })
     .await;

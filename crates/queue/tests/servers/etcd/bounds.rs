@@ -62,7 +62,6 @@ async fn full_etcd_refuses_new_events() {
         storage_max: 16 << 20,
         ..options("n1")
     };
-    let queue = cluster.node_with(options).await;
     let mut client = plain_client(etcd.url()).await;
     for number in 0..9 {
         let value = vec![b'v'; 1_000_000];
@@ -71,6 +70,9 @@ async fn full_etcd_refuses_new_events() {
             .await
             .unwrap();
     }
+    // Commits the fillers, so that the node's first check of the size finds them.
+    client.defragment().await.unwrap();
+    let queue = cluster.node_with(options).await;
     until("it is refused", async || {
         let refused = queue.enqueue(large(10)).await;
         matches!(refused, Err(Error::Full(Bound::Storage(_))))
@@ -132,20 +134,13 @@ async fn old_history_is_compacted() {
         compact_after: Duration::from_secs(1),
         ..options("n1")
     };
+    let mut client = plain_client(etcd.url()).await;
+    let written = client.put("x", "y", None).await.unwrap();
+    let old = written.header().unwrap().revision();
     let queue = cluster.node_with(options).await;
     let ids = enqueue(&queue, 5).await;
-    let mut client = plain_client(etcd.url()).await;
-    let now = client
-        .get("x", None)
-        .await
-        .unwrap()
-        .header()
-        .unwrap()
-        .revision();
     until("the old revision is gone", async || {
-        // Something has to happen for a revision to be old.
-        client.put("x", "y", None).await.unwrap();
-        let then = etcd_client::GetOptions::new().with_revision(now);
+        let then = etcd_client::GetOptions::new().with_revision(old);
         client.get("x", Some(then)).await.is_err()
     })
     .await;

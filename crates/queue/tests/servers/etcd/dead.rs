@@ -145,11 +145,7 @@ async fn dead_letter_is_redriven_once() {
 
 #[tokio::test]
 async fn oldest_dead_letters_are_dropped() {
-    for (len_max, bytes_max, age_max, kept) in [
-        (3, u64::MAX, 3_600_000, 3),
-        (1_000, 3_000, 3_600_000, 7),
-        (1_000, u64::MAX, 1, 0),
-    ] {
+    let check = async |len_max, bytes_max, age_max, kept: usize| {
         let etcd = Etcd::temporary().await;
         let cluster = Cluster::on(&etcd);
         let options = Options {
@@ -174,5 +170,11 @@ async fn oldest_dead_letters_are_dropped() {
             .await
             .unwrap();
         assert_eq!(usize::try_from(names.count()).unwrap(), kept);
-    }
+    };
+    // Each case waits for the periodic maintenance, so they run at the same time.
+    tokio::join!(
+        check(3, u64::MAX, 3_600_000, 3),
+        check(1_000, 3_000, 3_600_000, 7),
+        check(1_000, u64::MAX, 1, 0),
+    );
 }

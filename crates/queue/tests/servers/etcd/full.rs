@@ -45,7 +45,7 @@ async fn dead_letters_are_read_and_purged_while_etcd_is_out_of_space_and_then_al
     let outcome = queue::Outcome::DeadLetter { reason, answer };
     queue.settle(&running.lease, outcome).await.unwrap();
     // Etcd grants this node no session.
-    let late = cluster.node("n2").await;
+    let late = cluster.node_with(without_session(options("n2"))).await;
     for queue in [&queue, &late] {
         assert_eq!(listed(queue).await, ids);
         let purged = ids.pop_first().unwrap();

@@ -22,7 +22,7 @@ async fn accepted_events_survive_a_killed_etcd() {
     let unknown_id = unknown[0].id;
     let refused = queue.enqueue(unknown).await.unwrap_err();
     assert!(
-        started.elapsed() < Duration::from_secs(8),
+        started.elapsed() < 2 * cluster.settings.operation_timeout,
         "{:?}",
         started.elapsed()
     );
@@ -64,33 +64,22 @@ async fn accepted_events_survive_a_killed_etcd() {
 async fn an_etcd_that_hangs_is_told_within_the_timeout() {
     let etcd = Etcd::temporary().await;
     let mut cluster = Cluster::on(&etcd);
-    cluster.settings.operation_timeout = Duration::from_secs(1);
-    let queue = cluster
-        .node_with(Options {
-            operation_timeout: Duration::from_secs(1),
-            ..options("n1")
-        })
-        .await;
+    let timeout = Duration::from_secs(2);
+    cluster.settings.operation_timeout = timeout;
+    let queue = cluster.node("n1").await;
     let ids = enqueue(&queue, 5).await;
     etcd.stop();
     let batch = one();
     let hung = batch[0].id;
     let started = Instant::now();
     let answer = queue.enqueue(batch).await.unwrap_err();
-    assert!(
-        started.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        started.elapsed()
-    );
+    assert!(started.elapsed() < 3 * timeout, "{:?}", started.elapsed());
     assert!(matches!(answer, Error::MayBeAccepted(_)), "{answer}");
     assert_eq!(answer.effect(), Effect::Interrupted);
     let started = Instant::now();
     let answer = queue.enqueue(one()).await.unwrap_err();
     assert_eq!(answer.effect(), Effect::Refused, "{answer}");
-    assert!(
-        started.elapsed() < Duration::from_secs(1),
-        "it is known by now"
-    );
+    assert!(started.elapsed() < timeout, "it is known by now");
     etcd.cont();
     until("events are accepted again", async || {
         queue.enqueue(one()).await.is_ok()
@@ -142,16 +131,10 @@ async fn a_node_that_is_cut_off_gives_up_what_it_has() {
     let mut cluster = Cluster::on(&etcd);
     let other = cluster.node("n2").await;
     cluster.settings = EtcdSettings {
-        operation_timeout: Duration::from_millis(500),
+        operation_timeout: Duration::from_secs(2),
         ..settings([link.url()])
     };
-    let cut = cluster
-        .node_with(Options {
-            session_timeout: Duration::from_secs(2),
-            operation_timeout: Duration::from_millis(500),
-            ..options("n1")
-        })
-        .await;
+    let cut = cluster.node_with(with_short_session(options("n1"))).await;
     let ids = enqueue(&cut, 10).await;
     let leased = lease_all(&cut, &ids).await;
     link.cut();
@@ -177,7 +160,7 @@ async fn a_node_that_is_cut_off_gives_up_what_it_has() {
 async fn a_queue_is_opened_while_etcd_is_down() {
     let mut etcd = Etcd::unstarted();
     let cluster = Cluster::on(&etcd);
-    let queue = cluster.node("n1").await;
+    let queue = cluster.node_with(without_session(options("n1"))).await;
     let refused = queue.enqueue(one()).await.unwrap_err();
     assert!(matches!(refused, Error::Unavailable(_)), "{refused}");
     etcd.restart().await;

@@ -4,14 +4,6 @@ use queue::{Error, Outcome};
 
 use super::*;
 
-/// A node with the shortest session that etcd allows.
-fn short(name: &str) -> Options {
-    Options {
-        session_timeout: Duration::from_secs(2),
-        ..options(name)
-    }
-}
-
 /// Settles deliveries on these nodes until all of `ids` are done.
 async fn finish(queues: &[&EtcdQueue], ids: &BTreeSet<DeliveryId>) -> Vec<Leased> {
     let mut all = Vec::new();
@@ -88,7 +80,7 @@ async fn duplicate_enqueue_is_taken_over_once() {
     assert_eq!(after.lease(MANY).await.unwrap().len(), 1, "nothing is left");
 }
 
-/// Each delivery moves to one of the remaining nodes, within 3 s after gossip knows of the death.
+/// Each delivery moves to one of the remaining nodes when gossip knows of the death, before the session expires.
 #[tokio::test]
 async fn work_of_a_dead_node_is_taken_over() {
     let etcd = Etcd::temporary().await;
@@ -104,8 +96,8 @@ async fn work_of_a_dead_node_is_taken_over() {
     })
     .await;
     let took = known.elapsed();
-    // The last keep-alive was at most a second before the death, and the others wait for 3 s without one.
-    assert!(took < Duration::from_secs(6), "{took:?}");
+    // The others wait for 3 s without a keep-alive. The last one was at most a second before the death, so the session lasts 9 s more.
+    assert!(took < Duration::from_secs(8), "{took:?}");
     assert!(second.stats().waiting > 50 && third.stats().waiting > 50);
     let all = finish(&[&second, &third], &ids).await;
     assert_eq!(all.len(), 300);
@@ -116,7 +108,7 @@ async fn work_of_a_dead_node_is_taken_over() {
 async fn deliveries_are_taken_over_when_the_session_of_a_dead_node_ends() {
     let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
-    let dies = cluster.node_with(short("n1")).await;
+    let dies = cluster.node_with(with_short_session(options("n1"))).await;
     let other = cluster.node("n2").await;
     let ids = enqueue(&dies, 10).await;
     drop(dies);
@@ -131,15 +123,18 @@ async fn node_alive_in_etcd_keeps_its_deliveries() {
     let alive = cluster.node("n1").await;
     let other = cluster.node("n2").await;
     let ids = enqueue(&alive, 5).await;
-    cluster.deaths.dead("n1");
     let leased = lease_all(&alive, &ids).await;
-    // Longer than a takeover would take.
-    let started = Instant::now();
-    until("time passed", async || {
-        started.elapsed() > Duration::from_secs(4)
-    })
-    .await;
-    assert_eq!(other.stats().waiting, 0);
+    cluster.deaths.dead("n1");
+    // The takeover from a node that dies later shows that there was enough time for one.
+    let dies = cluster.node("n3").await;
+    enqueue(&dies, 1).await;
+    drop(dies);
+    cluster.deaths.dead("n3");
+    let waiting = || alive.stats().waiting + other.stats().waiting;
+    until("the dead node was taken over", async || waiting() > 0).await;
+    // Etcd accepts this only in a session that still exists.
+    enqueue(&alive, 1).await;
+    assert_eq!(waiting(), 2);
     for leased in leased {
         alive
             .settle(&leased.lease, Outcome::Delivered)

@@ -61,7 +61,7 @@ async fn a_stream_that_is_something_else_is_named_with_its_field() {
 async fn stream_limits_are_updated() {
     let nats = Nats::temporary().await;
     let with_len_max = |len_max| {
-        let mut options = patient(options(&nats.url(), "c"));
+        let mut options = options(&nats.url(), "c");
         options.settings.len_max = len_max;
         options
     };

@@ -19,7 +19,7 @@ async fn purge_held(nats: &Nats, cluster: &str) {
 #[tokio::test]
 async fn a_record_that_was_deleted_by_hand_is_missed_for_good() {
     let nats = Nats::temporary().await;
-    let mut options = patient(options(&nats.url(), "c"));
+    let mut options = options(&nats.url(), "c");
     options.settings.sweep_interval = Duration::from_millis(200);
     let queue = open(options).await;
     queue

@@ -13,7 +13,7 @@ use queue::{DeliveryId, JetStreamQueue, Queue};
 use test_servers::Nats;
 
 use super::nodes::dlq_outcome;
-use super::{Unknown, next, options_of, patient, until};
+use super::{Unknown, lease_at_least, next, options_of, until};
 
 /// Makes this many dead letters, one after the other, and returns their ids in that order.
 async fn fill_dlq(queue: &JetStreamQueue, count: usize) -> Vec<DeliveryId> {
@@ -56,7 +56,7 @@ async fn oldest_dead_letters_are_dropped_and_counted() {
         let nats = Nats::temporary().await;
         let dropped = Arc::new(AtomicU64::new(0));
         let options = |node| {
-            let mut options = patient(options_of(node, &nats.url(), "c"));
+            let mut options = options_of(node, &nats.url(), "c");
             options.dead_len_max = len_max;
             options.dead_bytes_max = bytes_max;
             options.dead_age_max = Duration::from_millis(age_max);
@@ -87,15 +87,13 @@ async fn oldest_dead_letters_are_dropped_and_counted() {
 async fn a_flood_of_dead_letters_is_counted_to_the_last() {
     let nats = Nats::temporary().await;
     let dropped = Arc::new(AtomicU64::new(0));
-    let mut options = patient(options_of("a", &nats.url(), "c"));
+    let mut options = options_of("a", &nats.url(), "c");
     options.dead_len_max = 5;
+    options.settings.sweep_interval = Duration::from_millis(100);
     let queue = open_counting(options, &dropped).await;
     let sent = conformance::deliveries("f", 60);
     queue.enqueue(sent.clone()).await.unwrap();
-    let mut leased = Vec::new();
-    while leased.len() < sent.len() {
-        leased.extend(next(&queue).await);
-    }
+    let leased = lease_at_least(&queue, sent.len()).await;
     let settled = leased
         .iter()
         .map(|leased| queue.settle(&leased.lease, dlq_outcome()));

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use protocol::{Component, Effect, ErrorCode, Failure};
-use queue::{DeliveryId, Error, Outcome, Stats};
+use queue::{DeliveryId, Error, Outcome};
 use serde_json::json;
 use test_servers::Link;
 
@@ -26,11 +26,9 @@ fn again() -> Outcome {
 }
 
 /// Checks that no delivery and no dead letter is left, with a node that starts after all others have ended.
-async fn assert_nothing_left(nats: &Nats, cluster: &str) {
-    let last = open(options_of("last", &nats.url(), cluster)).await;
-    sleep(Duration::from_millis(1_200)).await;
-    assert!(last.lease(MANY).await.unwrap().is_empty());
-    assert_eq!(last.stats(), Stats::default());
+async fn assert_nothing_left(nats: &Nats) {
+    let last = open(options_of("last", &nats.url(), "c")).await;
+    wait_until_empty(nats, &last).await;
 }
 
 /// A node that is cut off loses its deliveries to another one, and can change nothing when it is back.
@@ -39,8 +37,8 @@ async fn a_node_that_was_cut_off_settles_nothing() {
     let nats = Nats::temporary().await;
     let link = Link::to(nats.address()).await;
     let url = format!("nats://{}", link.address());
-    let cut = open(patient(options_of("cut", &url, "c"))).await;
-    let other = open(patient(options_of("other", &nats.url(), "c"))).await;
+    let cut = open(with_short_session(options_of("cut", &url, "c"))).await;
+    let other = open(with_short_session(options_of("other", &nats.url(), "c"))).await;
     let sent = [
         conformance::deliveries("one", 1),
         conformance::deliveries("three", 3),
@@ -51,9 +49,11 @@ async fn a_node_that_was_cut_off_settles_nothing() {
     }
     let few = Permits { free: 4, total: 4 };
     let mut before = Vec::new();
-    while before.len() < 4 {
+    until("four are leased", async || {
         before.extend(cut.lease(few).await.unwrap());
-    }
+        before.len() >= 4
+    })
+    .await;
     // One of three ended while there was a connection.
     let ended = before
         .iter()
@@ -61,10 +61,7 @@ async fn a_node_that_was_cut_off_settles_nothing() {
     let ended = before.remove(ended.unwrap());
     cut.settle(&ended.lease, Outcome::Delivered).await.unwrap();
     link.cut();
-    let mut taken = Vec::new();
-    while taken.len() < 4 {
-        taken.extend(next(&other).await);
-    }
+    let taken = lease_at_least(&other, 4).await;
     assert!(
         taken.iter().all(|leased| leased.attempts == 1),
         "each may have run"
@@ -99,7 +96,7 @@ async fn a_node_that_was_cut_off_settles_nothing() {
     let new = next(&cut).await.remove(0);
     cut.settle(&new.lease, Outcome::Delivered).await.unwrap();
     drop((cut, other));
-    assert_nothing_left(&nats, "c").await;
+    assert_nothing_left(&nats).await;
 }
 
 /// A node that shuts down leaves waiting deliveries to the others at once, and none of them counts an attempt.
@@ -107,7 +104,7 @@ async fn a_node_that_was_cut_off_settles_nothing() {
 async fn a_node_that_ends_leaves_what_waits() {
     let nats = Nats::temporary().await;
     let options_of = |node| {
-        let mut options = patient(options_of(node, &nats.url(), "c"));
+        let mut options = options_of(node, &nats.url(), "c");
         // A takeover after the session timeout would take longer than the test.
         options.settings.session_timeout = Duration::from_secs(120);
         options
@@ -129,7 +126,7 @@ async fn a_node_that_ends_leaves_what_waits() {
 #[tokio::test]
 async fn a_restarted_node_has_what_it_had() {
     let nats = Nats::temporary().await;
-    let options = || patient(options(&nats.url(), "c"));
+    let options = || options(&nats.url(), "c");
     let before = open(options()).await;
     let sent = conformance::deliveries("f", 2);
     before.enqueue(sent.clone()).await.unwrap();
@@ -148,7 +145,7 @@ async fn a_restarted_node_has_what_it_had() {
 #[tokio::test]
 async fn nodes_see_what_others_have() {
     let nats = Nats::temporary().await;
-    let [one, other] = ["a", "b"].map(|node| patient(options_of(node, &nats.url(), "c")));
+    let [one, other] = ["a", "b"].map(|node| options_of(node, &nats.url(), "c"));
     let (one, other) = (open(one).await, open(other).await);
     let sent = conformance::deliveries("f", 3);
     let alone = conformance::deliveries("alone", 1);
@@ -190,7 +187,7 @@ async fn nodes_see_what_others_have() {
     assert_eq!((again.lease.id, again.attempts), (sent[0].id, 0));
     node.settle(&again.lease, Outcome::Delivered).await.unwrap();
     drop((one, other));
-    assert_nothing_left(&nats, "c").await;
+    assert_nothing_left(&nats).await;
 }
 
 /// A node that dies between writing a dead letter and ending the delivery leaves one dead letter, even if it turns out to be alive.
@@ -203,7 +200,7 @@ async fn dead_letter_is_kept_by_the_node_that_takes_over() {
         let answer = client.request(subject, body.to_string().into()).await;
         serde_json::from_slice::<serde_json::Value>(&answer.unwrap().payload).unwrap()
     };
-    let options = || patient(options(&nats.url(), "c"));
+    let options = || options(&nats.url(), "c");
     let queue = open(options()).await;
     let sent = conformance::deliveries("f", 1).remove(0);
     queue.enqueue(vec![sent.clone()]).await.unwrap();

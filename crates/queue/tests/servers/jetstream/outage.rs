@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use queue::backend::Bound;
-use queue::{Delivery, DeliveryId, Error, Outcome, Stats};
+use queue::{Delivery, DeliveryId, Error, Outcome};
+use tokio::time::sleep;
 
 use super::*;
 
@@ -16,11 +17,18 @@ struct Book {
     delivered: BTreeMap<DeliveryId, usize>,
 }
 
+/// A queue that notices the end of an outage soon, and refuses an event only after its session has timed out.
+async fn open_for_outage(nats: &Nats) -> JetStreamQueue {
+    let mut options = with_short_session(options(&nats.url(), "c"));
+    options.settings.operation_timeout = SHORT_SESSION;
+    open(options).await
+}
+
 /// A server that is killed several times loses no accepted event, while events come and go.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_accepted_is_lost_when_nats_is_killed() {
     let mut nats = Nats::temporary().await;
-    let queue = Arc::new(open(patient(options(&nats.url(), "c"))).await);
+    let queue = Arc::new(open_for_outage(&nats).await);
     let book = Arc::new(Mutex::new(Book::default()));
     let stop = tokio_util::sync::CancellationToken::new();
     let mut callers = tokio::task::JoinSet::new();
@@ -63,21 +71,26 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
     };
     let mut loops = tokio::task::JoinSet::new();
     loops.spawn(deliver(Arc::clone(&queue), Arc::clone(&book)));
-    for round in 1..=3 {
-        let enough = 300 * round;
-        until("some were accepted", async || {
-            book.lock().unwrap().accepted.len() >= enough
-        })
-        .await;
+    let accept_more = async || {
+        let accepted = || book.lock().unwrap().accepted.len();
+        let enough = accepted() + 300;
+        until("more were accepted", async || accepted() >= enough).await;
+    };
+    for outlasts_session in [false, true, false] {
+        accept_more().await;
         nats.kill9();
-        // In one of the rounds this is longer than a session.
-        sleep(Duration::from_millis(500 * round as u64)).await;
+        if outlasts_session {
+            until("an event timed out", async || {
+                let (batch, began) = (conformance::deliveries("probe", 1), Instant::now());
+                book.lock().unwrap().sent.insert(batch[0].id);
+                queue.enqueue(batch).await.unwrap_err();
+                began.elapsed() >= SHORT_SESSION
+            })
+            .await;
+        }
         nats.restart().await;
     }
-    until("more were accepted after the last restart", async || {
-        book.lock().unwrap().accepted.len() >= 1_200
-    })
-    .await;
+    accept_more().await;
     stop.cancel();
     callers.join_all().await;
     until("all accepted came", async || {
@@ -108,14 +121,10 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
 #[tokio::test]
 async fn a_queue_waits_for_nats() {
     let mut nats = Nats::unstarted();
-    let queue = open(options(&nats.url(), "c")).await;
+    let queue = open_for_outage(&nats).await;
     let began = Instant::now();
     let refused = queue.enqueue(conformance::deliveries("f", 1)).await;
-    assert!(
-        began.elapsed() < Duration::from_secs(4),
-        "{:?}",
-        began.elapsed()
-    );
+    assert!(began.elapsed() < 3 * SHORT_SESSION, "{:?}", began.elapsed());
     let Err(Error::Unavailable(why)) = refused else {
         panic!("{refused:?}");
     };
@@ -140,34 +149,23 @@ async fn a_queue_waits_for_nats() {
 #[tokio::test]
 async fn an_end_during_an_outage_is_told_afterwards() {
     let mut nats = Nats::temporary().await;
-    let queue = open(patient(options(&nats.url(), "c"))).await;
+    let queue = open_for_outage(&nats).await;
     queue
         .enqueue(conformance::deliveries("f", 2))
         .await
         .unwrap();
-    let leased = queue.lease(MANY).await.unwrap();
+    let leased = lease_at_least(&queue, 2).await;
     nats.kill9();
-    for leased in &leased {
-        queue
-            .settle(&leased.lease, Outcome::Delivered)
-            .await
-            .unwrap();
-    }
+    let settle = |index: usize| queue.settle(&leased[index].lease, Outcome::Delivered);
+    tokio::try_join!(settle(0), settle(1)).unwrap();
     nats.restart().await;
-    let client = async_nats::connect(nats.url()).await.unwrap();
-    until("nothing is left in NATS", async || {
-        let subject = "$JS.API.STREAM.INFO.hearth-c-held";
-        let info = client.request(subject, "".into()).await.unwrap();
-        let info: serde_json::Value = serde_json::from_slice(&info.payload).unwrap();
-        info["state"]["messages"] == 0
-    })
-    .await;
+    wait_until_empty(&nats, &queue).await;
 }
 
 #[tokio::test]
 async fn events_beyond_the_stream_limit_are_refused() {
     let nats = Nats::temporary().await;
-    let mut options = patient(options(&nats.url(), "c"));
+    let mut options = options(&nats.url(), "c");
     options.settings.len_max = 2;
     let queue = open(options).await;
     let batch = || conformance::deliveries("f", 3);
@@ -207,7 +205,7 @@ async fn events_beyond_the_stream_limit_are_refused() {
 #[tokio::test]
 async fn records_restored_by_a_killed_server_are_not_redelivered() {
     let mut nats = Nats::temporary().await;
-    let queue = open(patient(options(&nats.url(), "c"))).await;
+    let queue = open_for_outage(&nats).await;
     for function in ["one", "three"] {
         let count = if function == "one" { 1 } else { 3 };
         for _ in 0..20 {
@@ -226,17 +224,5 @@ async fn records_restored_by_a_killed_server_are_not_redelivered() {
         }
     }
     nats.restart().await;
-    let client = async_nats::connect(nats.url()).await.unwrap();
-    until(
-        "nothing is left in NATS, and nothing of it runs",
-        async || {
-            assert_eq!(queue.lease(MANY).await.unwrap().len(), 0);
-            let info = client.request("$JS.API.STREAM.INFO.hearth-c-held", "".into());
-            let info = info.await.unwrap().payload;
-            let info: serde_json::Value = serde_json::from_slice(&info).unwrap();
-            info["state"]["messages"] == 0
-        },
-    )
-    .await;
-    assert_eq!(queue.stats(), Stats::default());
+    wait_until_empty(&nats, &queue).await;
 }

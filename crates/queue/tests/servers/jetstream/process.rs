@@ -63,10 +63,7 @@ impl Drop for Other {
 }
 
 async fn taken_over(survivor: &JetStreamQueue) -> Vec<Leased> {
-    let mut taken = Vec::new();
-    while taken.len() < 4 {
-        taken.extend(next(survivor).await);
-    }
+    let taken = lease_at_least(survivor, 4).await;
     assert!(taken.iter().all(|leased| leased.attempts == 1), "{taken:?}");
     taken
 }
@@ -81,14 +78,14 @@ async fn settle_all(survivor: &JetStreamQueue, taken: &[Leased]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deliveries_of_a_killed_process_are_taken_over() {
     let nats = Nats::temporary().await;
-    let survivor = open(patient(options_of("survivor", &nats.url(), "c"))).await;
+    let survivor = open(with_short_session(options_of("survivor", &nats.url(), "c"))).await;
     let mut other = Other::start(&nats);
     other.wait_for(&["leased"]);
     let killed = Instant::now();
     other.signal(Signal::SIGKILL);
     let taken = taken_over(&survivor).await;
     assert!(
-        killed.elapsed() < 10 * Duration::from_secs(1),
+        killed.elapsed() < 5 * SHORT_SESSION,
         "{:?}",
         killed.elapsed()
     );
@@ -98,7 +95,7 @@ async fn deliveries_of_a_killed_process_are_taken_over() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_process_that_was_stopped_for_too_long_settles_nothing() {
     let nats = Nats::temporary().await;
-    let survivor = open(patient(options_of("survivor", &nats.url(), "c"))).await;
+    let survivor = open(with_short_session(options_of("survivor", &nats.url(), "c"))).await;
     let mut other = Other::start(&nats);
     other.wait_for(&["leased"]);
     other.signal(Signal::SIGSTOP);
@@ -118,12 +115,12 @@ async fn another_process_holds_deliveries() {
     let Ok(url) = std::env::var(URL) else {
         return;
     };
-    let queue = open(patient(options_of("other", &url, "c"))).await;
+    let queue = open(with_short_session(options_of("other", &url, "c"))).await;
     for (function, count) in [("a", 1), ("b", 1), ("c", 2)] {
         let batch = conformance::deliveries(function, count);
         queue.enqueue(batch).await.unwrap();
     }
-    let leased = queue.lease(MANY).await.unwrap();
+    let leased = lease_at_least(&queue, 4).await;
     assert_eq!(leased.len(), 4);
     report("leased");
     let mut line = String::new();

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-#[cfg(any(feature = "azure", feature = "gcloud"))]
 use config::settings::CloudSettings;
 use config::settings::HttpSettings;
 use futures_util::FutureExt;
@@ -96,20 +95,17 @@ pub(crate) struct Answer {
     body: Content,
 }
 
-#[cfg(any(feature = "azure", feature = "gcloud"))]
 impl Answer {
     pub(crate) fn status(&self) -> u16 {
         self.status
     }
 
     /// Whether it has no body.
-    #[cfg(feature = "azure")]
     pub(crate) fn is_empty(&self) -> bool {
         matches!(&self.body, Content::Whole(body) if body.is_empty())
     }
 
     /// The value of `www-authenticate`.
-    #[cfg(feature = "gcloud")]
     pub(crate) fn challenge(&self) -> Option<&str> {
         self.challenge.as_deref()
     }
@@ -148,7 +144,6 @@ impl Webhook {
     }
 
     /// Authenticates the calls, and retries those that were refused.
-    #[cfg(any(feature = "azure", feature = "gcloud"))]
     pub(crate) fn with_authorization(
         self,
         authorize: Arc<dyn Authorize>,

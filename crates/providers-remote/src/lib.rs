@@ -1,5 +1,15 @@
 //! The providers that call functions elsewhere: webhooks, and the functions, streams and queues of other clouds.
 
+#![cfg_attr(
+    not(all(
+        feature = "aws",
+        feature = "azure",
+        feature = "gcloud",
+        feature = "openwhisk"
+    )),
+    allow(dead_code, reason = "each cloud uses a part of the shared code")
+)]
+
 #[cfg(feature = "aws")]
 pub mod aws;
 #[cfg(feature = "azure")]

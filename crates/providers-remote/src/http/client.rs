@@ -38,7 +38,6 @@ pub(crate) struct Credential {
 impl Credential {
     /// # Errors
     /// When the text cannot be the value of a header.
-    #[cfg(any(feature = "azure", feature = "gcloud"))]
     pub(crate) fn new(name: HeaderName, value: &str) -> Result<Self, Error> {
         let value = HeaderValue::from_str(value);
         let mut value = value.map_err(|_| Error::Refused {
@@ -51,7 +50,6 @@ impl Credential {
 }
 
 /// A request to an API.
-#[cfg(any(feature = "aws", feature = "gcloud", feature = "openwhisk"))]
 #[derive(Debug)]
 pub(crate) struct ApiRequest {
     pub(crate) url: Url,
@@ -60,7 +58,6 @@ pub(crate) struct ApiRequest {
 }
 
 /// What an API answered.
-#[cfg(any(feature = "aws", feature = "gcloud", feature = "openwhisk"))]
 #[derive(Debug)]
 pub(crate) struct ApiResponse {
     pub(crate) status: u16,
@@ -166,7 +163,6 @@ impl Client {
     }
 
     /// Posts to an API, and reads its answer whole.
-    #[cfg(any(feature = "aws", feature = "gcloud", feature = "openwhisk"))]
     pub(crate) async fn post(
         &self,
         request: ApiRequest,
@@ -176,7 +172,6 @@ impl Client {
     }
 
     /// Sends a request to an API, and reads its answer whole.
-    #[cfg(any(feature = "aws", feature = "gcloud", feature = "openwhisk"))]
     pub(crate) async fn send(
         &self,
         method: reqwest::Method,

@@ -106,7 +106,7 @@ pub struct Head {
 /// The largest head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// The most fields of a head, and the most trailers.
-pub const HEADERS_MAX: usize = 100;
+pub(crate) const HEADERS_MAX: usize = 100;
 
 impl Parser {
     pub(super) fn new(options: AnswerOptions) -> Self {
@@ -227,13 +227,13 @@ pub fn take_head(
     Ok(Some(read))
 }
 
-pub fn ends_head(bytes: &[u8]) -> bool {
+pub(crate) fn ends_head(bytes: &[u8]) -> bool {
     bytes.windows(2).any(|pair| pair == b"\n\n")
         || bytes.windows(4).any(|four| four == b"\r\n\r\n")
         || bytes.windows(3).any(|three| three == b"\n\r\n")
 }
 
-pub fn check_head_size(buffer: &BytesMut) -> Result<(), Error> {
+fn check_head_size(buffer: &BytesMut) -> Result<(), Error> {
     if buffer.len() > HEAD_BYTES_MAX {
         let why = format!("the head has more than {HEAD_BYTES_MAX} bytes");
         return Err(Error::Malformed(why));
@@ -354,7 +354,7 @@ fn forwarded_headers(
 }
 
 /// Parses the length in a field. All such fields must have the same one.
-pub fn content_length(value: &[u8], known: Option<usize>) -> Result<usize, Error> {
+fn content_length(value: &[u8], known: Option<usize>) -> Result<usize, Error> {
     let malformed = || {
         let value = String::from_utf8_lossy(value);
         Error::Malformed(format!("content-length is {value:?}"))

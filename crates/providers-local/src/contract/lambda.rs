@@ -22,11 +22,13 @@ mod state;
 mod stream;
 mod telemetry;
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use config::settings::LambdaSettings;
+use http1::Output;
 use protocol::invocation::{AnswerRule, Body};
 use protocol::{Function, Invocation, InvocationId, Reply};
 use tokio::sync::oneshot;
@@ -34,6 +36,7 @@ use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 pub(crate) use self::access::InstanceAccess;
+use self::connection::Writer;
 #[cfg(feature = "docker")]
 pub(crate) use self::extensions::{EXTENSIONS_MAX, ExtensionProcess};
 use self::next::NextHead;
@@ -94,8 +97,6 @@ const WHOLE_TYPE: &str = "application/json";
 const STREAM_TYPE: &str = "application/octet-stream";
 /// How long to wait until the cause of an instance's exit is known.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
-/// A payload up to this size is copied behind its head: one short write costs less than one of two pieces.
-const COPY_BYTES_MAX: usize = 8 * 1024;
 
 impl Lambda {
     /// Takes the values of a node's settings.
@@ -195,42 +196,28 @@ impl Instance {
     }
 
     /// Sends the invocation to the runtime.
-    async fn send_invocation(
-        &self,
-        link: &Link,
-        mut head: Vec<u8>,
-        mut payload: &[u8],
-    ) -> Result<(), Error> {
-        if payload.len() <= COPY_BYTES_MAX {
-            head.extend_from_slice(payload);
-            payload = &[];
-        }
-        let length = head.len() + payload.len();
+    async fn send_invocation(&self, writer: &mut Writer, mut output: Output) -> Result<(), Error> {
         // Cleared before the write: the runtime may send its next request before this task knows that all was written.
-        link.is_asking
+        writer
+            .0
+            .is_asking
             .store(false, std::sync::atomic::Ordering::Release);
-        match link.try_send(&head, payload, 0) {
-            Ok(sent) if sent == length => Ok(()),
-            Err(error) if error.kind() != std::io::ErrorKind::WouldBlock => {
-                Err(self.unreachable(&format!("the connection broke: {error}")))
-            }
-            sent => {
-                let sent = sent.unwrap_or(0);
-                let (head, payload) = match sent.checked_sub(head.len()) {
-                    None => (&head[sent..], payload),
-                    Some(sent) => (&[][..], &payload[sent..]),
-                };
-                match link.send(head, payload).await {
-                    Ok(()) => Ok(()),
-                    Err(error) => Err(self.classify_lost_call(&error.to_string()).await),
-                }
-            }
+        let mut has_waited = false;
+        let sending = poll_fn(|context| {
+            let sent = output.poll_send(writer, context);
+            has_waited |= sent.is_pending();
+            sent
+        });
+        match sending.await {
+            Ok(()) => Ok(()),
+            Err(error) if has_waited => Err(self.classify_lost_call(&error.to_string()).await),
+            Err(error) => Err(self.unreachable(&format!("the connection broke: {error}"))),
         }
     }
 
     async fn run(
         self: &Arc<Self>,
-        link: &Link,
+        writer: &mut Writer,
         invocation: &Invocation,
         bounds: Bounds,
     ) -> Result<Reply, Error> {
@@ -246,10 +233,12 @@ impl Instance {
             shared: &self.shared,
             id: self.shared.begin(&invocation.id, pending),
         };
-        let mut head = Vec::with_capacity(1024);
+        let mut output = Output::default();
+        output.buffer().reserve(1024);
         let trace_id = self
             .head
-            .write(&sent.id, invocation, bounds.until, &mut head);
+            .write(&sent.id, invocation, bounds.until, output.buffer());
+        output.push(invocation.payload.clone());
         let mut report = Report::start(&self.shared, &sent.id, &trace_id, bounds.until);
         if self.shared.extensions.is_used() {
             let event = self
@@ -257,8 +246,7 @@ impl Instance {
                 .invoke_event(&sent.id, invocation, bounds.until, &trace_id);
             self.shared.extensions.send_invoke(&event, bounds.until);
         }
-        self.send_invocation(link, head, &invocation.payload)
-            .await?;
+        self.send_invocation(writer, output).await?;
         let Ok(answer) = answered.await else {
             return Err(self.classify_lost_call("its instance is gone").await);
         };
@@ -310,14 +298,14 @@ impl Invoke for LambdaInstance {
         if self.instance.shared.extensions.is_used() {
             Box::pin(self.instance.wait_for_extensions(deadline)).await?;
         }
-        let link = self.instance.wait_for_next(deadline).await?;
+        let mut writer = Writer(self.instance.wait_for_next(deadline).await?);
         let began = Instant::now();
         let until = deadline.min(began + function.limits().timeout);
         let bounds = Bounds {
             until,
             limit: until.saturating_duration_since(began),
         };
-        let run = self.instance.run(&link, invocation, bounds);
+        let run = self.instance.run(&mut writer, invocation, bounds);
         match tokio::time::timeout_at(until, run).await {
             Ok(outcome) => outcome,
             Err(_) => Err(timeout_error(bounds.limit)),

@@ -68,58 +68,30 @@ impl Streaming {
         });
         BodyStream::new(length, Deadline::at(bounds.until.into_std()), pieces)
     }
-
-    /// Reads the next piece; `None` at the end.
-    async fn next(&mut self) -> Result<Option<Bytes>, Broken> {
-        while !self.rest.is_ended() {
-            let piece = self.rest.take(&mut self.connection.read)?;
-            if !piece.is_empty() {
-                return Ok(Some(piece));
-            }
-            if self.rest.is_ended() {
-                break;
-            }
-            match self.connection.fill_rest().await {
-                Ok(count) if count > 0 => {}
-                Ok(_) => return Err(Broken::Cut("it closed before the answer was whole".into())),
-                Err(error) => return Err(Broken::Cut(error.to_string())),
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Why the next piece could not be read.
-enum Broken {
-    Cut(String),
-    Answer(answer::Error),
-}
-
-impl From<answer::Error> for Broken {
-    fn from(error: answer::Error) -> Self {
-        Self::Answer(error)
-    }
 }
 
 impl Reading {
+    /// Reads the next piece; `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let Bounds { until, limit } = self.bounds;
         let limits = self.instance.shared.limits;
         let idle_timeout = limits.stream_idle_timeout;
-        let idle_until = Instant::now() + idle_timeout;
-        let next = tokio::time::timeout_at(until.min(idle_until), self.streaming.next());
-        match next.await {
-            Ok(Ok(piece)) => Ok(piece),
-            Ok(Err(Broken::Cut(why))) => Err(self.instance.classify_lost_call(&why).await),
-            Ok(Err(Broken::Answer(answer::Error::TooLarge))) => Err(Error::AnswerTooLarge {
+        let left = until.saturating_duration_since(Instant::now());
+        let Streaming {
+            connection, rest, ..
+        } = &mut self.streaming;
+        match connection.piece(rest, left.min(idle_timeout)).await {
+            Some(Ok(piece)) => Ok(piece),
+            Some(Err(answer::Error::TooLarge)) => Err(Error::AnswerTooLarge {
                 bytes_max: limits.stream as u64,
             }),
-            Ok(Err(Broken::Answer(answer::Error::Malformed(why)))) => Err(Error::Malformed { why }),
-            Ok(Err(Broken::Answer(answer::Error::Cut))) => {
-                Err(self.instance.classify_lost_call("incomplete answer").await)
+            Some(Err(answer::Error::Malformed(why))) => Err(Error::Malformed { why }),
+            Some(Err(answer::Error::Cut)) => {
+                let why = "it closed before the answer was whole";
+                Err(self.instance.classify_lost_call(why).await)
             }
-            Err(_) if idle_until < until => Err(Error::Silent { idle_timeout }),
-            Err(_) => Err(timeout_error(limit)),
+            None if idle_timeout < left => Err(Error::Silent { idle_timeout }),
+            None => Err(timeout_error(limit)),
         }
     }
 

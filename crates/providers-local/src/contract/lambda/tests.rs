@@ -374,6 +374,44 @@ async fn answer_streams_if_the_caller_allows_it() {
     assert!(!scene.broken.is_cancelled());
 }
 
+/// A script sends no `Host`, may wait for `100 Continue`, and searches for headers in AWS's case.
+#[tokio::test]
+async fn requests_of_a_bootstrap_script_are_served() {
+    let (scene, mut runtime) = Scene::one().await;
+    for (id, mode) in [("one", ""), ("two", "streaming")] {
+        let call = scene.invoke(id, whole_answer_call(true));
+        runtime.given().await;
+        let head = format!(
+            "POST /2018-06-01/runtime/invocation/{id}/response HTTP/1.1\r\nLambda-Runtime-Function-Response-Mode: {mode}\r\n\
+             Expect: 100-continue\r\nContent-Length: 2\r\n\r\n"
+        );
+        runtime.0.write_all(head.as_bytes()).await.unwrap();
+        let posting = async {
+            let mut interim = [0; 25];
+            runtime.0.read_exact(&mut interim).await.unwrap();
+            assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+            runtime.0.write_all(b"{}").await.unwrap();
+            runtime.read_answer().await
+        };
+        let reading = async {
+            match ended(call).await.unwrap().body {
+                Body::Whole(body) => vec![body],
+                Body::Stream(body) => body.map(Result::unwrap).collect().await,
+            }
+        };
+        let both = tokio::time::timeout(PATIENCE, async { tokio::join!(posting, reading) });
+        let (answer, pieces) = both.await.unwrap();
+        assert_eq!(pieces.concat(), b"{}");
+        assert_eq!(
+            answer.head,
+            "HTTP/1.1 202 Accepted\r\nContent-Type: application/json\r\nContent-Length: 16"
+        );
+        let next = b"GET /2018-06-01/runtime/invocation/next HTTP/1.1\r\n\r\n";
+        runtime.0.write_all(next).await.unwrap();
+    }
+    assert!(!scene.broken.is_cancelled());
+}
+
 #[tokio::test]
 async fn dropped_stream_closes_its_connection() {
     let (scene, mut runtime) = Scene::one().await;

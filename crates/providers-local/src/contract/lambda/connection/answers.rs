@@ -1,10 +1,12 @@
 //! Handles what a runtime posts: the answer to an invocation, its error, or a failed initialisation.
 
-use http1::{Rest, answer::Framing};
+use http::StatusCode;
+use http1::Rest;
+use http1::answer::{self, Framing};
 use protocol::InvocationId;
 use tokio::sync::oneshot;
 
-use super::{BodyError, Connection, Response};
+use super::{Connection, Response};
 use crate::contract::lambda::function_error::{FunctionError, describe};
 use crate::contract::lambda::request::Request;
 use crate::contract::lambda::shared::Answer;
@@ -21,7 +23,7 @@ impl Connection {
             Ok(found) => found,
             Err(refused) => return self.refuse_answer(request.body, refused, id).await,
         };
-        let is_streaming = match request.response_mode.as_deref() {
+        let is_streaming = match request.header("lambda-runtime-function-response-mode") {
             None | Some("") => false,
             Some(STREAMING) => true,
             Some(other) => {
@@ -29,7 +31,7 @@ impl Connection {
                     "Lambda-Runtime-Function-Response-Mode is {other:?}, expected \"{STREAMING}\" or nothing"
                 );
                 let _ = self.shared.answer(&id, Answer::Malformed(why.clone()));
-                let status = "400 Bad Request";
+                let status = StatusCode::BAD_REQUEST;
                 let response = Response::refused(status, "InvalidFunctionResponseMode", why);
                 return self.refuse(request.body, &response).await;
             }
@@ -37,14 +39,14 @@ impl Connection {
         if is_streaming && may_stream {
             return self.stream(request, &id).await;
         }
-        let body = match self.body(&mut request.body, request.expects_continue).await {
+        let body = match self.body(&mut request.body).await {
             Ok(body) => body,
             Err(body_error) => return self.refuse_body(&body_error, &id).await,
         };
         let answer = match FunctionError::from_trailers(|name| request.body.trailer(name)) {
             Some(error) => Answer::Failed(error),
             None => Answer::Whole {
-                content_type: request.content_type,
+                content_type: request.content_type(),
                 body,
             },
         };
@@ -57,45 +59,40 @@ impl Connection {
             Ok((id, _)) => id,
             Err(refused) => return self.refuse_answer(request.body, refused, id).await,
         };
-        let body = match self.body(&mut request.body, request.expects_continue).await {
+        let body = match self.body(&mut request.body).await {
             Ok(body) => body,
             Err(body_error) => return self.refuse_body(&body_error, &id).await,
         };
-        let error = FunctionError::new(request.error_type, body);
+        let error = FunctionError::new(request.error_type(), body);
         self.take(&id, Answer::Failed(error)).await
     }
 
     /// `POST …/init/error`: a failed start. If several parts of a runtime report one, the first counts.
     pub(super) async fn init_error(mut self, mut request: Request) -> Option<Self> {
-        let Ok(body) = self.body(&mut request.body, request.expects_continue).await else {
+        let Ok(body) = self.body(&mut request.body).await else {
             return None;
         };
-        let error = FunctionError::new(request.error_type, body);
+        let error = FunctionError::new(request.error_type(), body);
         let why = format!("its runtime failed to initialise: {}", describe(&error));
         let response = match self.shared.fail_init(why) {
             true => Response::Accepted,
             false => Response::refused(
-                "403 Forbidden",
+                StatusCode::FORBIDDEN,
                 "InvalidStateTransition",
                 "it was initialised, or has reported an error before",
             ),
         };
-        self.write_response(&response, true).await.then_some(self)
+        self.respond(&response).await
     }
 
     /// Streams an answer, which owns the connection until its end.
     async fn stream(self, request: Request, id: &InvocationId) -> Option<Self> {
-        let is_waiting = request.expects_continue && self.read.is_empty();
-        if is_waiting && self.send(b"HTTP/1.1 100 Continue\r\n\r\n").await.is_err() {
-            return None;
-        }
         let shared = std::sync::Arc::clone(&self.shared);
         let (given_back, returned) = oneshot::channel();
-        let rest = Rest::new(request.body, shared.limits.stream);
         let streaming = Streaming {
             connection: self,
-            rest,
-            content_type: request.content_type,
+            content_type: request.content_type(),
+            rest: Rest::new(request.body, shared.limits.stream),
             given_back,
         };
         // Two answers arrived at the same moment: this one is too late, and its connection is closed.
@@ -105,23 +102,17 @@ impl Connection {
             }
             return None;
         }
-        let mut connection = returned.await.ok()?;
-        connection
-            .write_response(&Response::Accepted, true)
-            .await
-            .then_some(connection)
+        returned.await.ok()?.respond(&Response::Accepted).await
     }
 
     /// Passes an answer to its invocation, and confirms that it was accepted.
-    async fn take(mut self, id: &InvocationId, answer: Answer) -> Option<Self> {
+    async fn take(self, id: &InvocationId, answer: Answer) -> Option<Self> {
         if let Err(refused) = self.shared.answer(id, answer) {
             return self
                 .refuse_answer(Framing::Length(0), refused, id.as_str())
                 .await;
         }
-        self.write_response(&Response::Accepted, true)
-            .await
-            .then_some(self)
+        self.respond(&Response::Accepted).await
     }
 
     /// Returns the invocation of a path, and whether its answer may be streamed.
@@ -139,37 +130,45 @@ impl Connection {
                 let id: String = id.chars().take(64).collect();
                 let why = format!("it answered {id:?}, which it was not given");
                 self.shared.mark_broken(&why);
-                Response::refused("400 Bad Request", "InvalidRequestID", "Invalid request ID")
+                Response::refused(
+                    StatusCode::BAD_REQUEST,
+                    "InvalidRequestID",
+                    "Invalid request ID",
+                )
             }
             Refused::Duplicate => {
                 self.shared.mark_broken(&duplicate_answer(id));
-                Response::refused("400 Bad Request", "InvalidRequestID", "Invalid request ID")
+                Response::refused(
+                    StatusCode::BAD_REQUEST,
+                    "InvalidRequestID",
+                    "Invalid request ID",
+                )
             }
-            Refused::Late => Response::refused("410 Gone", "InvokeTimeout", "Invoke timeout"),
+            Refused::Late => Response::refused(StatusCode::GONE, "InvokeTimeout", "Invoke timeout"),
         };
         self.refuse(body, &response).await
     }
 
     /// Refuses an answer that is too large or incomplete.
-    async fn refuse_body(mut self, body_error: &BodyError, id: &InvocationId) -> Option<Self> {
+    async fn refuse_body(mut self, body_error: &answer::Error, id: &InvocationId) -> Option<Self> {
         let response = match body_error {
-            BodyError::TooLarge => {
+            answer::Error::TooLarge => {
                 let bytes_max = self.shared.limits.whole;
                 let _ = self.shared.answer(id, Answer::TooLarge);
                 let message = format!("Exceeded maximum allowed payload size ({bytes_max} bytes).");
                 Response::refused(
-                    "413 Request Entity Too Large",
+                    StatusCode::PAYLOAD_TOO_LARGE,
                     "RequestEntityTooLarge",
                     message,
                 )
             }
             // The runtime may send it again.
-            BodyError::Broken => {
+            answer::Error::Malformed(_) | answer::Error::Cut => {
                 let message = "HTTP request detected as truncated";
-                Response::refused("400 Bad Request", "TruncatedHTTPRequest", message)
+                Response::refused(StatusCode::BAD_REQUEST, "TruncatedHTTPRequest", message)
             }
         };
-        self.write_response(&response, false).await;
+        self.write_response(&response).await;
         self.linger().await;
         None
     }
@@ -177,15 +176,7 @@ impl Connection {
     /// Reads on for a moment, so that the other side gets the response instead of a connection reset.
     async fn linger(&mut self) {
         let within = self.shared.lambda.request_timeout.min(LINGER_TIMEOUT);
-        let read = async {
-            loop {
-                self.read.clear();
-                match self.fill().await {
-                    Ok(count) if count > 0 => {}
-                    Ok(_) | Err(_) => return,
-                }
-            }
-        };
+        let read = async { while self.http.read_raw().await.is_some() {} };
         let _ = tokio::time::timeout(within, read).await;
     }
 }

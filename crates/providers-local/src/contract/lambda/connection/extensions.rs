@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -11,7 +12,7 @@ use crate::contract::lambda::function_error::{FunctionError, describe};
 use crate::contract::lambda::request::{ExtensionPath, Request};
 use crate::contract::lambda::telemetry::{Subscription, deliver};
 
-const FORBIDDEN: &str = "403 Forbidden";
+const FORBIDDEN: StatusCode = StatusCode::FORBIDDEN;
 
 #[derive(Deserialize)]
 struct Registration {
@@ -24,12 +25,9 @@ impl Connection {
         mut request: Request,
         path: ExtensionPath,
     ) -> Option<Self> {
-        let body = self
-            .body(&mut request.body, request.expects_continue)
-            .await
-            .ok()?;
+        let body = self.body(&mut request.body).await.ok()?;
         let shared = Arc::clone(&self.shared);
-        let caller = match &request.extension_identifier {
+        let caller = match request.header("lambda-extension-identifier") {
             Some(identifier) => shared.extensions.find(identifier).map_err(Response::from),
             None => Err(Response::refused(
                 FORBIDDEN,
@@ -56,25 +54,22 @@ impl Connection {
                     Response::Json { headers: format!("Lambda-Extension-Event-Identifier: {id}\r\n"), body }
                 }
                 // It closed the connection, or sent a request before this one was answered.
-                _ = self.fill() => return None,
+                _ = self.http.read_raw() => return None,
             },
             (ExtensionPath::Error, Ok((_, name))) => {
-                let error = describe(&FunctionError::new(request.error_type, body));
+                let error = describe(&FunctionError::new(request.error_type(), body));
                 shared.end_extension(&name, &format!("failed: {error}"));
                 Response::Accepted
             }
             (ExtensionPath::Telemetry, Ok((_, name))) => self.subscribe(name, &body),
         };
-        self.write_response(&response, request.is_kept)
-            .await
-            .then_some(self)
+        self.respond(&response).await
     }
 
     fn register(&self, request: &Request, body: &[u8]) -> Result<Response, Response> {
         let shared = &self.shared;
         let name = request
-            .extension_name
-            .as_deref()
+            .header("lambda-extension-name")
             .filter(|name| !name.is_empty());
         let name = name.ok_or_else(|| {
             Response::refused(
@@ -92,7 +87,8 @@ impl Connection {
         }
         let identifier = shared.extensions.register(name, events)?;
         let mut body = json!({"functionName": shared.name, "functionVersion": shared.version, "handler": shared.handler});
-        if request.accepts_account_id {
+        let features = request.header("lambda-extension-accept-feature");
+        if features.is_some_and(|features| features.contains("accountId")) {
             body["accountId"] = json!(shared.lambda.account_id);
         }
         Ok(Response::Json {
@@ -104,7 +100,7 @@ impl Connection {
     fn subscribe(&self, name: String, body: &[u8]) -> Response {
         let subscription = match Subscription::parse(body) {
             Ok(subscription) => subscription,
-            Err(why) => return Response::refused("400 Bad Request", "ValidationError", why),
+            Err(why) => return Response::refused(StatusCode::BAD_REQUEST, "ValidationError", why),
         };
         let outcome = match self.shared.telemetry.subscribe(name, subscription) {
             Some(subscriber) => {
@@ -131,13 +127,14 @@ impl Connection {
             Ok(process) => process,
             Err(error) => {
                 self.shared.fail_init(error.to_string());
-                self.write_response(&error.into(), false).await;
+                self.http.close_after_request();
+                self.write_response(&error.into()).await;
                 return;
             }
         };
-        self.write_response(&Response::Accepted, true).await;
-        while self.fill().await.is_ok_and(|count| count > 0) {
-            process.write(&self.read.split()).await;
+        self.write_response(&Response::Accepted).await;
+        while let Some(output) = self.http.read_raw().await {
+            process.write(&output).await;
         }
     }
 }

@@ -5,13 +5,11 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{FromRequestParts, Request};
+use axum::extract::Request;
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use axum::{Extension, Router};
-use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use protocol::json::Sent;
 use protocol::{CorsRecord, EventTypeRecord, ScheduleRecord, Subscription};
@@ -21,8 +19,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::error::Error;
-use crate::surface::Shared;
-use crate::{body, console, headers, health, openapi};
+use crate::shared::Shared;
+use crate::{body, headers};
 
 mod access;
 mod activity;
@@ -38,6 +36,7 @@ mod event_types;
 pub(crate) mod executions;
 mod filter;
 mod functions;
+mod health;
 mod images;
 mod meters;
 mod named;
@@ -55,7 +54,7 @@ mod users;
 mod versions;
 mod view;
 
-/// All routes, and their description. `debug_kill` adds the one that kills actors.
+/// The routes, and their description. `debug_kill` adds the one that kills actors.
 pub(crate) fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
     let routes = OpenApiRouter::new()
         .routes(routes!(health::status))
@@ -80,24 +79,22 @@ pub(crate) fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .merge(dead_letter_search::routes())
         .merge(activity::routes())
         .merge(event_steps::routes())
-        .merge(access::routes())
-        .merge(console::routes())
-        .merge(openapi::routes());
+        .merge(access::routes());
     match debug_kill {
         true => routes.routes(routes!(view::kill_actor)),
         false => routes,
     }
 }
 
-/// The router of the routes.
-pub(crate) fn router(routes: OpenApiRouter<Arc<Shared>>) -> Router<Arc<Shared>> {
+/// The router of the routes. `pages` are paths that have a route with a slash of their own.
+pub(crate) fn router(routes: OpenApiRouter<Arc<Shared>>, pages: &[&str]) -> Router<Arc<Shared>> {
     let (mut router, described) = routes.split_for_parts();
     // The same paths with a superfluous slash.
     for path in described
         .paths
         .paths
         .keys()
-        .filter(|path| ![openapi::PAGE, console::PAGE].contains(&path.as_str()))
+        .filter(|path| !pages.contains(&path.as_str()))
     {
         router = router.route(&format!("{path}/"), any(without_slash));
     }
@@ -292,34 +289,6 @@ fn refused(error: Error, body: &[u8]) -> Error {
 fn gone() -> Response {
     let content_type = [(header::CONTENT_TYPE, headers::JSON)];
     (StatusCode::NO_CONTENT, content_type).into_response()
-}
-
-/// The decoded parameters of the path.
-pub(crate) struct Segments<T>(pub(crate) T);
-
-impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Segments<T> {
-    type Rejection = Error;
-
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
-        let segments: Result<axum::extract::Path<T>, PathRejection> =
-            axum::extract::Path::from_request_parts(parts, state).await;
-        segments
-            .map(|axum::extract::Path(segments)| Self(segments))
-            .map_err(|error| Error::invalid(error.body_text()))
-    }
-}
-
-/// The parameters of the query.
-pub(crate) struct Query<T>(pub(crate) T);
-
-impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
-    type Rejection = Error;
-
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Error> {
-        axum::extract::Query::try_from_uri(&parts.uri)
-            .map(|axum::extract::Query(query)| Self(query))
-            .map_err(|error| Error::invalid(error.body_text()))
-    }
 }
 
 /// A JSON answer that ends with a newline, as Event Gateway's do.

@@ -1,29 +1,45 @@
-//! Authentication and authorization. With auth, a request needs a credential whose user or key has access to the space of the call;
-//! without auth, it needs a Host that is a loopback name. In both cases its Origin is checked.
+//! Decides about every request before a handler sees it. [`Guard::admit`] is the only entry point, and the only source of a
+//! [`Destination`].
 //!
-//! Without auth the node trusts every loopback connection. A web page can open one too, through a browser on this machine: by a
-//! plain cross-origin request, which its Origin reveals, or after rebinding its own host name to 127.0.0.1, which its Host
-//! reveals.
+//! | entrance | credential | checks, in this order |
+//! |---|---|---|
+//! | client | bearer token | Origin, Host, token, access, drain, quota, share |
+//! | instance | its token and address | token, address, space, share |
+//! | Lambda's API | signature or bearer token | Origin, in flight, Host, key, body, signature, access, share, quota |
+//! | function URL | none, signature or bearer token | URL, share, path, in flight, Host, key, body, signature, access, quota |
+//!
+//! The Host is checked only without auth. Handlers check a space that the body names, and the token of a download.
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
+use std::sync::Arc;
 
-use accounts::{Accounts, Caller, Scope, Verdict};
-use config::settings::{AuthMode, AuthSettings, Secret};
-use http::{HeaderMap, HeaderValue, Request, header};
-use protocol::{Failure, Space};
-use subtle::ConstantTimeEq;
+use accounts::{Accounts, Caller};
+use bytes::Bytes;
+use catalog::quotas::Admitted;
+use config::settings::Secret;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, header};
+use http1::server::Incoming;
+use protocol::function_url::AuthType;
 
-use crate::edge::Listener;
+use crate::aws::{self, LambdaCaller};
 use crate::error::Error;
-use crate::events;
+use crate::events::{Target, UrlCall, UrlLookup};
+use crate::invoke::{self, CallerIdentity};
+use crate::listener::Listener;
+use crate::shared::{InFlight, Shared};
+use crate::shares::{Holder, SharePermit};
+use crate::{body, headers};
 
+mod guard;
 mod host;
+mod instances;
 mod required_access;
 mod signed;
 
-use host::{check_host, is_own_by_name, own_origins};
-pub(crate) use required_access::RequiredAccess;
-pub(crate) use signed::{UnverifiedCaller, VerifiedCaller};
+pub(crate) use guard::Guard;
+use instances::InnerApi;
+pub use instances::{Callers, CallingInstance, UnknownCaller};
 
 /// Who may call a node.
 #[derive(Debug, Default)]
@@ -34,232 +50,283 @@ pub struct Access {
     pub accounts: Option<Accounts>,
 }
 
-/// The access rules of one node.
-pub(crate) struct Guard {
-    mode: AuthMode,
-    access: Access,
-    /// The node's own origins and the listed ones, in lower case.
-    origins: Vec<String>,
-    /// The schemes and ports of the listeners that serve the node's own pages.
-    page_ports: [(&'static str, u16); 2],
+/// Where a request has arrived, which decides how it is authenticated.
+pub(crate) enum Entrance<'a> {
+    /// `POST /invoke` on the functions listener.
+    Invoke,
+    /// Any other request to a listener for clients.
+    Client(Listener),
+    /// The inner listener, from this address.
+    Instance(&'a dyn Callers, IpAddr, InnerApi),
+    /// An operation of AWS Lambda's API.
+    Lambda,
+    /// A download of Lambda's API, whose path has its only credential.
+    Download,
+    FunctionUrl(Box<UrlLookup>),
+}
+
+/// The handler of an admitted request, and what it must know of the caller.
+pub(crate) enum Destination<'a> {
+    /// The preflight of an allowed origin.
+    Preflight,
+    Invoke(CallerIdentity),
+    /// The events API. A request that is not trusted may run no function.
+    Events {
+        is_trusted: bool,
+    },
+    /// The listener's router; without a caller if the path needs none.
+    Router(Option<Caller>),
+    /// An operation of Lambda's API, with its body.
+    Lambda(Box<(LambdaCaller, Bytes)>),
+    UrlPreflight,
+    FunctionUrl(Box<UrlCall<'a>>),
+}
+
+/// What the response must keep or show of the checks, also if a later check has failed.
+#[derive(Default)]
+pub(crate) struct Admission {
+    /// The allowed origin of the page that sent the request.
+    pub(crate) origin: Option<HeaderValue>,
+    pub(crate) quota: Admitted,
+    pub(crate) share: SharePermit,
+    /// Whether the body was consumed, as it is for a signature.
+    pub(crate) is_body_read: bool,
+}
+
+impl<'a> Entrance<'a> {
+    /// The entrance of a request. Only the inner listener has `callers`.
+    pub(crate) fn of(
+        shared: &Shared,
+        listener: Listener,
+        callers: Option<&'a dyn Callers>,
+        from: IpAddr,
+        parts: &Parts,
+    ) -> Self {
+        let (method, path) = (&parts.method, parts.uri.path());
+        match (listener, callers) {
+            (_, Some(callers)) => {
+                Self::Instance(callers, from, InnerApi::of(method, path, &parts.headers))
+            }
+            (Listener::Functions, _) if method == Method::POST && path == invoke::PATH => {
+                Self::Invoke
+            }
+            (Listener::Functions, _) if aws::is_download(path) => Self::Download,
+            (Listener::Functions, _) if aws::is_path(path) => Self::Lambda,
+            (Listener::Events, _) => {
+                UrlLookup::of(shared, parts).map_or(Self::Client(listener), Self::FunctionUrl)
+            }
+            _ => Self::Client(listener),
+        }
+    }
 }
 
 impl Guard {
-    /// Makes the rules; with auth required and neither token nor accounts, every caller is refused. `page_servers` are the
-    /// schemes and addresses of the listeners that serve the node's own web pages.
-    pub(crate) fn new(
-        settings: &AuthSettings,
-        access: Access,
-        page_servers: [(&'static str, SocketAddr); 2],
-    ) -> Self {
-        let node_origins = page_servers
-            .into_iter()
-            .flat_map(|(scheme, address)| own_origins(scheme, address));
-        let listed = settings
-            .origins
-            .iter()
-            .map(|origin| origin.trim_end_matches('/').to_ascii_lowercase());
-        Self {
-            mode: settings.mode,
-            access,
-            origins: node_origins.chain(listed).collect(),
-            page_ports: page_servers.map(|(scheme, address)| (scheme, address.port())),
+    /// Authenticates and authorizes a request, and counts it against the limits of its caller.
+    ///
+    /// # Errors
+    /// That of the first check that fails.
+    pub(crate) async fn admit(
+        &self,
+        entrance: &Entrance<'_>,
+        parts: &mut Parts,
+        body: &mut Incoming,
+        admission: &mut Admission,
+    ) -> Result<Destination<'_>, Error> {
+        // Boxed, to keep the future of the warm path small.
+        match entrance {
+            Entrance::Invoke => {
+                self.admit_client(Listener::Functions, true, parts, admission)
+                    .await
+            }
+            Entrance::Client(listener) => {
+                self.admit_client(*listener, false, parts, admission).await
+            }
+            Entrance::Instance(callers, from, api) => {
+                Box::pin(self.admit_instance(*callers, *from, *api, parts, admission)).await
+            }
+            Entrance::Lambda => Box::pin(self.admit_lambda(parts, body, admission)).await,
+            Entrance::Download => Ok(Destination::Router(None)),
+            Entrance::FunctionUrl(lookup) => {
+                Box::pin(self.admit_url(lookup, parts, body, admission)).await
+            }
         }
     }
 
-    /// Checks the Origin of a request and returns it when there is one. The events API has CORS rules of its own.
-    ///
-    /// # Errors
-    /// When the request comes from a page of another origin than the node's own and the listed ones.
-    pub(crate) fn origin<'a>(
+    async fn admit_client(
         &self,
         listener: Listener,
-        headers: &'a HeaderMap,
-    ) -> Result<Option<&'a HeaderValue>, Error> {
-        if listener == Listener::Events {
-            return Ok(None);
-        }
-        let mut values = headers.get_all(header::ORIGIN).iter();
-        let Some(value) = values.next() else {
-            return Ok(None);
-        };
-        let origin = value.to_str().unwrap_or("");
-        let is_known = self
-            .origins
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(origin));
-        // Without auth, a name proves nothing: its owner can point it at this machine.
-        let is_own = || self.requires_token() && is_own_by_name(origin, headers, &self.page_ports);
-        if (is_known || is_own()) && values.next().is_none() {
-            Ok(Some(value))
+        is_invoke: bool,
+        parts: &mut Parts,
+        admission: &mut Admission,
+    ) -> Result<Destination<'_>, Error> {
+        let is_event = listener == Listener::Events;
+        admission.origin = self.origin(listener, &parts.headers)?.cloned();
+        let is_preflight = (admission.origin.is_some() || is_event)
+            && headers::is_preflight(&parts.method, &parts.headers);
+        // Browsers send no credentials with a preflight, and it runs no function.
+        let caller = if is_preflight {
+            Ok(None)
         } else {
-            Err(Error::origin(origin))
+            self.authorize(listener, parts).await
+        };
+        if is_event && self.shared.closing.is_cancelled() {
+            return Err(Error::draining());
         }
+        let caller = caller?;
+        if let Some(caller) = &caller {
+            admission.quota = self.count(caller).await?;
+        }
+        if !is_preflight {
+            admission.share = self.enter_share(listener, caller.as_ref(), &parts.headers)?;
+        }
+        Ok(if is_event {
+            let is_trusted = !is_preflight || !self.shared.requires_token;
+            Destination::Events { is_trusted }
+        } else if is_preflight {
+            Destination::Preflight
+        } else if is_invoke {
+            Destination::Invoke(CallerIdentity::Client(caller))
+        } else {
+            Destination::Router(caller)
+        })
     }
 
-    /// Authenticates and authorizes a request before any handler sees it. If the body names the space of
-    /// a call, its handler checks it.
-    ///
-    /// # Errors
-    /// When a credential is missing, invalid or insufficient; without auth, when the Host is not a loopback name.
-    pub(crate) async fn admit<B>(
+    /// With auth, an instance may call functions and emit events of its own space only.
+    async fn admit_instance(
+        &self,
+        callers: &dyn Callers,
+        from: IpAddr,
+        api: InnerApi,
+        parts: &mut Parts,
+        admission: &mut Admission,
+    ) -> Result<Destination<'_>, Error> {
+        let CallingInstance { space, chain } =
+            instances::identify(callers, &parts.headers, from).await?;
+        let is_confined = self.shared.requires_token;
+        if let Some(named) = instances::space_of_executions(parts.uri.path())
+            && is_confined
+            && named != space.as_str()
+        {
+            return Err(Error::other_space(named, &space));
+        }
+        if api == InnerApi::Events {
+            instances::prepare_headers(&mut parts.headers, &space, is_confined)?;
+        }
+        let holder = || Some(Holder::Space(space.to_string()));
+        admission.share = self.shared.enter_call(holder)?;
+        let chain = chain.map(Arc::new);
+        if api == InnerApi::Functions && parts.uri.path() == invoke::PATH {
+            return Ok(Destination::Invoke(CallerIdentity::Function(space, chain)));
+        }
+        // The other handlers find the chain in the request's extensions.
+        if let Some(chain) = chain {
+            parts.extensions.insert(chain);
+        }
+        Ok(match api {
+            InnerApi::Events => Destination::Events { is_trusted: true },
+            InnerApi::Functions if is_confined => {
+                Destination::Router(Some(Caller::instance(space)))
+            }
+            InnerApi::Functions => Destination::Router(Some(Caller::operator())),
+        })
+    }
+
+    /// The body is read before the caller is known, because the signature covers it.
+    async fn admit_lambda(
+        &self,
+        parts: &Parts,
+        body: &mut Incoming,
+        admission: &mut Admission,
+    ) -> Result<Destination<'_>, Error> {
+        let shared = &self.shared;
+        admission.origin = self.origin(Listener::Functions, &parts.headers)?.cloned();
+        if admission.origin.is_some() && headers::is_preflight(&parts.method, &parts.headers) {
+            return Ok(Destination::Preflight);
+        }
+        let in_flight = InFlight::new(shared, shared.enter_in_flight()?);
+        let unverified = self.enter(parts).await?;
+        admission.is_body_read = true;
+        let body = aws::read_body(shared, parts, body).await?;
+        let (caller, region) = self.verify_signature(unverified, parts, &body).await?;
+        admission.share = shared.enter_call(|| Holder::of(&caller))?;
+        admission.quota = self.count(&caller).await?;
+        let caller = LambdaCaller {
+            caller,
+            region,
+            in_flight,
+        };
+        Ok(Destination::Lambda(Box::new((caller, body))))
+    }
+
+    async fn admit_url(
+        &self,
+        lookup: &UrlLookup,
+        parts: &mut Parts,
+        body: &mut Incoming,
+        admission: &mut Admission,
+    ) -> Result<Destination<'_>, Error> {
+        let (shared, url) = (&self.shared, lookup.url.clone()?);
+        if lookup.is_preflight {
+            return Ok(Destination::UrlPreflight);
+        }
+        let share = shared.enter_call(|| Some(Holder::Space(url.space.to_string())))?;
+        let target = Target::read(parts)?;
+        let permit = shared.enter_in_flight()?;
+        let unverified = match url.auth_type {
+            AuthType::None if shared.lambda.public_urls => None,
+            AuthType::None => return Err(Error::url_forbidden()),
+            AuthType::AwsIam => Some(self.enter_url(parts).await?),
+        };
+        admission.is_body_read = true;
+        let body = body::read(&parts.headers, body, &shared.limits).await?;
+        let mut caller = None;
+        if let Some(unverified) = unverified {
+            let (verified, identity) = unverified.verify_for_url(parts, &body, &url.space).await?;
+            parts.headers.remove(header::AUTHORIZATION);
+            admission.quota = self.count(&verified).await?;
+            caller = Some(identity);
+        }
+        // Only now, so that a refused request has no share while its body is discarded.
+        admission.share = share;
+        let call = UrlCall {
+            url,
+            target,
+            body,
+            caller,
+            permit,
+        };
+        Ok(Destination::FunctionUrl(Box::new(call)))
+    }
+
+    /// Counts a request against the limits of its user.
+    async fn count(&self, caller: &Caller) -> Result<Admitted, Error> {
+        let Some(quotas) = self.shared.node.quotas() else {
+            return Ok(Admitted::default());
+        };
+        let limits = quotas.limits_of_request(caller);
+        if limits.is_empty() {
+            return Ok(Admitted::default());
+        }
+        let admitted = quotas.admit(limits).await;
+        admitted.map_err(|exceeded| Error::exceeded(&exceeded))
+    }
+
+    /// Counts a request for its caller. An event without a caller counts for its space.
+    fn enter_share(
         &self,
         listener: Listener,
-        request: &mut Request<B>,
-    ) -> Result<Option<Caller>, Error> {
-        // The inner listener has rules of its own, and these admit nobody there.
-        if listener == Listener::Inner {
-            return Err(Error::unknown_instance());
+        caller: Option<&Caller>,
+        fields: &HeaderMap,
+    ) -> Result<SharePermit, Error> {
+        let shared = &self.shared;
+        match (listener, caller) {
+            (Listener::Config, _) => shared.shares.config.enter(caller.and_then(Holder::of)),
+            (_, Some(caller)) => shared.enter_call(|| Holder::of(caller)),
+            (Listener::Events, None) => shared.enter_call(|| {
+                let space = fields.get(headers::SPACE)?.to_str().ok()?;
+                Some(Holder::Space(space.to_owned()))
+            }),
+            (_, None) => Ok(SharePermit::default()),
         }
-        let is_off = self.mode == AuthMode::Off;
-        if is_off && listener == Listener::Events {
-            return Ok(None);
-        }
-        if is_off {
-            check_host(request.uri(), request.headers())?;
-        }
-        let access = match listener {
-            Listener::Events => self.required_access_of_event(request.headers_mut())?,
-            _ => RequiredAccess::of(listener, request.method(), request.uri().path()),
-        };
-        // These requests concern the caller's own account, which its token names, with auth and without.
-        let is_needed =
-            !is_off || matches!(access, RequiredAccess::Account(_) | RequiredAccess::Session);
-        if access == RequiredAccess::Nothing || !is_needed {
-            return Ok(is_off.then(Caller::operator));
-        }
-        let caller = self.caller(request.headers()).await?;
-        check(&access, &caller)?;
-        Ok(Some(caller))
-    }
-
-    /// The access that an event requires. With auth, an event that names no space is for the default one; without auth, for all.
-    fn required_access_of_event(&self, fields: &mut HeaderMap) -> Result<RequiredAccess, Error> {
-        let name = fields.get(events::SPACE).filter(|name| !name.is_empty());
-        let space = match name {
-            Some(name) => {
-                let name = String::from_utf8_lossy(name.as_bytes());
-                let space = name.parse::<Space>();
-                space.map_err(|error| Error::invalid(format!("Space header: {error}")))?
-            }
-            None => {
-                let space = Space::default_space();
-                fields.insert(events::SPACE, HeaderValue::from_static(DEFAULT_SPACE));
-                space
-            }
-        };
-        let accounts = self.access.accounts.as_ref();
-        Ok(
-            match accounts.is_some_and(|accounts| accounts.events_are_open(&space)) {
-                true => RequiredAccess::Nothing,
-                false => RequiredAccess::Space(space, Scope::Emit),
-            },
-        )
-    }
-
-    /// Identifies the caller by the credential of a request.
-    async fn caller(&self, fields: &HeaderMap) -> Result<Caller, Error> {
-        let credential = token(fields).ok_or_else(Error::unauthorized)?;
-        if let Some(token) = &self.access.admin_token
-            && bool::from(credential.ct_eq(token.expose().as_bytes()))
-        {
-            return Ok(Caller::operator());
-        }
-        let Some(accounts) = &self.access.accounts else {
-            return Err(Error::unauthorized());
-        };
-        let denied = match accounts.verify(credential) {
-            Verdict::Known(caller) => return Ok(caller),
-            // Boxed, to keep the future for known credentials small.
-            Verdict::Unknown => match Box::pin(accounts.verify_in_store(credential)).await {
-                Ok(caller) => return Ok(caller),
-                Err(denied) => denied,
-            },
-            Verdict::Denied(denied) => denied,
-        };
-        Err(Failure::from(denied).into())
-    }
-
-    /// Whether callers need a token. If so, the `Authorization` header is for the node only, and is forwarded to no function.
-    pub(crate) fn requires_token(&self) -> bool {
-        self.mode == AuthMode::Required
-    }
-
-    /// The accounts of the cluster.
-    ///
-    /// # Errors
-    /// When the node has none.
-    pub(crate) fn accounts(&self) -> Result<&Accounts, Error> {
-        self.access
-            .accounts
-            .as_ref()
-            .ok_or_else(Error::unauthorized)
-    }
-
-    /// The caller that an instance of this node is to handlers: with auth it may call functions and emit events of its own space.
-    pub(crate) fn instance(&self, space: &Space) -> Caller {
-        match self.mode {
-            AuthMode::Required => Caller::instance(space.clone()),
-            AuthMode::Off => Caller::operator(),
-        }
-    }
-}
-
-/// The space of events that name none.
-const DEFAULT_SPACE: &str = "default";
-
-/// Checks that the caller has the required access.
-fn check(required: &RequiredAccess, caller: &Caller) -> Result<(), Error> {
-    match required {
-        RequiredAccess::Nothing | RequiredAccess::Credential => Ok(()),
-        RequiredAccess::Admin if caller.is_admin() => Ok(()),
-        RequiredAccess::Admin => Err(Error::admin_needed()),
-        RequiredAccess::Space(space, scope) => may(caller, space, *scope),
-        RequiredAccess::Any(scope) if caller.has_scope(*scope) => Ok(()),
-        RequiredAccess::Any(scope) => Err(Error::scope_needed(*scope)),
-        RequiredAccess::Account(_) | RequiredAccess::Session if caller.user_id().is_none() => {
-            Err(Error::no_account())
-        }
-        RequiredAccess::Session if caller.is_key() => Err(Error::no_account()),
-        RequiredAccess::Session => Ok(()),
-        RequiredAccess::Account(scope) if caller.has_scope(*scope) => Ok(()),
-        RequiredAccess::Account(scope) => Err(Error::scope_needed(*scope)),
-    }
-}
-
-/// Checks that a caller has access with this scope to a space.
-///
-/// # Errors
-/// When it has not, naming scope and space.
-pub(crate) fn may(caller: &Caller, space: &Space, scope: Scope) -> Result<(), Error> {
-    match caller.can_access(space, scope) {
-        true => Ok(()),
-        false => Err(Error::not_allowed(space, scope)),
-    }
-}
-
-/// The bearer token of a request.
-pub(crate) fn token(headers: &HeaderMap) -> Option<&[u8]> {
-    let value = headers.get(header::AUTHORIZATION)?;
-    bearer(value.as_bytes())
-}
-
-fn bearer(value: &[u8]) -> Option<&[u8]> {
-    let (scheme, token) = value.split_at_checked(7)?;
-    scheme
-        .eq_ignore_ascii_case(b"bearer ")
-        .then(|| token.trim_ascii())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_bearer_scheme_is_read_without_case() {
-        assert_eq!(bearer(b"Bearer abc"), Some(b"abc".as_slice()));
-        assert_eq!(bearer(b"bEARER   abc "), Some(b"abc".as_slice()));
-        assert_eq!(bearer(b"Basic abc"), None);
-        assert_eq!(bearer(b"Bearer"), None);
     }
 }

@@ -14,10 +14,10 @@ use sha2::{Digest, Sha256};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::admin::Segments;
 use crate::error::Error;
-use crate::surface::Shared;
-use crate::{headers, openapi};
+use crate::extract::Segments;
+use crate::headers;
+use crate::shared::Shared;
 
 /// The path that redirects to the page, which is at the same path with a slash.
 pub(crate) const PAGE: &str = "/console";
@@ -68,7 +68,8 @@ async fn page() -> Redirect {
 async fn index(State(shared): State<Arc<Shared>>, fields: HeaderMap) -> Response {
     // An authority may have characters that mean something in HTML or in a policy. No host name has them.
     let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || " .-_:/[]".contains(*letter);
-    let apis: String = openapi::origins(&shared, &fields)
+    let apis: String = shared
+        .origins(&fields)
         .join(" ")
         .chars()
         .filter(is_plain)

@@ -1,6 +1,7 @@
 //! Removes the records of deleted users. Their credentials are removed before; any node finishes what another one began.
 
 use std::borrow::Borrow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use accounts::{Accounts, UserId};
@@ -12,7 +13,9 @@ use protocol::{
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
+use crate::error::Error;
 use crate::node::Node;
+use crate::shared::Shared;
 
 /// Why a deletion is not finished.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +58,7 @@ pub(crate) async fn sweep(node: &dyn Node, accounts: &Accounts, interval: Durati
 }
 
 /// Removes the records of a user whose deletion has begun. The sweep retries what fails, and logs it.
-pub(crate) async fn remove(node: &dyn Node, accounts: &Accounts, user: &UserId) {
+async fn remove(node: &dyn Node, accounts: &Accounts, user: &UserId) {
     if let Err(error) = try_remove(node, accounts, user).await {
         tracing::debug!(%user, %error, "records of deleted user not removed yet");
     }
@@ -115,4 +118,15 @@ async fn delete_all<R: Rules>(catalog: &Catalog, space: &str) -> Result<(), cata
         }
     }
     Ok(())
+}
+
+/// Revokes all access of a user, and starts to remove its records. Returns its email.
+pub(crate) async fn begin_delete(shared: &Arc<Shared>, id: &UserId) -> Result<String, Error> {
+    let accounts = shared.accounts()?.clone();
+    let user = accounts.begin_delete(id).await?;
+    let shared = Arc::clone(shared);
+    let tasks = shared.tasks.clone();
+    // In a task, so that it continues when the client disconnects. The sweep does what it does not finish.
+    tasks.spawn(async move { remove(&*shared.node, &accounts, &user.id).await });
+    Ok(user.email)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use config::Settings;
-use config::settings::{CertificateFiles, TlsSettings};
+use config::settings::{AuthMode, CertificateFiles, TlsSettings};
 use events::Emitter;
 use monitor::Monitor;
 use tokio::net::{TcpListener, TcpSocket};
@@ -17,31 +17,25 @@ use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::auth::{Access, Guard};
-use crate::inner::{Callers, Inner, InnerListener};
-use crate::invoke::Propagate;
+use crate::auth::{Access, Callers, Guard};
+use crate::body::EdgeLimits;
+use crate::listener::Listener;
 use crate::meters::{EventMeters, InvocationMeters};
 use crate::node::Node;
+use crate::open_files::OpenFiles;
+use crate::shared::{Propagate, RenderMetrics, Shared};
 use crate::shares::Shares;
-use crate::surface::{RenderMetrics, Shared, Surface};
-use crate::{admin, deletion, functions, headers};
+use crate::surface::Surface;
+use crate::tls::{Certificate, CertificateError};
+use crate::{deletion, headers, routers};
 
 mod accept;
-mod client;
 mod connection;
 mod http2;
-mod limits;
-mod open_files;
+mod inner;
 mod progress;
-mod tls;
-mod upgrade;
 
-pub(crate) use client::{Client, Sender, names_client};
-pub(crate) use limits::{EdgeLimits, NoRoom, Room};
-pub(crate) use open_files::OpenFiles;
-pub(crate) use tls::Certificate;
-pub use tls::CertificateError;
-pub(crate) use upgrade::unserved_upgrade;
+pub use inner::InnerListener;
 
 /// Connections that the kernel queues while a listener does not accept.
 const BACKLOG: u32 = 1024;
@@ -79,7 +73,7 @@ pub enum ListenError {
 /// The HTTP edge, ready to be served.
 pub struct Edge {
     listeners: [(TcpListener, Surface); 3],
-    inner: Option<Inner>,
+    inner: Option<(InnerListener, Surface)>,
     addresses: Addresses,
     shared: Arc<Shared>,
     reload_interval: Duration,
@@ -123,38 +117,6 @@ pub struct Serving {
 struct Connections {
     tasks: TaskTracker,
     cut: CancellationToken,
-}
-
-/// One of the listeners.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Listener {
-    Functions,
-    Events,
-    Config,
-    /// For instances of the node's functions.
-    Inner,
-}
-
-impl Listener {
-    /// The setting of its address.
-    pub(crate) fn key(self) -> &'static str {
-        match self {
-            Self::Functions => "listen.functions",
-            Self::Events => "listen.events",
-            Self::Config => "listen.config",
-            Self::Inner => "listen.inner_port",
-        }
-    }
-
-    /// Its name in metrics.
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            Self::Functions => "functions",
-            Self::Events => "events",
-            Self::Config => "config",
-            Self::Inner => "inner",
-        }
-    }
 }
 
 impl Listeners {
@@ -246,12 +208,11 @@ impl Edge {
             ],
             node_name: headers::text(node.name()),
             node: Arc::new(node),
-            guard: Guard::new(&settings.auth, access, page_addresses),
+            requires_token: settings.auth.mode != AuthMode::Off,
+            accounts: access.accounts,
             in_flight: Semaphore::new(settings.limits.in_flight_max.min(Semaphore::MAX_PERMITS)),
             limits: EdgeLimits::new(settings.limits.clone()),
             shares: Shares::new(&settings.limits),
-            open_files: OpenFiles::new(files_max),
-            trusted_proxies: settings.listen.trusted_networks().into(),
             webhook_origins: settings.listen.webhook_origins.clone(),
             lambda: settings.lambda.clone(),
             propagate,
@@ -266,23 +227,29 @@ impl Edge {
             tasks: TaskTracker::new(),
             closing: CancellationToken::new(),
         });
-        let hsts = settings.tls.hsts();
-        let admin = admin::router(admin::routes(settings.node.debug_kill));
+        let guard = Guard::new(&shared, &settings.auth, access.admin_token, page_addresses);
+        let (guard, open_files) = (Arc::new(guard), OpenFiles::new(files_max));
+        let surface = |listener, router, certificate| {
+            let surface = Surface::new(listener, &shared, &guard, &open_files, settings, router);
+            surface.with_certificate(certificate, settings.tls.hsts())
+        };
+        let config_router = routers::config(settings.node.debug_kill);
         let listeners = [
             (
                 functions,
-                Surface::new(Listener::Functions, &shared, functions::router())
-                    .with_certificate(certificates.functions, hsts),
+                surface(
+                    Listener::Functions,
+                    routers::functions(),
+                    certificates.functions,
+                ),
             ),
             (
                 events,
-                Surface::new(Listener::Events, &shared, Router::new())
-                    .with_certificate(certificates.events, hsts),
+                surface(Listener::Events, Router::new(), certificates.events),
             ),
             (
                 config,
-                Surface::new(Listener::Config, &shared, admin)
-                    .with_certificate(certificates.config, hsts),
+                surface(Listener::Config, config_router, certificates.config),
             ),
         ];
         Self {
@@ -312,8 +279,8 @@ impl Edge {
     /// Adds a separate listener for instances of the node's functions.
     #[must_use]
     pub fn with_inner(mut self, listener: InnerListener, callers: Arc<dyn Callers>) -> Self {
-        let surface = Arc::new(Surface::inner(&self.shared, callers));
-        self.inner = Some(Inner { listener, surface });
+        let [(_, functions), ..] = &self.listeners;
+        self.inner = Some((listener, functions.inner(callers)));
         self
     }
 
@@ -339,7 +306,7 @@ impl Edge {
             }
             clients.accept(listener, Arc::new(surface), tracker);
         }
-        if let Ok(accounts) = self.shared.guard.accounts() {
+        if let Ok(accounts) = self.shared.accounts() {
             let (shared, accounts) = (Arc::clone(&self.shared), accounts.clone());
             let interval = self.deletion_interval;
             let sweep = async move { deletion::sweep(&*shared.node, &accounts, interval).await };
@@ -351,7 +318,9 @@ impl Edge {
             closing.cancel();
         }));
         let instances_closing = match self.inner {
-            Some(inner) => instances.accept_inner(inner, tracker),
+            Some((listener, surface)) => {
+                instances.accept_inner(listener, Arc::new(surface), tracker)
+            }
             None => CancellationToken::new(),
         };
         Serving {
@@ -397,8 +366,12 @@ impl Connections {
     }
 
     /// Accepts on the inner listener and on those that are added later. Returns the token that stops this.
-    fn accept_inner(&self, inner: Inner, tracker: &TaskTracker) -> CancellationToken {
-        let Inner { listener, surface } = inner;
+    fn accept_inner(
+        &self,
+        listener: InnerListener,
+        surface: Arc<Surface>,
+        tracker: &TaskTracker,
+    ) -> CancellationToken {
         let InnerListener {
             local, mut more, ..
         } = listener;
@@ -423,10 +396,7 @@ impl Connections {
     }
 }
 
-pub(crate) fn listen(
-    listener: Listener,
-    address: SocketAddr,
-) -> Result<(TcpListener, SocketAddr), BindError> {
+fn listen(listener: Listener, address: SocketAddr) -> Result<(TcpListener, SocketAddr), BindError> {
     let bind = || {
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use limits::{Exceeded, RateLimitStatus};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, api};
 
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 use crate::headers;
 
 mod access;

@@ -10,11 +10,11 @@ use protocol::{ExecutionId, Qualifier, Space, api, destination};
 use serde::Deserialize;
 use tracing::Instrument;
 
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 use crate::error::{Error, Shape};
 use crate::headers;
-use crate::invoke::open_span;
-use crate::surface::Shared;
+use crate::shared::Shared;
+use crate::spans::open_span;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");

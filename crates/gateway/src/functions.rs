@@ -1,22 +1,15 @@
-//! The functions API on port 3000, except for its warm path.
+//! The users' API on port 3000: accounts, their keys, their functions and the executions of these.
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::State;
-use axum::routing::any;
-use axum::{Json, Router};
-use http::{Method, Uri};
 use serde_json::{Value, json};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::admin;
-use crate::aws;
-use crate::console;
-use crate::error::Error;
-use crate::invoke;
-use crate::openapi;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 mod first_admin;
 mod keys;
@@ -27,9 +20,7 @@ mod run;
 mod sent;
 mod users;
 
-pub(crate) use users::begin_delete;
-
-/// All routes except `POST /invoke`, with their descriptions.
+/// The routes, and their description.
 pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
         .routes(routes!(about))
@@ -39,24 +30,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
         .merge(keys::routes())
         .merge(owned::routes())
         .merge(admin::executions())
-        .merge(openapi::routes())
-        .merge(console::routes())
-        .merge(aws::routes())
-}
-
-/// The router of the routes.
-pub(crate) fn router() -> Router<Arc<Shared>> {
-    let (router, _) = routes().split_for_parts();
-    router
-        .route(
-            invoke::PATH,
-            any(async || Error::method_not_allowed("POST")),
-        )
-        .method_not_allowed_fallback(async |method: Method| Error::method_not_taken(&method))
-        .fallback(async |uri: Uri| match aws::is_path(uri.path()) {
-            true => Error::no_such_operation(uri.path()),
-            false => Error::no_such_path(uri.path()),
-        })
 }
 
 /// Show the name and version of this server, and its main paths.

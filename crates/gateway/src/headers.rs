@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use limits::RateLimitStatus;
 use protocol::Phases;
 use protocol::invocation::StartKind;
@@ -28,6 +28,10 @@ pub(crate) const EXIT_CODE: HeaderName = HeaderName::from_static("x-hearth-exit-
 pub(crate) const CUT: HeaderName = HeaderName::from_static("x-hearth-output-cut");
 /// The phases of an invocation, in milliseconds.
 pub(crate) const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
+/// The space that an event is for.
+pub(crate) const SPACE: HeaderName = HeaderName::from_static("space");
+/// The request id that AWS's clients show.
+pub(crate) const AWS_REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 /// Calls that the strictest rate limit allows at once after a pause.
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit-limit");
@@ -147,6 +151,11 @@ fn push_millis(text: &mut Vec<u8>, micros: u64) {
     push_number(text, micros / 1_000);
     let digit = |unit: u64| b'0' + (micros / unit % 10) as u8;
     text.extend_from_slice(&[b'.', digit(100), digit(10), digit(1)]);
+}
+
+/// Whether a request is a browser's preflight.
+pub(crate) fn is_preflight(method: &Method, fields: &HeaderMap) -> bool {
+    method == Method::OPTIONS && fields.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use accounts::{Caller, Scope};
 use actors::invoker::{self, Completed, Failed};
 use base64::Engine;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
+use http::{HeaderMap, Response, header};
 use http1::server::Incoming;
 use protocol::api::InvokeRequest;
 use protocol::event::is_json;
@@ -19,18 +19,15 @@ use serde_json::error::Category;
 use serde_json::value::RawValue;
 use tracing::{Instrument, Span};
 
-use crate::auth;
-use crate::body::{self, AnswerBody};
+use crate::answer_body::AnswerBody;
 use crate::error::{Error, Shape};
 use crate::executions::{self, Wanted};
-use crate::surface::Shared;
-use crate::{headers, qualified};
+use crate::shared::Shared;
+use crate::spans::{note_failure, open_span};
+use crate::{access, body, headers, qualified};
 
 /// The HTTP path of the warm path.
 pub(crate) const PATH: &str = "/invoke";
-
-/// Makes a span the child of the trace that a request names, and returns the trace context to forward.
-pub type Propagate = Arc<dyn Fn(&HeaderMap, &Span) -> TraceContext + Send + Sync>;
 
 /// The start of every successful response's body; the function's result follows.
 const ANSWER_START: &[u8] = br#"{"message":"Function invoked successfully","result":"#;
@@ -60,18 +57,17 @@ struct ParsedInvokeRequest {
 pub(crate) async fn answer(
     shared: &Shared,
     id: &InvocationId,
-    request: Request<Incoming>,
+    fields: &HeaderMap,
+    body: &mut Incoming,
     caller: CallerIdentity,
 ) -> Response<AnswerBody> {
-    let (parts, mut body) = request.into_parts();
     let fail = |error: &Error| error.answer(Shape::Functions, id, shared.node.name());
     // Taken before the body is read, so that an overloaded node does not buffer requests that it cannot run.
     let Ok(_permit) = shared.in_flight.try_acquire() else {
-        body::discard(&parts.headers, &mut body).await;
+        body::discard(fields, body).await;
         return fail(&Error::in_flight(shared.limits.in_flight_max));
     };
-    let read = body::read_incoming(&parts.headers, &mut body, &shared.limits).await;
-    let fields = &parts.headers;
+    let read = body::read_incoming(fields, body, &shared.limits).await;
     let mut parsed = match read.and_then(|body| prepare(shared, id, fields, body, &caller)) {
         Ok((parsed, None)) => parsed,
         // Boxed, to keep the future of a synchronous call small.
@@ -136,9 +132,9 @@ impl CallerIdentity {
     /// Checks that the caller may call functions of a space.
     fn check(&self, shared: &Shared, space: &Space) -> Result<(), Error> {
         match self {
-            Self::Client(Some(caller)) => auth::may(caller, space, Scope::Invoke),
+            Self::Client(Some(caller)) => access::may(caller, space, Scope::Invoke),
             Self::Function(function_space, _)
-                if shared.guard.requires_token() && space != function_space =>
+                if shared.requires_token && space != function_space =>
             {
                 Err(Error::other_space(space.as_str(), function_space))
             }
@@ -181,39 +177,6 @@ fn respond(
             response
         }
     }
-}
-
-/// Opens the span of an invocation if traces are recorded, and sets the trace context that the request forwards.
-pub(crate) fn open_span(
-    shared: &Shared,
-    request: &mut invoker::Request,
-    fields: &HeaderMap,
-) -> Span {
-    let chain = request.trace.chain.take();
-    let Some(propagate) = &shared.propagate else {
-        request.trace = incoming_trace(fields, chain);
-        return Span::none();
-    };
-    let span = tracing::info_span!(
-        "invoke",
-        otel.kind = "server",
-        otel.status_code = tracing::field::Empty,
-        space = %request.space,
-        function = %request.function_id,
-        invocation = %request.id,
-        error = tracing::field::Empty,
-    );
-    request.trace = TraceContext {
-        chain,
-        ..propagate(fields, &span)
-    };
-    span
-}
-
-/// Marks the span of an invocation as failed.
-pub(crate) fn note_failure(span: &Span, code: ErrorCode) {
-    span.record("otel.status_code", "ERROR")
-        .record("error", code.as_str());
 }
 
 /// Reads the body of the request. The payload shares the body's memory.
@@ -300,27 +263,6 @@ fn explain(body: &[u8]) -> Error {
         _ => Error::invalid(
             r#"the body is not an object, expected {"function_name": "...", "payload": ...}"#,
         ),
-    }
-}
-
-/// The unchanged trace context of a request, for a node that records no traces.
-fn incoming_trace(fields: &HeaderMap, chain: Option<Arc<Chain>>) -> TraceContext {
-    let text = |value: &HeaderValue| value.to_str().ok().map(str::to_owned);
-    let parent = fields
-        .get(const { HeaderName::from_static("traceparent") })
-        .and_then(text);
-    let state = parent.as_ref().and_then(|_| {
-        let states: Vec<_> = fields
-            .get_all("tracestate")
-            .iter()
-            .filter_map(text)
-            .collect();
-        (!states.is_empty()).then(|| states.join(","))
-    });
-    TraceContext {
-        parent,
-        state,
-        chain,
     }
 }
 

@@ -1,58 +1,16 @@
-//! The metrics of the edge. Handles that the warm path uses are looked up once.
+//! The metrics of events and invocations. Handles that the warm path uses are looked up once.
 
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use actors::invoker::{Completed, Failed};
 use foldhash::HashMap;
-use http::StatusCode;
-use metrics::{Counter, Gauge, Histogram};
+use metrics::{Counter, Histogram};
 use protocol::Space;
 use protocol::invocation::StartKind;
 
-/// The metrics of one listener.
-pub(crate) struct ListenerMeters {
-    label: &'static str,
-    ok: Counter,
-    /// Connections open now.
-    pub(crate) connections: Gauge,
-    /// Connections that were refused because their address had too many.
-    pub(crate) connections_refused: Counter,
-    /// Connections that were served by closing idle ones, because few files could still be opened.
-    pub(crate) files_short_served: Counter,
-    /// Connections that were refused because few files could still be opened.
-    pub(crate) files_short_refused: Counter,
-    /// Failed TLS handshakes.
-    pub(crate) handshakes_failed: Counter,
-}
-
-impl ListenerMeters {
-    /// Registers the meters of a listener; the recorder must be installed by then.
-    pub(crate) fn new(label: &'static str) -> Self {
-        let files_short = |outcome| metrics::counter!("hearth_http_connections_over_files_total", "listener" => label, "outcome" => outcome);
-        Self {
-            label,
-            files_short_served: files_short("served"),
-            files_short_refused: files_short("refused"),
-            ok: metrics::counter!("hearth_http_requests_total", "listener" => label, "status" => "200"),
-            connections: metrics::gauge!("hearth_http_connections", "listener" => label),
-            connections_refused: metrics::counter!("hearth_http_connections_refused_total", "listener" => label),
-            handshakes_failed: metrics::counter!("hearth_tls_handshakes_failed_total", "listener" => label),
-        }
-    }
-
-    /// Counts an answer.
-    pub(crate) fn count(&self, status: StatusCode) {
-        if status == StatusCode::OK {
-            self.ok.increment(1);
-        } else {
-            let status = status.as_str().to_owned();
-            metrics::counter!("hearth_http_requests_total", "listener" => self.label, "status" => status).increment(1);
-        }
-    }
-}
-
 /// The metrics of the events API, with the names of the Event Gateway.
+#[derive(Debug)]
 pub(crate) struct EventMeters {
     /// `http` events, whatever their space turns out to be.
     pub(crate) received_http: Counter,
@@ -96,6 +54,7 @@ impl EventMeters {
 }
 
 /// The durations of invocations, from the end of the request to the finished response, or to the end of a streamed one.
+#[derive(Debug)]
 pub(crate) struct InvocationMeters {
     warm: Histogram,
     cold: Histogram,

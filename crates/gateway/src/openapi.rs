@@ -9,7 +9,6 @@ use std::sync::{Arc, LazyLock};
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Redirect, Response as Answer};
 use axum::routing::get;
-use http::uri::Authority;
 use http::{HeaderMap, StatusCode, header};
 use utoipa::OpenApi;
 use utoipa::openapi::path::{Operation, PathItem};
@@ -22,8 +21,8 @@ use utoipa_axum::routes;
 use utoipa_swagger_ui::{Config, Url};
 
 use crate::error::Error;
-use crate::surface::Shared;
-use crate::{admin, aws, functions, headers};
+use crate::shared::Shared;
+use crate::{admin, aws, console, functions, headers};
 
 mod unrouted;
 
@@ -189,10 +188,10 @@ struct Document;
 fn document() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
     let apis = [
-        (Api::Functions, functions::routes().into_openapi()),
+        (Api::Functions, functions_routes().into_openapi()),
         (Api::Functions, unrouted::Functions::openapi()),
         (Api::Events, unrouted::Events::openapi()),
-        (Api::Config, admin::routes(false).into_openapi()),
+        (Api::Config, config_routes(false).into_openapi()),
     ];
     let components = document.components.get_or_insert_default();
     let bearer = Http::builder()
@@ -281,13 +280,24 @@ static JSON: LazyLock<String> = LazyLock::new(|| {
     json
 });
 
-/// The routes of the description and its page, which the functions and the config API have.
-pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
+/// The described routes of the functions listener.
+pub(crate) fn functions_routes() -> OpenApiRouter<Arc<Shared>> {
+    functions::routes().merge(pages()).merge(aws::routes())
+}
+
+/// The described routes of the config listener.
+pub(crate) fn config_routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
+    admin::routes(debug_kill).merge(pages())
+}
+
+/// The routes of the description, its page and the console, which both listeners have.
+fn pages() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
         .routes(routes!(describe))
         .routes(routes!(page))
         .route("/docs/", get(index))
         .route("/docs/{file}", get(named))
+        .merge(console::routes())
 }
 
 /// Describe all three APIs.
@@ -309,21 +319,11 @@ async fn describe(State(shared): State<Arc<Shared>>, fields: HeaderMap) -> Answe
 /// The description with the addresses of this node.
 fn of_node(json: &str, shared: &Shared, fields: &HeaderMap) -> String {
     let mut json = json.to_owned();
-    for (api, origin) in Api::ALL.into_iter().zip(origins(shared, fields)) {
+    for (api, origin) in Api::ALL.into_iter().zip(shared.origins(fields)) {
         let default = format!("http://127.0.0.1:{}\"", api.port());
         json = json.replace(&default, &format!("{origin}\""));
     }
     json
-}
-
-/// The origins of this node's APIs, with the host name that the client used.
-pub(crate) fn origins(shared: &Shared, fields: &HeaderMap) -> [String; 3] {
-    let host = fields.get(header::HOST).and_then(|host| host.to_str().ok());
-    let host = host.and_then(|host| host.parse::<Authority>().ok());
-    let host = host.as_ref().map_or("127.0.0.1", Authority::host);
-    shared
-        .places
-        .map(|(scheme, port)| format!("{scheme}://{host}:{port}"))
 }
 
 /// Show this API description as a page that can send requests.
@@ -365,7 +365,7 @@ fn file(shared: &Shared, fields: &HeaderMap, name: &str) -> Answer {
         Ok(None) => return Error::no_such_path(&format!("/docs/{name}")).into_response(),
         Err(error) => return Error::page(&*error).into_response(),
     };
-    let apis = origins(shared, fields).join(" ");
+    let apis = shared.origins(fields).join(" ");
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
          connect-src 'self' {apis}; frame-ancestors 'none'; base-uri 'none'; form-action 'none'"

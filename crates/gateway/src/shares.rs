@@ -7,9 +7,8 @@ use accounts::Caller;
 use config::settings::LimitsSettings;
 use http_body_util::BodyExt;
 
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
-use crate::surface::Shared;
 
 /// What users and spaces share at the edge.
 #[derive(Debug)]
@@ -19,7 +18,7 @@ pub(crate) struct Shares {
     /// The monitor's live streams.
     pub(crate) live: Arc<SharedLimit>,
     /// Calls that began while over half of `limits.in_flight_max` was in use. Others cost no count.
-    calls: Arc<SharedLimit>,
+    pub(crate) calls: Arc<SharedLimit>,
 }
 
 /// A limit for each holder, and one for all of them.
@@ -68,24 +67,6 @@ impl Shares {
                 calls / 4,
                 calls / 8 * 3,
             ),
-        }
-    }
-}
-
-impl Shared {
-    /// Counts a call if the node is busy. Without auth, everybody is an admin.
-    ///
-    /// # Errors
-    /// As [`SharedLimit::enter`].
-    pub(crate) fn enter_call(
-        &self,
-        holder: impl FnOnce() -> Option<Holder>,
-    ) -> Result<SharePermit, Error> {
-        let is_busy = || self.in_flight.available_permits() <= self.limits.in_flight_max / 2;
-        if self.guard.requires_token() && is_busy() {
-            self.shares.calls.enter(holder())
-        } else {
-            Ok(SharePermit::default())
         }
     }
 }

@@ -1,133 +1,51 @@
 //! One API on one listener: from a request's head to the complete response.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use ::events::Emitter;
-use accounts::Caller;
-use actors::invoker::Completed;
 use actors::view::Readiness;
 use axum::Router;
-use bytes::Bytes;
-use catalog::Catalog;
-use catalog::quotas::Admitted;
-use config::settings::{LambdaSettings, Network};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
+use axum::body::Body;
+use config::Settings;
+use config::settings::Network;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, header};
 use http1::server::{FieldLines, Incoming};
-use monitor::Monitor;
 use protocol::{ErrorCode, InvocationId};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
-use crate::auth::Guard;
-use crate::body::{self, AnswerBody};
-use crate::edge::{Certificate, EdgeLimits, Listener, OpenFiles, Sender, unserved_upgrade};
+use crate::answer_body::AnswerBody;
+use crate::auth::{Admission, Callers, Destination, Entrance, Guard};
 use crate::error::{Error, Shape};
-use crate::inner::{self, Callers};
-use crate::invoke::{self, Propagate};
-use crate::meters::{EventMeters, InvocationMeters, ListenerMeters};
-use crate::node::Node;
-use crate::shares::{Holder, SharePermit, Shares};
-use crate::{aws, cors, events, functions, headers, webhook};
+use crate::listener::Listener;
+use crate::open_files::OpenFiles;
+use crate::sender::Sender;
+use crate::shared::Shared;
+use crate::tls::Certificate;
+use crate::{aws, body, events, headers, invoke};
 
-/// Renders the metrics in the format of Prometheus.
-pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
+mod cors;
+mod meters;
+mod upgrade;
+mod webhook;
+
+use meters::ListenerMeters;
+use upgrade::unserved_upgrade;
 
 /// Keeps browsers from taking a function's result for a page or a script.
 const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
-/// The state that the three APIs of a node share.
-pub(crate) struct Shared {
-    pub(crate) node: Arc<dyn Node>,
-    /// Schemes and ports of the functions, events and config API.
-    pub(crate) places: [(&'static str, u16); 3],
-    /// The node's name as a header's value.
-    pub(crate) node_name: HeaderValue,
-    pub(crate) guard: Guard,
-    pub(crate) limits: EdgeLimits,
-    /// Bounds the requests of each user and space.
-    pub(crate) shares: Shares,
-    /// Tracks how many more files the process may open.
-    pub(crate) open_files: OpenFiles,
-    /// Proxies whose headers are trusted to name the client.
-    pub(crate) trusted_proxies: Arc<[Network]>,
-    /// Senders of events whose webhook handshake is accepted.
-    pub(crate) webhook_origins: Vec<String>,
-    /// Settings of AWS Lambda's API.
-    pub(crate) lambda: LambdaSettings,
-    /// One permit for each client invocation that may be in flight.
-    pub(crate) in_flight: Semaphore,
-    pub(crate) propagate: Option<Propagate>,
-    pub(crate) render_metrics: RenderMetrics,
-    pub(crate) invocations: InvocationMeters,
-    pub(crate) events: EventMeters,
-    /// Queues events for their subscribers.
-    pub(crate) emitter: Arc<Emitter>,
-    /// Reports what the cluster is doing.
-    pub(crate) monitor: OnceLock<Arc<Monitor>>,
-    /// Checks the queues of event source mappings.
-    pub(crate) sqs: OnceLock<Arc<dyn ::events::sources::SqsApi>>,
-    /// How long work may wait in the queue, unless its function says otherwise.
-    pub(crate) queued_age_max: Duration,
-    /// How long an instance may take to become ready.
-    pub(crate) start_timeout: Duration,
-    /// Tasks that may outlive their client. A node that shuts down waits for them as for connections.
-    pub(crate) tasks: TaskTracker,
-    /// Cancelled when the node stops accepting clients, which ends responses that would go on for ever.
-    pub(crate) closing: CancellationToken,
-}
-
-impl Shared {
-    /// The monitor, unless the edge was built without one.
-    pub(crate) fn monitor(&self) -> Result<&Arc<Monitor>, Error> {
-        self.monitor.get().ok_or_else(Error::plain_not_found)
-    }
-
-    /// Reads and changes records.
-    pub(crate) fn catalog(&self) -> &Catalog {
-        self.node.catalog()
-    }
-
-    /// Adds the headers that say where and how an invocation ran.
-    pub(crate) fn describe(&self, fields: &mut HeaderMap, completed: &Completed) {
-        self.description(fields, completed).insert_into(fields);
-    }
-
-    /// Does the same for a response whose headers nothing reads any more: the returned lines go into its extensions.
-    pub(crate) fn description(&self, fields: &mut HeaderMap, completed: &Completed) -> FieldLines {
-        let mut lines = FieldLines::default();
-        match completed.node != *self.node.name() {
-            true => lines.push(&headers::NODE, &headers::text(&completed.node)),
-            false => lines.push(&headers::NODE, &self.node_name),
-        }
-        lines.push(&headers::START, &headers::start(completed.start));
-        lines.push(&headers::ROUTE, &headers::route(completed.is_forwarded));
-        if completed.phases.named().next().is_some() {
-            lines.push_with(&headers::SERVER_TIMING, |value| {
-                headers::write_phases(value, &completed.phases);
-            });
-        }
-        // In the map, where the status of a stricter limit may replace it.
-        if let Some(rate_limit_status) = &completed.rate_limit_status {
-            headers::rate_limit(fields, rate_limit_status);
-        }
-        lines
-    }
-}
-
-/// Reads and drops the body of a request.
-async fn discard(request: Request<Incoming>) {
-    let (parts, mut body) = request.into_parts();
-    body::discard(&parts.headers, &mut body).await;
-}
-
 /// One API on one listener.
+#[derive(Clone)]
 pub(crate) struct Surface {
     pub(crate) listener: Listener,
     pub(crate) shared: Arc<Shared>,
     pub(crate) meters: ListenerMeters,
+    /// Tracks how many more files the process may open.
+    pub(crate) open_files: OpenFiles,
+    /// Proxies whose headers are trusted to name the client.
+    pub(crate) trusted_proxies: Arc<[Network]>,
     /// Cancelled when the listener stops accepting.
     pub(crate) closing: CancellationToken,
     /// The certificate for TLS, if connections use it.
@@ -136,6 +54,7 @@ pub(crate) struct Surface {
     hsts: Option<HeaderValue>,
     /// Identifies the callers of the inner listener; `None` on the others.
     callers: Option<Arc<dyn Callers>>,
+    guard: Arc<Guard>,
     router: Router,
 }
 
@@ -144,16 +63,22 @@ impl Surface {
     pub(crate) fn new(
         listener: Listener,
         shared: &Arc<Shared>,
+        guard: &Arc<Guard>,
+        open_files: &OpenFiles,
+        settings: &Settings,
         router: Router<Arc<Shared>>,
     ) -> Self {
         Self {
             listener,
             shared: Arc::clone(shared),
             meters: ListenerMeters::new(listener.label()),
+            open_files: open_files.clone(),
+            trusted_proxies: settings.listen.trusted_networks().into(),
             closing: shared.closing.clone(),
             certificate: None,
             hsts: None,
             callers: None,
+            guard: Arc::clone(guard),
             router: router.with_state(Arc::clone(shared)),
         }
     }
@@ -172,177 +97,129 @@ impl Surface {
         }
     }
 
-    /// The surface of the inner listener, which is closed after those of clients.
-    pub(crate) fn inner(shared: &Arc<Shared>, callers: Arc<dyn Callers>) -> Self {
+    /// The surface of the inner listener, with the router of this one. It is closed after those of clients.
+    pub(crate) fn inner(&self, callers: Arc<dyn Callers>) -> Self {
         Self {
+            listener: Listener::Inner,
+            meters: ListenerMeters::new(Listener::Inner.label()),
             closing: CancellationToken::new(),
+            certificate: None,
+            hsts: None,
             callers: Some(callers),
-            ..Self::new(Listener::Inner, shared, functions::router())
+            ..self.clone()
         }
     }
 
     /// Answers one request. Handlers find the client in the request's extensions, except that of `POST /invoke`, which forwards
-    /// no headers.
+    /// no headers. Futures beside the warm paths are boxed, to keep this one small.
     pub(crate) async fn answer(
         &self,
-        mut request: Request<Incoming>,
+        request: Request<Incoming>,
         sender: &Sender,
     ) -> Response<AnswerBody> {
-        let shared = &*self.shared;
-        let id = InvocationId::random();
-        if self.listener == Listener::Events
-            && let Some(url_id) = events::function_url::url_id(shared, &request)
+        let (shared, id) = (&self.shared, InvocationId::random());
+        let (mut parts, mut body) = request.into_parts();
+        let callers = self.callers.as_deref();
+        let entrance = Entrance::of(shared, self.listener, callers, sender.address(), &parts);
+        if let Entrance::FunctionUrl(_) = entrance {
+            sender.forward_client(&mut parts);
+        } else if !matches!(entrance, Entrance::Invoke)
+            && let Some(response) = self.answer_head(&parts, &id)
         {
-            sender.forward_client(&mut request);
-            let response = Box::pin(events::function_url::answer(self, &id, url_id, request)).await;
+            Box::pin(body::discard(&parts.headers, &mut body)).await;
             return self.complete(response, &id, None);
         }
-        if !self.is_invoke(&request)
-            && let Some(response) = self.answer_head(&request, &id)
-        {
-            // Boxed, to keep the future of the warm path small.
-            Box::pin(discard(request)).await;
-            return self.complete(response, &id, None);
-        }
-        if let Some(callers) = &self.callers {
-            // Boxed, to keep the future of clients' requests small.
-            let response = Box::pin(inner::answer(self, &**callers, &id, request, sender)).await;
-            return self.complete(response, &id, None);
-        }
-        if self.listener == Listener::Functions && aws::is_path(request.uri().path()) {
-            sender.name_client(&mut request);
-            // Boxed, to keep the future of other paths small.
-            let response = Box::pin(aws::answer(self, &id, request)).await;
-            return self.complete(response, &id, None);
-        }
-        let (origin, checked) = match shared.guard.origin(self.listener, request.headers()) {
-            Ok(origin) => (origin.cloned(), Ok(())),
-            Err(error) => (None, Err(error)),
-        };
-        let may_be_preflight = origin.is_some() || self.listener == Listener::Events;
-        let is_preflight =
-            may_be_preflight && cors::is_preflight(request.method(), request.headers());
-        // Browsers send no credentials with a preflight, and it runs no function.
-        let checked = match checked {
-            Ok(()) if is_preflight => Ok(None),
-            Ok(()) => shared.guard.admit(self.listener, &mut request).await,
-            Err(error) => Err(error),
-        };
-        let checked = match self.listener == Listener::Events && self.closing.is_cancelled() {
-            true => Err(Error::draining()),
-            false => checked,
-        };
-        let (checked, admitted) = match checked {
-            Ok(Some(caller)) => match self.count(&caller).await {
-                Ok(admitted) => (Ok(Some(caller)), admitted),
-                Err(error) => (Err(error), Admitted::default()),
-            },
-            checked => (checked, Admitted::default()),
-        };
-        let share = match &checked {
-            Ok(caller) if !is_preflight => self.enter_share(caller.as_ref(), request.headers()),
-            _ => Ok(SharePermit::default()),
-        };
-        let (checked, share) = match share {
-            Ok(share) => (checked, share),
-            Err(error) => (Err(error), SharePermit::default()),
-        };
-        let mut response = match checked {
+        let mut admission = Admission::default();
+        let admitted = self
+            .guard
+            .admit(&entrance, &mut parts, &mut body, &mut admission);
+        let mut response = match admitted.await {
+            Ok(Destination::Invoke(caller)) => {
+                invoke::answer(shared, &id, &parts.headers, &mut body, caller).await
+            }
+            Ok(Destination::Events { is_trusted }) => {
+                sender.forward_client(&mut parts);
+                events::answer(shared, &id, parts, body, is_trusted).await
+            }
+            Ok(Destination::Router(caller)) => {
+                if let Some(caller) = caller {
+                    parts.extensions.insert(caller);
+                }
+                sender.name_client(&mut parts);
+                Box::pin(self.route(&id, Request::from_parts(parts, Body::new(body)))).await
+            }
+            Ok(Destination::Lambda(call)) => {
+                let (caller, body) = *call;
+                sender.name_client(&mut parts);
+                Box::pin(self.route(&id, aws::prepare(shared, &id, parts, body, caller))).await
+            }
+            Ok(Destination::FunctionUrl(call)) => {
+                let answered = Box::pin(call.answer(shared, &id, parts)).await;
+                answered.unwrap_or_else(|error| {
+                    // The error shows no rate limit but its own.
+                    admission = Admission::default();
+                    error.answer(Shape::Aws, &id, shared.node.name())
+                })
+            }
+            Ok(Destination::Preflight) => cors::preflight(),
+            Ok(Destination::UrlPreflight) => {
+                Box::pin(body::discard(&parts.headers, &mut body)).await;
+                Response::new(AnswerBody::full(""))
+            }
             Err(error) => {
-                let shape = self.shape(request.uri().path());
-                Box::pin(discard(request)).await;
+                if !admission.is_body_read {
+                    Box::pin(body::discard(&parts.headers, &mut body)).await;
+                }
+                let shape = match &entrance {
+                    Entrance::FunctionUrl(_) => Shape::Aws,
+                    Entrance::Instance(.., api) => api.shape(),
+                    _ => self.shape(parts.uri.path()),
+                };
                 self.render(&error, &id, shape)
             }
-            Ok(_) if self.listener == Listener::Events => {
-                let is_trusted = !is_preflight || !shared.guard.requires_token();
-                sender.forward_client(&mut request);
-                events::answer(&self.shared, &id, request, is_trusted).await
-            }
-            Ok(_) if is_preflight => cors::preflight(),
-            Ok(caller) if self.is_invoke(&request) => {
-                let caller = invoke::CallerIdentity::Client(caller);
-                invoke::answer(shared, &id, request, caller).await
-            }
-            Ok(caller) => {
-                if let Some(caller) = caller {
-                    request.extensions_mut().insert(caller);
-                }
-                sender.name_client(&mut request);
-                Box::pin(self.route(&id, request)).await
-            }
         };
-        if let Some(rate_limit_status) = &admitted.rate_limit_status {
+        if let Some(rate_limit_status) = &admission.quota.rate_limit_status {
             headers::rate_limit(response.headers_mut(), rate_limit_status);
         }
-        if admitted.holds_permit() {
-            response = response.map(|body| AnswerBody::Counted(Box::new(body), admitted));
+        if admission.quota.holds_permit() {
+            response = response.map(|body| AnswerBody::Counted(Box::new(body), admission.quota));
         }
-        if share.is_counted() {
-            response = response.map(|body| share.hold(body));
+        if admission.share.is_counted() {
+            response = response.map(|body| admission.share.hold(body));
         }
-        self.complete(response, &id, origin)
-    }
-
-    /// Counts a request for its caller. An event without a caller counts for its space.
-    fn enter_share(
-        &self,
-        caller: Option<&Caller>,
-        fields: &HeaderMap,
-    ) -> Result<SharePermit, Error> {
-        let shared = &self.shared;
-        match (self.listener, caller) {
-            (Listener::Config, _) => shared.shares.config.enter(caller.and_then(Holder::of)),
-            (_, Some(caller)) => shared.enter_call(|| Holder::of(caller)),
-            (Listener::Events, None) => shared.enter_call(|| {
-                let space = fields.get(events::SPACE)?.to_str().ok()?;
-                Some(Holder::Space(space.to_owned()))
-            }),
-            (_, None) => Ok(SharePermit::default()),
+        match entrance {
+            Entrance::Lambda => aws::add_request_id(response.headers_mut(), &id),
+            Entrance::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
+            _ => {}
         }
+        self.complete(response, &id, admission.origin)
     }
 
     /// Answers requests that need neither a credential nor a body: upgrades, and webhook handshakes of senders of events.
-    fn answer_head<B>(
-        &self,
-        request: &Request<B>,
-        id: &InvocationId,
-    ) -> Option<Response<AnswerBody>> {
-        let (fields, path) = (request.headers(), request.uri().path());
+    fn answer_head(&self, parts: &Parts, id: &InvocationId) -> Option<Response<AnswerBody>> {
+        let (fields, path) = (&parts.headers, parts.uri.path());
         let answered = match unserved_upgrade(fields) {
             Some(protocol) => Err(Error::upgrade(protocol)),
             None if self.listener != Listener::Events => return None,
-            None if !webhook::is_handshake(request.method(), fields) => return None,
+            None if !webhook::is_handshake(&parts.method, fields) => return None,
             // A function that is subscribed to the request answers the handshake itself.
-            None if self.is_subscribed(request) => return None,
+            None if self.is_subscribed(parts) => return None,
             None => webhook::answer(&self.shared.webhook_origins, fields),
         };
         Some(answered.unwrap_or_else(|error| self.render(&error, id, self.shape(path))))
     }
 
     /// Whether a function is subscribed to the request's method and path.
-    fn is_subscribed<B>(&self, request: &Request<B>) -> bool {
+    fn is_subscribed(&self, parts: &Parts) -> bool {
         let registry = self.shared.node.registry();
         let has_route = |path: &str| {
-            let method = request.method().as_str();
+            let method = parts.method.as_str();
             let route = registry.subscriptions.http_route(None, method, path);
             route.is_some()
         };
         // The label of a hosted domain is the first segment of the path, or a space.
-        has_route(request.uri().path())
-            || events::route_path(request).is_some_and(|path| has_route(&path))
-    }
-
-    /// Counts a request against the limits of its user.
-    pub(crate) async fn count(&self, caller: &Caller) -> Result<Admitted, Error> {
-        let Some(quotas) = self.shared.node.quotas() else {
-            return Ok(Admitted::default());
-        };
-        let limits = quotas.limits_of_request(caller);
-        if limits.is_empty() {
-            return Ok(Admitted::default());
-        }
-        let admitted = quotas.admit(limits).await;
-        admitted.map_err(|exceeded| Error::exceeded(&exceeded))
+        has_route(parts.uri.path())
+            || events::route_path(parts).is_some_and(|path| has_route(&path))
     }
 
     /// Answers a request with an error, and closes its connection.
@@ -413,24 +290,9 @@ impl Surface {
         response
     }
 
-    fn is_invoke(&self, request: &Request<Incoming>) -> bool {
-        self.listener == Listener::Functions
-            && request.method() == Method::POST
-            && request.uri().path() == invoke::PATH
-    }
-
     /// Sends a request through the router, as all but the warm path need. The client is in the request's extensions.
-    pub(crate) async fn route<B>(
-        &self,
-        id: &InvocationId,
-        request: Request<B>,
-    ) -> Response<AnswerBody>
-    where
-        B: http_body::Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<axum::BoxError>,
-    {
+    async fn route(&self, id: &InvocationId, request: Request<Body>) -> Response<AnswerBody> {
         let shape = self.shape(request.uri().path());
-        let request = request.map(axum::body::Body::new);
         let Ok(mut response) = self.router.clone().oneshot(request).await;
         let Some(error) = response.extensions_mut().remove::<Error>() else {
             for (name, value) in headers::OF_DOCUMENTS {

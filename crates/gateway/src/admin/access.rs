@@ -12,9 +12,10 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{JsonLine, Segments};
+use super::JsonLine;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// Users that are read from the store at once.
 const PAGE_LEN: usize = 1_000;
@@ -94,7 +95,7 @@ async fn list_members(
     State(shared): State<Arc<Shared>>,
     Segments(space): Segments<Space>,
 ) -> Result<JsonLine<SpaceMembers>, Error> {
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     let (mut members, mut after) = (Vec::new(), None);
     loop {
         let users = accounts.users(after.as_ref(), PAGE_LEN).await?;

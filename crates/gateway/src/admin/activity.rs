@@ -18,11 +18,11 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{Query, Segments};
 use crate::error::Error;
+use crate::extract::{Query, Segments};
 use crate::headers;
+use crate::shared::Shared;
 use crate::shares::Holder;
-use crate::surface::Shared;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -11,9 +11,10 @@ use protocol::api::{self, Errors};
 use protocol::{Alias, AliasName, FunctionId, Space};
 
 use super::versions::invalid;
-use super::{JsonLine, Segments, gone, read_body, tags};
+use super::{JsonLine, gone, read_body, tags};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// List the aliases of a function.
 #[utoipa::path(

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use super::JsonLine;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// What needs the attention of an admin.
 #[derive(Serialize, ToSchema)]
@@ -93,7 +93,7 @@ impl From<Finding> for AttentionRecord {
     responses((status = 200, description = "What needs attention", body = Attention)),
 )]
 pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Attention>, Error> {
-    let accounts = shared.guard.accounts();
+    let accounts = shared.accounts();
     let member_spaces = accounts.map(Accounts::member_spaces).unwrap_or_default();
     let (audit, open_sign_up) = tokio::join!(
         shared.catalog().audit(&member_spaces),

@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use super::{JsonLine, read_json};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// The format of the document. A later format that this version cannot read has another number.
 const FORMAT: u32 = 1;

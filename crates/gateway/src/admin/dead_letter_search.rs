@@ -12,9 +12,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::dead_letters::{PAGE_LEN, PAGE_LEN_MAX, parse};
-use super::{JsonLine, Query, Segments, read_json};
+use super::{JsonLine, read_json};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -11,9 +11,10 @@ use queue::DeliveryId;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::{JsonLine, Query, Segments};
+use super::JsonLine;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// The default and the maximum number of dead letters on a page.
 pub(super) const PAGE_LEN: usize = 100;

@@ -10,9 +10,10 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{JsonLine, Query, Segments, read_json};
+use super::{JsonLine, read_json};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -12,9 +12,10 @@ use protocol::{Execution, ExecutionId, FunctionId, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{JsonLine, Query, Segments};
+use super::JsonLine;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// The default and the maximum number of executions on a page.
 const PAGE_LEN: usize = 100;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
 
-use super::Query;
 use crate::error::Error;
+use crate::extract::Query;
 
 /// Keys and values that a record's metadata must have; other parameters of the query are ignored.
 pub(super) struct MetadataFilter(Vec<(String, String)>);

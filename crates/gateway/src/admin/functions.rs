@@ -16,9 +16,10 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, Query, Segments, gone, read_body, refused, tags, with_warning};
+use super::{JsonLine, gone, read_body, refused, tags, with_warning};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// Create a function.
 #[utoipa::path(

@@ -14,10 +14,11 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 
-use super::{JsonLine, Query};
+use super::JsonLine;
 use crate::body;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Query;
+use crate::shared::Shared;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

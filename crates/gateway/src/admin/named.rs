@@ -5,9 +5,9 @@ use std::marker::PhantomData;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
 
-use super::Segments;
 use super::records::ApiRecord;
 use crate::error::Error;
+use crate::extract::Segments;
 
 /// The space and the id of a record.
 pub(super) struct Named<R> {

@@ -24,9 +24,10 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 use super::filter::MetadataFilter;
 use super::named::Named;
-use super::{JsonLine, Segments, gone, read_body, tags};
+use super::{JsonLine, gone, read_body, tags};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// A kind of record with routes of its own below each space.
 pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {

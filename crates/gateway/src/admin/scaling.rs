@@ -6,9 +6,10 @@ use axum::extract::State;
 use protocol::api::{Errors, FunctionScaling};
 use protocol::{Function, FunctionId, Space};
 
-use super::{JsonLine, Segments};
+use super::JsonLine;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// Show the instances of a function on all nodes, the expected calls, and the last scaling decisions.
 #[utoipa::path(

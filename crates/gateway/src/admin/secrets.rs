@@ -17,9 +17,10 @@ use serde_json::{Map, Value};
 use utoipa::ToSchema;
 use vault::Plaintext;
 
-use super::{JsonLine, Segments, gone, read_body};
+use super::{JsonLine, gone, read_body};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// The value of a secret, in exactly one of the two fields.
 #[derive(ToSchema)]

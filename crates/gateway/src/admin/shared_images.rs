@@ -10,9 +10,10 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{JsonLine, Query, gone};
+use super::{JsonLine, gone};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Query;
+use crate::shared::Shared;
 
 /// Room for a repository of 255 characters, a tag and a digest.
 const NAME_LEN_MAX: usize = 512;

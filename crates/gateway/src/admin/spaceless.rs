@@ -18,9 +18,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, Segments, gone, read_body, tags, with_warning};
+use super::{JsonLine, gone, read_body, tags, with_warning};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 const SPACE: &str = "default";
 

@@ -8,9 +8,10 @@ use protocol::{Space, SpaceLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{JsonLine, Segments, read_json};
+use super::{JsonLine, read_json};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// The changes to the settings of a space.
 #[derive(Deserialize, ToSchema)]
@@ -46,7 +47,7 @@ pub(super) async fn read(
     State(shared): State<Arc<Shared>>,
     Segments(space): Segments<Space>,
 ) -> Result<JsonLine<Shown>, Error> {
-    let settings = shared.guard.accounts()?.space(&space).await?;
+    let settings = shared.accounts()?.space(&space).await?;
     Ok(JsonLine(Shown { space, settings }))
 }
 
@@ -75,7 +76,7 @@ pub(super) async fn change(
     if let Some(limits) = &change.limits {
         limits.check().map_err(Error::invalid)?;
     }
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     let changed = accounts.change_space(&space, |settings| {
         settings.events = change.events.unwrap_or(settings.events);
         settings.limits = change.limits.unwrap_or(settings.limits);

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::JsonLine;
 use crate::error::Error;
 use crate::headers;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// A record with its revision as `ETag`.
 pub(super) fn tagged(record: impl Serialize, revision: Revision) -> Response {

@@ -13,10 +13,11 @@ use protocol::{Space, UserLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{JsonLine, Query, Segments, gone, read_json};
+use super::{JsonLine, gone, read_json};
+use crate::deletion::begin_delete;
 use crate::error::Error;
-use crate::functions::begin_delete;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// The default number of users on a page.
 const PAGE_LEN: usize = 100;
@@ -91,7 +92,7 @@ pub(super) async fn list(
         let message = format!("limit is {limit}, expected 1 to {PAGE_LEN_MAX}");
         return Err(Error::invalid(message));
     }
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     let users = accounts.users(page.after.as_ref(), limit).await?;
     let next = match users.len() == limit {
         true => users.last().map(|user| user.id.clone()),
@@ -119,7 +120,7 @@ pub(super) async fn create(
 ) -> Result<Response, Error> {
     let expected = r#"{"email","password","role"?}"#;
     let new: New = read_json(&shared, request, expected).await?;
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     let created = accounts.sign_up(Some(&caller), &new.email, &new.password);
     let mut user = created.await?;
     if let Some(role) = new.role.filter(|role| *role != user.role) {
@@ -144,7 +145,7 @@ pub(super) async fn read(
     State(shared): State<Arc<Shared>>,
     Segments(id): Segments<UserId>,
 ) -> Result<JsonLine<User>, Error> {
-    Ok(JsonLine(shared.guard.accounts()?.user(&id).await?))
+    Ok(JsonLine(shared.accounts()?.user(&id).await?))
 }
 
 /// Change the role or the limits of a user, or give it a new password.
@@ -174,7 +175,7 @@ pub(super) async fn change(
     if let Some(limits) = &change.limits {
         limits.check().map_err(Error::invalid)?;
     }
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     if let Some(password) = &change.password {
         accounts.set_password(&id, password).await?;
     }
@@ -225,9 +226,7 @@ pub(super) async fn join(
     State(shared): State<Arc<Shared>>,
     Segments((space, id)): Segments<(Space, UserId)>,
 ) -> Result<JsonLine<User>, Error> {
-    Ok(JsonLine(
-        shared.guard.accounts()?.join_space(&id, &space).await?,
-    ))
+    Ok(JsonLine(shared.accounts()?.join_space(&id, &space).await?))
 }
 
 /// Remove a user from a space.
@@ -247,6 +246,6 @@ pub(super) async fn leave(
     State(shared): State<Arc<Shared>>,
     Segments((space, id)): Segments<(Space, UserId)>,
 ) -> Result<Response, Error> {
-    shared.guard.accounts()?.leave_space(&id, &space).await?;
+    shared.accounts()?.leave_space(&id, &space).await?;
     Ok(gone())
 }

@@ -9,9 +9,10 @@ use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::{Function, FunctionId, PublishedVersion, Space, Version, version};
 
-use super::{JsonLine, Segments, gone, read_body, refused, tags};
+use super::{JsonLine, gone, read_body, refused, tags};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// Publish a version of a function, an immutable copy of its record. If nothing has changed since the newest version, that one is returned.
 #[utoipa::path(

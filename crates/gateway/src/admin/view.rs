@@ -12,9 +12,10 @@ use protocol::{FunctionId, Space};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::{JsonLine, Query, Segments};
+use super::JsonLine;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// Show the nodes of the cluster, as this node sees them.
 #[utoipa::path(

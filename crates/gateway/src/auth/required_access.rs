@@ -5,14 +5,12 @@ use accounts::Scope;
 use http::Method;
 use protocol::Space;
 
-use crate::aws;
-use crate::console;
-use crate::edge::Listener;
-use crate::invoke;
+use crate::listener::Listener;
+use crate::{aws, console, invoke};
 
 /// The access that a caller must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RequiredAccess {
+pub(super) enum RequiredAccess {
     /// Nothing.
     Nothing,
     /// Any valid credential; the handler shows only what the caller may see.
@@ -31,7 +29,7 @@ pub(crate) enum RequiredAccess {
 
 impl RequiredAccess {
     /// The access that a request to this listener requires. Paths of the config API that are not listed below are for admins.
-    pub(crate) fn of(listener: Listener, method: &Method, path: &str) -> Self {
+    pub(super) fn of(listener: Listener, method: &Method, path: &str) -> Self {
         let path = match path.len() {
             0 | 1 => path,
             _ => path.strip_suffix('/').unwrap_or(path),

@@ -2,7 +2,7 @@
 //!
 //! The access key is checked before the body is read. The signature covers the body, so it is verified afterwards.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use accounts::{Caller, Denied, Scope};
 use bytes::Bytes;
@@ -13,9 +13,11 @@ use protocol::{Failure, Space};
 use sha2::{Digest, Sha256};
 use sigv4::Claim;
 
-use super::{Guard, RequiredAccess, check, check_host, token};
-use crate::edge::Listener;
+use super::guard::{Guard, check, token};
+use super::host::check_host;
+use super::required_access::RequiredAccess;
 use crate::error::{AwsKind, Error};
+use crate::listener::Listener;
 
 /// The service that requests are signed for.
 const SERVICE: &str = "lambda";
@@ -25,18 +27,11 @@ const HASHED_INLINE_MAX: usize = 256 * 1024;
 
 /// The caller that the head of a request names, whose signature is not verified yet.
 #[derive(Debug)]
-pub(crate) struct UnverifiedCaller {
+pub(super) struct UnverifiedCaller {
     caller: Caller,
     region: Option<String>,
     /// The signature that is still to be verified, and its secret.
     signed: Option<(Claim, Secret)>,
-}
-
-/// The caller, and the region that the request was signed for.
-#[derive(Debug, Clone)]
-pub(crate) struct VerifiedCaller {
-    pub(crate) caller: Caller,
-    pub(crate) region: Option<String>,
 }
 
 impl Guard {
@@ -44,12 +39,8 @@ impl Guard {
     ///
     /// # Errors
     /// When a credential is missing or invalid; without auth, when the Host is not a loopback name.
-    pub(crate) async fn enter(
-        &self,
-        parts: &Parts,
-        clock_skew_max: Duration,
-    ) -> Result<UnverifiedCaller, Error> {
-        if !self.requires_token() {
+    pub(super) async fn enter(&self, parts: &Parts) -> Result<UnverifiedCaller, Error> {
+        if !self.shared.requires_token {
             check_host(&parts.uri, &parts.headers)?;
             // The signature is not verified, and only names the region that the client expects.
             let claim = Claim::read(parts).ok().flatten();
@@ -72,12 +63,14 @@ impl Guard {
                 signed: None,
             });
         };
-        let checked = claim.check(SERVICE, &parts.headers, SystemTime::now(), clock_skew_max);
+        let skew_max = self.shared.lambda.clock_skew_max;
+        let checked = claim.check(SERVICE, &parts.headers, SystemTime::now(), skew_max);
         checked.map_err(refused)?;
         if claim.has_session_token {
             return Err(unrecognized());
         }
         let (caller, secret) = self
+            .shared
             .accounts()?
             .access_key(&claim.access_key_id)
             .await
@@ -89,38 +82,35 @@ impl Guard {
         })
     }
 
-    /// Verifies the signature of the request with this body, and that the caller has the access that the path requires.
+    /// Verifies the signature of the request with this body, and that the caller has the access that the path requires. Returns
+    /// the caller, and the region that the request was signed for.
     ///
     /// # Errors
     /// When the signature is wrong, or the caller lacks the access.
-    pub(crate) async fn verify_signature(
+    pub(super) async fn verify_signature(
         &self,
         unverified: UnverifiedCaller,
         parts: &Parts,
         body: &Bytes,
-    ) -> Result<VerifiedCaller, Error> {
+    ) -> Result<(Caller, Option<String>), Error> {
         unverified.check_signature(parts, body).await?;
         let UnverifiedCaller { caller, region, .. } = unverified;
-        if self.requires_token() {
+        if self.shared.requires_token {
             let access = RequiredAccess::of(Listener::Functions, &parts.method, parts.uri.path());
             check(&access, &caller)?;
         }
-        Ok(VerifiedCaller { caller, region })
+        Ok((caller, region))
     }
 
     /// Identifies the caller of a function URL with the auth type `AWS_IAM`.
     ///
     /// # Errors
     /// As [`Guard::enter`]; without auth too, when the request has no credential at all.
-    pub(crate) async fn enter_url(
-        &self,
-        parts: &Parts,
-        clock_skew_max: Duration,
-    ) -> Result<UnverifiedCaller, Error> {
+    pub(super) async fn enter_url(&self, parts: &Parts) -> Result<UnverifiedCaller, Error> {
         if token(&parts.headers).is_none() && !matches!(Claim::read(parts), Ok(Some(_))) {
             return Err(Error::url_forbidden());
         }
-        self.enter(parts, clock_skew_max).await
+        self.enter(parts).await
     }
 }
 
@@ -129,7 +119,7 @@ impl UnverifiedCaller {
     ///
     /// # Errors
     /// When the signature is wrong, or the caller may not invoke functions of the space.
-    pub(crate) async fn verify_for_url(
+    pub(super) async fn verify_for_url(
         self,
         parts: &Parts,
         body: &Bytes,

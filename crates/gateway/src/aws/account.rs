@@ -8,9 +8,9 @@ use axum::extract::State;
 use protocol::Function;
 use serde_json::{Value, json};
 
-use super::Context;
+use super::context::Context;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Read the limits and the usage of the space (AWS Lambda's `GetAccountSettings`).
 #[utoipa::path(

@@ -16,14 +16,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 
-use super::Context;
-use super::deploy::{Page, TRIES, changed_meanwhile};
+use super::context::Context;
 use super::name::{Named, invalid};
+use super::page::Page;
+use super::qualified::refused;
+use super::record::{TRIES, changed_meanwhile};
 use super::sent::{Sent, mismatch};
-use super::versions::refused;
-use crate::admin::{Query, Segments};
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// The values of an alias that a client requests.
 #[derive(Debug)]

@@ -4,11 +4,12 @@ use catalog::Versioned;
 use catalog::attached::Attached;
 use protocol::Function;
 
-use super::deploy::{self, Image};
+use super::context::Context;
 use super::name::Named;
-use super::{Context, versions};
+use super::qualified;
+use super::record::{self, Image};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Reads the current record of a function, if the named version or alias exists.
 pub(super) async fn read(
@@ -17,9 +18,9 @@ pub(super) async fn read(
     named: &Named,
 ) -> Result<Versioned<Function>, Error> {
     if named.qualifier.is_some() {
-        versions::find(shared, context, named).await?;
+        qualified::find(shared, context, named).await?;
     }
-    deploy::read(shared, context, &unqualified(named)).await
+    record::read(shared, context, &unqualified(named)).await
 }
 
 /// Changes the current record of a function, if the named version or alias exists.
@@ -31,10 +32,10 @@ pub(super) async fn change(
     edit: impl Fn(&mut Function) -> Result<(), Error>,
 ) -> Result<(), Error> {
     if named.qualifier.is_some() {
-        versions::find(shared, context, named).await?;
+        qualified::find(shared, context, named).await?;
     }
     let options = (Image::Keep, revision_id);
-    deploy::change(shared, context, &unqualified(named), options, edit)
+    record::change(shared, context, &unqualified(named), options, edit)
         .await
         .map(drop)
 }

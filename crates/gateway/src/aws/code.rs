@@ -10,11 +10,11 @@ use protocol::Function;
 use protocol::function::Provider;
 use protocol::package::Archive;
 
-use super::Context;
+use super::context::Context;
 use super::sent::{Sent, refuse};
-use crate::edge::EdgeLimits;
+use crate::body::EdgeLimits;
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Room in a request for all but its archive. With the default of `packages.upload_max`, the sum is AWS's limit.
 const OTHER_MEMBERS_BYTES: u64 = 256 << 10;

@@ -11,14 +11,14 @@ use http::StatusCode;
 use protocol::Function;
 use serde_json::{Value, json};
 
-use super::Context;
-use super::deploy::{Image, change, read};
+use super::context::Context;
 use super::name::Named;
 use super::provisioned::check_reserved;
+use super::record::{Image, change, read};
 use super::sent::{Sent, mismatch};
-use crate::admin::Segments;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// The valid limits. With 0, all calls are refused.
 const RANGE: (u32, u32) = (0, 1_000_000);

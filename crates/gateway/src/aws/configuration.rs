@@ -9,11 +9,11 @@ use protocol::function::{ContainerProvider, Provider};
 use protocol::version::LATEST;
 use serde_json::{Map, Value, json};
 
-use super::Context;
 use super::code::CodeReference;
+use super::context::Context;
 use super::sent::{Sent, refuse};
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 mod package;
 mod stored;
@@ -24,6 +24,9 @@ const ROLE: &str = "aws:role";
 const DESCRIPTION: &str = "aws:description";
 const MODIFIED: &str = "aws:lastModified";
 const DELIVERY_MODIFIED: &str = "aws:eventInvokeConfigLastModified";
+
+/// AWS's limit of tags for one function or mapping.
+pub(super) const TAGS_MAX: usize = 50;
 
 /// Lambda's default timeout, in seconds.
 const TIMEOUT_SECONDS: u32 = 3;

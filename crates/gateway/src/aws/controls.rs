@@ -12,13 +12,14 @@ use protocol::function::LAMBDA_HOPS_MAX;
 use protocol::{Function, Qualifier};
 use serde_json::{Value, json};
 
+use super::attached;
+use super::context::Context;
 use super::invoke::Qualified;
 use super::name::Named;
 use super::sent::{Sent, mismatch};
-use super::{Context, attached};
-use crate::admin::{Query, Segments};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// A setting with two values.
 struct Choice {

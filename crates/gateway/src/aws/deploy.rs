@@ -14,31 +14,19 @@ use serde_json::{Map, Value, json};
 
 use super::code::Code;
 use super::configuration::{self, Changes};
+use super::context::Context;
 use super::download::Endpoint;
 use super::invoke::Qualified;
 use super::name::{Named, invalid};
+use super::record::{Image, change, changed_meanwhile, read};
 use super::sent::{Sent, mismatch};
-use super::{Context, configuration::revision_id, versions};
-use crate::admin::{Query, Segments};
-use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use super::{qualified, versions};
+use crate::error::Error;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 pub(super) mod create;
 pub(super) mod list;
-
-pub(super) use list::Page;
-
-/// How often a change is tried when others change the record at the same time.
-pub(super) const TRIES: usize = 5;
-
-/// What a change does to the image of a function.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Image {
-    /// The function keeps running the same image.
-    Keep,
-    /// The image is resolved again.
-    Resolve,
-}
 
 /// Publishes the function that was just stored, unless it has been changed since.
 async fn publish_stored(
@@ -70,93 +58,6 @@ fn check_architectures(sent: &mut Sent) -> Result<(), Error> {
             &json!(listed),
             &format!("[{supported}]"),
         )),
-    }
-}
-
-fn parse(context: &Context, record: &Value) -> Result<Function, Error> {
-    let record = record.to_string();
-    let parsed = Function::parse(context.space.as_str(), None, record.as_bytes());
-    parsed.map_err(|error| Error::aws(AwsKind::InvalidParameterValue, error.to_string()))
-}
-
-/// Validates a changed record as if a client had sent it.
-fn validate(context: &Context, function: Function) -> Result<Function, Error> {
-    let record = serde_json::to_value(&function).expect("a record has string keys only");
-    parse(context, &record)
-}
-
-/// Reads a function, changes it and stores it, and tries again if others changed it meanwhile. With `expected_id`, the function
-/// must have that revision id.
-///
-/// # Errors
-/// When there is no such function, or the change is refused.
-pub(super) async fn change(
-    shared: &Shared,
-    context: &Context,
-    named: &Named,
-    (image, expected_id): (Image, Option<&str>),
-    edit: impl Fn(&mut Function) -> Result<(), Error>,
-) -> Result<Versioned<Function>, Error> {
-    context.may(Scope::Write)?;
-    for _ in 0..TRIES {
-        let stored = read(shared, context, named).await?;
-        if expected_id.is_some_and(|id| id != revision_id(&stored)) {
-            return Err(changed_meanwhile());
-        }
-        let revision = stored.revision;
-        let mut function = Arc::unwrap_or_clone(stored.record);
-        edit(&mut function)?;
-        configuration::note_change(&mut function);
-        let function = validate(context, function)?;
-        let catalog = shared.catalog().on_behalf_of(&context.caller);
-        let written = match image {
-            Image::Keep => catalog.adjust(function, revision).await,
-            Image::Resolve => catalog.update(function, Some(revision)).await,
-        };
-        match written {
-            Ok(stored) => return Ok(stored),
-            Err(catalog::Error::Changed { .. }) if expected_id.is_some() => {
-                return Err(changed_meanwhile());
-            }
-            Err(catalog::Error::Changed { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(Error::aws(
-        AwsKind::ResourceConflict,
-        format!(
-            "The operation cannot be performed at this time. Other requests keep changing function {}.",
-            named.id
-        ),
-    ))
-}
-
-pub(super) fn changed_meanwhile() -> Error {
-    Error::aws(
-        AwsKind::PreconditionFailed,
-        "The Revision Id provided does not match the latest Revision Id. Call the GetFunction/GetAlias API to retrieve the latest Revision Id",
-    )
-}
-
-/// Reads a function from the store.
-///
-/// # Errors
-/// When there is none.
-pub(super) async fn read(
-    shared: &Shared,
-    context: &Context,
-    named: &Named,
-) -> Result<Versioned<Function>, Error> {
-    if named.qualifier.is_some() {
-        return Err(context.not_found(named));
-    }
-    match shared
-        .catalog()
-        .get::<Function>(context.space.as_str(), named.id.as_str())
-        .await
-    {
-        Err(catalog::Error::NotFound { .. }) => Err(context.not_found(named)),
-        result => Ok(result?),
     }
 }
 
@@ -271,7 +172,7 @@ pub(super) async fn get(
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
     let named = Named::read(&name, query.qualifier.as_deref())?;
-    let qualified = versions::find(&shared, &context, &named).await?;
+    let qualified = qualified::find(&shared, &context, &named).await?;
     let function = &qualified.stored.record;
     let code = match function.package() {
         None => configuration::code(function),
@@ -329,7 +230,7 @@ pub(super) async fn get_configuration(
 ) -> Result<Json<Map<String, Value>>, Error> {
     context.may(Scope::Read)?;
     let named = Named::read(&name, query.qualifier.as_deref())?;
-    let qualified = versions::find(&shared, &context, &named).await?;
+    let qualified = qualified::find(&shared, &context, &named).await?;
     Ok(Json(qualified.configuration(&context)))
 }
 

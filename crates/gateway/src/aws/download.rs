@@ -11,9 +11,9 @@ use http::uri::Authority;
 use protocol::Space;
 use protocol::package::Archive;
 
-use crate::admin::Segments;
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 pub(super) const PATH_PREFIX: &str = "/2015-03-31/code/";
 

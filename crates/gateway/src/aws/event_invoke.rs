@@ -16,14 +16,16 @@ use protocol::version::LATEST;
 use serde_json::{Value, json};
 
 use self::destinations::{Destinations, SentConfig};
-use super::deploy::{Image, Page, change, read};
+use super::configuration;
+use super::context::Context;
 use super::invoke::Qualified;
 use super::name::Named;
+use super::page::Page;
+use super::record::{Image, change, read};
 use super::sent::Sent;
-use super::{Context, configuration};
-use crate::admin::{Query, Segments};
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// The ranges that AWS's clients may set.
 const ATTEMPTS: (u32, u32) = (0, 2);

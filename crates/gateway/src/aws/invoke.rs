@@ -21,14 +21,14 @@ use tokio::time::Instant;
 use tracing::Instrument;
 use utoipa::IntoParams;
 
-use super::Context;
+use super::context::Context;
 use super::log_tail::{self, LOG_RESULT};
 use super::name::{Named, invalid};
-use crate::admin::{Query, Segments};
 use crate::error::{AwsKind, Error};
 use crate::executions::{self, Wanted};
-use crate::invoke::{note_failure, open_span};
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
+use crate::spans::{note_failure, open_span};
 use crate::{headers, qualified};
 
 /// How the call is made: `RequestResponse`, `Event` or `DryRun`.

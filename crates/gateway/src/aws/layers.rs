@@ -14,15 +14,15 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::code::{self, Code, CodeReference};
+use super::context::Context;
 use super::download::Endpoint;
 use super::sent::{Sent, mismatch, refuse};
-use super::{Context, configuration};
-use crate::admin::Segments;
+use super::{configuration, layer_name};
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 mod list;
-pub(super) mod name;
 
 /// The routes of layers.
 pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
@@ -53,7 +53,7 @@ async fn publish(
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
-    let name = name::parse(&layer)?.to_owned();
+    let name = layer_name::parse(&layer)?.to_owned();
     let mut sent = Sent::read(&body)?;
     let mut source = sent.object("Content")?.unwrap_or_else(Sent::empty);
     let code = Code::take(&shared, &context, &mut source, "Content.").await?;
@@ -104,8 +104,8 @@ async fn get(
     let layer = read(
         &shared,
         &context,
-        name::parse(&layer)?,
-        name::parse_version(&version)?,
+        layer_name::parse(&layer)?,
+        layer_name::parse_version(&version)?,
     )
     .await?;
     describe(&shared, &context, &endpoint, &layer).await
@@ -128,7 +128,10 @@ async fn delete(
     context: Context,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;
-    let (name, version) = (name::parse(&layer)?, name::parse_version(&version)?);
+    let (name, version) = (
+        layer_name::parse(&layer)?,
+        layer_name::parse_version(&version)?,
+    );
     shared
         .catalog()
         .delete_layer(context.space.as_str(), name, version)

@@ -10,10 +10,10 @@ use protocol::{FunctionId, InvocationId};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::Context;
+use super::context::Context;
 use super::name::invalid;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Whether a client wants the end of the log: `None` or `Tail`.
 const LOG_TYPE: HeaderName = HeaderName::from_static("x-amz-log-type");

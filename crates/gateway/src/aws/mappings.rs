@@ -15,13 +15,15 @@ use serde_json::{Value, json};
 use support::clock::now_ms;
 use utoipa::IntoParams;
 
-use super::deploy::{Page, TRIES};
+use super::context::Context;
 use super::name::Named;
+use super::page::Page;
+use super::qualified;
+use super::record::TRIES;
 use super::sent::Sent;
-use super::{Context, versions};
-use crate::admin::{Query, Segments};
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 mod fields;
 
@@ -253,7 +255,7 @@ async fn check_function_and_queue(
         id: mapping.function_id.clone(),
         qualifier: mapping.qualifier.clone(),
     };
-    let function = versions::find(shared, context, &named).await;
+    let function = qualified::find(shared, context, &named).await;
     let function = function.map_err(|error| match error.code() {
         protocol::ErrorCode::FunctionNotFound => invalid_value(format!(
             "Function does not exist: {}",

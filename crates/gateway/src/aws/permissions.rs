@@ -13,13 +13,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 
+use super::context::Context;
 use super::invoke::Qualified;
 use super::name::{Named, is_account};
 use super::sent::{Sent, mismatch};
-use super::{Context, attached, configuration};
-use crate::admin::{Query, Segments};
+use super::{attached, configuration};
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// AWS's limit for one policy.
 const POLICY_BYTES_MAX: usize = 20_480;

@@ -15,14 +15,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 
-use super::deploy::Page;
+use super::context::Context;
 use super::invoke::Qualified;
 use super::name::Named;
+use super::page::Page;
 use super::sent::{Sent, mismatch};
-use super::{Context, attached, configuration};
-use crate::admin::{Query, Segments};
+use super::{attached, configuration};
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// Selects between the two operations of one path.
 #[derive(Debug, Deserialize, IntoParams)]

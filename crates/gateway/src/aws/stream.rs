@@ -23,13 +23,14 @@ use serde_json::json;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use super::context::Context;
 use super::invoke::{self, EXECUTED_VERSION, FUNCTION_ERROR, Qualified};
+use super::log_tail;
 use super::name::Named;
-use super::{Context, log_tail};
-use crate::admin::{Query, Segments};
 use crate::error::Error;
-use crate::invoke::{note_failure, open_span};
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
+use crate::spans::{note_failure, open_span};
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("application/vnd.amazon.eventstream");
 

@@ -10,16 +10,15 @@ use http::{StatusCode, Uri};
 use protocol::{EventSourceMapping, Function};
 use serde_json::{Value, json};
 
-use super::deploy::{Image, change, read};
+use super::configuration::{self, TAGS_MAX};
+use super::context::Context;
+use super::mappings;
 use super::name::{Named, invalid};
+use super::record::{Image, change, read};
 use super::sent::Sent;
-use super::{Context, configuration, mappings};
-use crate::admin::Segments;
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
-
-/// AWS's limit for one function or mapping.
-pub(super) const TAGS_MAX: usize = 50;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// Read the tags of a function (AWS Lambda's `ListTags`).
 #[utoipa::path(

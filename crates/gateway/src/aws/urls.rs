@@ -16,15 +16,15 @@ use support::clock::now_ms;
 mod requested;
 
 use self::requested::RequestedUrl;
-use super::Context;
-use super::deploy::{Page, TRIES};
+use super::context::Context;
 use super::invoke::Qualified;
 use super::name::{Named, invalid};
-use super::versions::{find, refused};
-use crate::admin::{Query, Segments};
+use super::page::Page;
+use super::qualified::{find, refused};
+use super::record::TRIES;
 use crate::error::{AwsKind, Error};
-use crate::events::function_url;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// Give a function or alias a URL (AWS Lambda's `CreateFunctionUrlConfig`).
 #[utoipa::path(
@@ -221,7 +221,7 @@ fn record_id(name: &str, query: &Qualified) -> Result<String, Error> {
 fn to_json(shared: &Shared, context: &Context, url: &FunctionUrl) -> Value {
     let alias = url.alias.as_ref().map(AliasName::as_str);
     let mut fields = json!({
-        "FunctionUrl": function_url::address(shared, url),
+        "FunctionUrl": address(shared, url),
         "FunctionArn": context.arn(&url.function_id, alias),
         "AuthType": url.auth_type,
         "InvokeMode": url.invoke_mode,
@@ -232,4 +232,15 @@ fn to_json(shared: &Shared, context: &Context, url: &FunctionUrl) -> Value {
         fields["Cors"] = json!(cors);
     }
     fields
+}
+
+/// The address at which clients reach a URL.
+fn address(shared: &Shared, url: &FunctionUrl) -> String {
+    let (settings, [_, (scheme, port), _]) = (&shared.lambda, shared.places);
+    let scheme = settings.url_scheme.as_deref().unwrap_or(scheme);
+    let host = format!("{}.{}", url.url_id, settings.url_domain);
+    match (scheme, settings.url_port.unwrap_or(port)) {
+        ("http", 80) | ("https", 443) => format!("{scheme}://{host}/"),
+        (_, port) => format!("{scheme}://{host}:{port}/"),
+    }
 }

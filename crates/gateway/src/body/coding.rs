@@ -5,7 +5,8 @@ use http::HeaderMap;
 use http::header::{CONTENT_ENCODING, HeaderValue};
 use protocol::event::ContentCoding;
 
-use crate::edge::{EdgeLimits, NoRoom};
+use crate::body::EdgeLimits;
+use crate::body::limits::NoRoom;
 use crate::error::Error;
 
 /// How the body of a request is compressed.

@@ -12,12 +12,12 @@ use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::Listener;
-use super::client::Sender;
 use super::connection::{Connected, Permits, Welcome, serve_plain, serve_secure};
-use super::limits::Addresses;
-use super::open_files::Admission;
+use crate::addresses::Addresses;
 use crate::error::Error;
+use crate::listener::Listener;
+use crate::open_files::Admission;
+use crate::sender::Sender;
 use crate::surface::Surface;
 
 /// How long accepting pauses after an error, such as no free descriptor or memory.
@@ -93,7 +93,7 @@ pub(super) async fn accept(
                 if let Some(FailureSummary { times, .. }) = error_log.record(Instant::now()) {
                     tracing::error!(listener = key, times, %error, "accepting a connection failed");
                 }
-                surface.shared.open_files.close_idle();
+                surface.open_files.close_idle();
                 time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -121,10 +121,7 @@ async fn make_room(surface: &Surface, permits: &Arc<Semaphore>) -> OwnedSemaphor
         if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
             return permit;
         }
-        surface
-            .shared
-            .open_files
-            .replace_idle(surface.listener, None);
+        surface.open_files.replace_idle(surface.listener, None);
         let freed = time::timeout(REPLACE_INTERVAL, Arc::clone(permits).acquire_owned());
         if let Ok(Ok(permit)) = freed.await {
             return permit;
@@ -137,7 +134,7 @@ impl Accepting {
     async fn admit(&mut self, stream: TcpStream, from: IpAddr, permit: OwnedSemaphorePermit) {
         let surface = Arc::clone(&self.surface);
         let key = surface.listener.key();
-        let files = &surface.shared.open_files;
+        let files = &surface.open_files;
         let replace = || files.replace_idle(surface.listener, Some(from));
         let Some(address_permit) = self.addresses.admit(from, replace) else {
             surface.meters.connections_refused.increment(1);
@@ -163,7 +160,7 @@ impl Accepting {
         };
         let sender = match surface.listener {
             Listener::Inner => Sender::instance(from),
-            _ => Sender::new(from, &surface.shared.trusted_proxies),
+            _ => Sender::new(from, &surface.trusted_proxies),
         };
         let client = Connected {
             sender,
@@ -205,7 +202,7 @@ impl Accepting {
         counter.increment(1);
         if let Some(FailureSummary { times, .. }) = self.few_files_log.record(Instant::now()) {
             let listener = self.surface.listener.key();
-            let files_max = self.surface.shared.open_files.files_max();
+            let files_max = self.surface.open_files.files_max();
             tracing::warn!(
                 listener,
                 files_max,

@@ -14,15 +14,15 @@ use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::client::Sender;
 use super::http2;
-use super::limits::AddressPermit;
-use super::open_files::Idle;
 use super::progress::{Progress, Streaming};
-use super::tls::{Certificate, HTTP_2, HandshakeOutcome};
-use crate::body::AnswerBody;
+use crate::addresses::AddressPermit;
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
+use crate::open_files::Idle;
+use crate::sender::Sender;
 use crate::surface::Surface;
+use crate::tls::{Certificate, HTTP_2, HandshakeOutcome};
 
 /// How long an idle connection stays open after its listener closed, so that a request already on its way is answered.
 pub(super) const CLOSE_DELAY: Duration = Duration::from_millis(100);
@@ -115,7 +115,9 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let close = surface.closing.child_token();
     // Declared before the connection, so that it is dropped after it.
     let origin = (surface.listener, client.sender.address());
-    let _entry = (surface.shared.open_files).enter(origin, activity.clone(), close.clone());
+    let _entry = surface
+        .open_files
+        .enter(origin, activity.clone(), close.clone());
     let options = Options {
         head_bytes_max: usize::try_from(limits.head_max.as_u64()).unwrap_or(usize::MAX),
         allows_half_close: true,

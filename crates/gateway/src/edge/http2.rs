@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connection::{CLOSE_DELAY, Connected, Welcome};
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 use crate::surface::Surface;
 
 mod pace;
@@ -86,7 +86,9 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     // Declared before the connection, so that it is dropped after it.
     let origin = (surface.listener, sender.address());
-    let _entry = (surface.shared.open_files).enter(origin, streams.clone(), close.clone());
+    let _entry = surface
+        .open_files
+        .enter(origin, streams.clone(), close.clone());
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let closing = async {
         tokio::select! {

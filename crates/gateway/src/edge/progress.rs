@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 
 /// What a connection must know about an answer that streams; clones share it.
 #[derive(Debug, Clone, Default)]

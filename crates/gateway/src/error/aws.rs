@@ -5,7 +5,7 @@ use protocol::{Component, Effect, ErrorCode, Failure};
 use serde_json::json;
 
 use super::{BodyFormat, Error};
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 
 /// The header that names the error's type.
 const ERROR_TYPE: HeaderName = HeaderName::from_static("x-amzn-errortype");

@@ -10,10 +10,11 @@ use protocol::{Event, Failure, FunctionId, InvocationId, Phases, Space, Version}
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::streamed;
 use crate::error::Error;
-use crate::invoke;
-use crate::surface::Shared;
+use crate::shared::Shared;
+use crate::spans;
+
+pub(super) mod streamed;
 
 /// One call of a function for an event.
 pub(super) struct FunctionCall<'a> {
@@ -87,7 +88,7 @@ impl FunctionCall<'_> {
             },
             begun: self.begun,
         };
-        let span = invoke::open_span(self.shared, &mut request, self.fields);
+        let span = spans::open_span(self.shared, &mut request, self.fields);
         let mut outcome = match span.is_none() {
             true => self.shared.node.invoke(request).await,
             false => {
@@ -97,7 +98,7 @@ impl FunctionCall<'_> {
         };
         match &mut outcome {
             Ok(completed) => streamed::report_stream_end(completed, self, begun, &span),
-            Err(failed) => invoke::note_failure(&span, failed.failure.code),
+            Err(failed) => spans::note_failure(&span, failed.failure.code),
         }
         outcome
     }

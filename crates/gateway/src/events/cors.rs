@@ -14,9 +14,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use protocol::CorsRecord;
 use protocol::subscription::Cors;
 
-use super::http_event::named_space;
 use super::names;
 use super::target::Target;
+use crate::access::named_space;
 use crate::node::Node;
 
 /// The rules for requests from other origins.

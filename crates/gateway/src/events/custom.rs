@@ -6,12 +6,13 @@ use protocol::event::cloudevents::{self, Mode};
 use protocol::event::{self, Event};
 use protocol::{InvocationId, Space};
 
-use super::http_event::named_space;
+use super::arrival::Arrival;
 use super::typed::TypedRequest;
-use super::{Arrival, invoke};
-use crate::body::AnswerBody;
+use super::{invoke, response};
+use crate::access::named_space;
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Answers an event that the `Event` header names.
 pub(super) async fn answer(
@@ -47,7 +48,7 @@ pub(super) async fn answer_cloud_events(
     let now = arrival.received_at_ms;
     match mode {
         Mode::Binary | Mode::BinaryVersion01 => {
-            let event = read_binary(arrival, mode).map_err(invalid)?;
+            let event = arrival.read_binary(mode).map_err(invalid)?;
             take(shared, id, arrival, event).await
         }
         Mode::Structured => {
@@ -62,22 +63,6 @@ pub(super) async fn answer_cloud_events(
             answer_batch(shared, id, arrival, &mut events, space.as_ref()).await
         }
     }
-}
-
-/// Reads an event in either binary mode.
-pub(super) fn read_binary(arrival: &Arrival, mode: Mode) -> Result<Event, cloudevents::Invalid> {
-    let fields = arrival.parts.headers.iter();
-    let fields = fields.map(|(name, value)| (name.as_str(), value.as_bytes()));
-    // A body that cannot be decompressed is not parsed.
-    let body = arrival.plain_body().cloned().unwrap_or_default();
-    let (content_type, now) = (arrival.content_type(), arrival.received_at_ms);
-    let event = match mode {
-        Mode::BinaryVersion01 => {
-            cloudevents::read_binary_version_01(fields, content_type, body, now)
-        }
-        _ => cloudevents::read_binary(fields, content_type, body, now),
-    };
-    event.map(|event| arrival.with_sent_data(event))
 }
 
 async fn answer_batch(
@@ -114,7 +99,7 @@ async fn answer_batch(
     let path = arrival.target.event_path();
     let emitted = shared.emitter.emit(&emissions, space, &path).await;
     emitted.map_err(|error| arrival.not_emitted(error))?;
-    Ok(with_status(StatusCode::ACCEPTED))
+    Ok(response::empty(StatusCode::ACCEPTED))
 }
 
 /// Refuses methods other than POST.
@@ -149,7 +134,7 @@ pub(super) async fn take(
     let answered = typed_request.emitted(&event).await?;
     // Only the gateway itself may emit system events, so one from a client reaches no subscriber.
     Ok(match event.is_system() {
-        true => with_status(StatusCode::OK),
+        true => response::empty(StatusCode::OK),
         false => answered,
     })
 }
@@ -164,10 +149,4 @@ fn check_name(event: &Event) -> Result<(), Error> {
         ))),
         false => Ok(()),
     }
-}
-
-pub(super) fn with_status(status: StatusCode) -> Response<AnswerBody> {
-    let mut response = Response::new(AnswerBody::full(""));
-    *response.status_mut() = status;
-    response
 }

@@ -3,26 +3,19 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use actors::invoker::Completed;
 use catalog::Registry;
-use http::header;
-use http::{HeaderMap, Method, Response, StatusCode};
-use protocol::event::{DEFAULT_DATA_TYPE, Encoded, HttpData, Payload};
-use protocol::function::EventFormat;
-use protocol::invocation::{AnswerRule, Call};
-use protocol::{Event, Function, InvocationId, Space, Subscription, event};
+use http::{HeaderMap, Response, StatusCode};
+use protocol::{InvocationId, Space, Subscription};
 
-use super::call::FunctionCall;
+use super::arrival::{Arrival, Params};
 use super::cors::{self, Rules};
-use super::request_headers::{event_headers, passed_headers};
-use super::response::AnswerFormat;
-use super::target::{self, Target};
-use super::typed::{Admitted, TypedRequest};
-use super::{Arrival, custom, dispatch, lambda_request, plugins, response};
-use crate::body::{self, AnswerBody};
+use super::target::Target;
+use super::typed::TypedRequest;
+use super::{plugins, response};
+use crate::access::named_space;
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
-use crate::headers;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Answers an `http` event.
 pub(super) async fn answer(
@@ -60,7 +53,7 @@ pub(super) async fn answer(
         with_label: &route_path,
         as_sent: &target.escaped_path,
     };
-    let default_space = shared.guard.requires_token().then(Space::default_space);
+    let default_space = shared.requires_token.then(Space::default_space);
     let matched = find(
         &registry,
         &method,
@@ -101,7 +94,7 @@ pub(super) async fn answer(
             answered
         }
         None if is_queued => {
-            let mut response = custom::with_status(StatusCode::ACCEPTED);
+            let mut response = response::empty(StatusCode::ACCEPTED);
             response.headers_mut().extend(fields);
             Ok(response)
         }
@@ -119,7 +112,9 @@ fn answer_preflight(
     if let Some(rules) = rules {
         let space = matched.map(|matched| matched.0.space.as_str());
         shared.events.processed(space.unwrap_or_default(), "http");
-        return Ok(Some(preflight(rules.preflight(&arrival.parts.headers))));
+        return Ok(Some(response::preflight(
+            rules.preflight(&arrival.parts.headers),
+        )));
     }
     match matched {
         // Without rules no page is allowed anything. A typed subscription is for another method than that of a preflight, and an
@@ -127,7 +122,7 @@ fn answer_preflight(
         Some((subscription, _))
             if subscription.is_typed() || subscription.authorizer_id.is_some() =>
         {
-            Ok(Some(custom::with_status(StatusCode::ACCEPTED)))
+            Ok(Some(response::empty(StatusCode::ACCEPTED)))
         }
         Some(_) if !arrival.is_trusted => Err(Error::unauthorized()),
         _ => Ok(None),
@@ -154,41 +149,12 @@ fn found_rules<'a>(
     }
 }
 
-/// The response to a preflight.
-pub(super) fn preflight(fields: HeaderMap) -> Response<AnswerBody> {
-    let mut response = Response::new(AnswerBody::full(""));
-    *response.status_mut() = StatusCode::OK;
-    *response.headers_mut() = fields;
-    response
-}
-
-/// The space that a header names.
-///
-/// # Errors
-/// When the name is invalid.
-pub(super) fn named_space(fields: &HeaderMap) -> Result<Option<Space>, Error> {
-    let Some(value) = fields
-        .get(dispatch::SPACE)
-        .filter(|value| !value.is_empty())
-    else {
-        return Ok(None);
-    };
-    let name = String::from_utf8_lossy(value.as_bytes());
-    let space = name.parse::<Space>();
-    space
-        .map(Some)
-        .map_err(|error| Error::invalid(format!("Space header: {error}")))
-}
-
 /// The paths a request may be routed by.
 struct Paths<'a> {
     /// With the label of a hosted domain before it.
     with_label: &'a str,
     as_sent: &'a str,
 }
-
-/// Parameters by name, not decoded.
-pub(super) type Params = Option<Vec<(String, String)>>;
 
 /// Finds the subscription of a request in the space that the request or its host names. Without either, that is `default_space`,
 /// or the space that subscribed first.
@@ -229,158 +195,4 @@ fn find(
         None => find_in(None, paths.with_label),
     };
     first.or_else(|| find_in(Some(labelled.as_ref()?), paths.as_sent))
-}
-
-/// Calls the function with the event in the function's format.
-pub(super) async fn run(
-    request: &TypedRequest<'_>,
-    subscription: &Subscription,
-    event: &Event,
-    admitted: &Admitted,
-) -> Result<(Completed, AnswerFormat), Error> {
-    let (shared, id, arrival) = (request.shared, request.id, request.arrival);
-    let registered = request
-        .registry
-        .function(&subscription.space, &subscription.function_id);
-    let registered = registered.ok_or_else(|| Error::not_found("resource not found"))?;
-    let function = &registered.function;
-    let format = function.event_format();
-    let (space, function_id) = (&subscription.space, &subscription.function_id);
-    let invoking = plugins::run_invoking_plugins(shared, arrival, event, space, function_id).await;
-    let (arrival, event) = invoking
-        .changed
-        .as_ref()
-        .map_or((arrival, event), |changed| (&changed.0, &changed.1));
-    let call = FunctionCall {
-        shared,
-        id,
-        fields: &arrival.parts.headers,
-        event,
-        space,
-        function_id,
-        version: None,
-        begun: admitted.begun,
-    };
-    invoking.outcome.map_err(|failure| call.refused(failure))?;
-    let is_request = subscription.is_http();
-    let is_as_sent = format == EventFormat::Raw || format.lambda_proxy().is_some();
-    // The event of a request contains the body, so the body must be readable.
-    if is_request
-        && !is_as_sent
-        && let Some(why) = arrival.unreadable()
-    {
-        return Err(why.clone());
-    }
-    let mut encoded = match (format, format.lambda_proxy()) {
-        (EventFormat::Raw, _) if is_request => arrival.as_sent(shared, function)?,
-        (_, Some(proxy)) => {
-            let authorization = admitted.said.as_deref();
-            lambda_request::encode(proxy, arrival, shared, (subscription, event), authorization)
-        }
-        _ => arrival.encode(shared, event, function, subscription.is_typed())?,
-    };
-    if format != EventFormat::Envelope {
-        encoded.call.headers.extend(admitted.header());
-    }
-    let answers = AnswerFormat::of(function);
-    if answers == AnswerFormat::Own {
-        encoded.call.answer = AnswerRule::Whole;
-        // The response to HEAD has no body to stream.
-        encoded.call.may_stream = arrival.parts.method != Method::HEAD;
-    }
-    let completed = call.run(encoded).await;
-    Ok((completed.map_err(|error| answers.failed(error))?, answers))
-}
-
-/// Makes the client's response from that of the function.
-pub(super) fn client_response(
-    shared: &Shared,
-    mut completed: Completed,
-    format: AnswerFormat,
-    method: &Method,
-    fields: HeaderMap,
-) -> Result<Response<AnswerBody>, Error> {
-    let is_of_head = method == Method::HEAD;
-    let reply = std::mem::take(&mut completed.reply);
-    let outcome = response::from_reply(format, reply, fields.clone(), is_of_head);
-    let mut response = outcome.map_err(|why| {
-        format.failed(Error::malformed_answer(&why, &completed.node).with_fields(fields))
-    })?;
-    let lines = shared.description(response.headers_mut(), &completed);
-    response.extensions_mut().insert(lines);
-    Ok(response)
-}
-
-impl Arrival {
-    /// The event as functions and subscribers of system events get it.
-    pub(super) fn http_event(
-        &self,
-        shared: &Shared,
-        id: &InvocationId,
-        body: Payload,
-        params: Params,
-    ) -> Event {
-        let data = HttpData {
-            headers: self.joined_headers(shared),
-            query: target::query(&self.parts.uri),
-            body,
-            host: &self.target.host,
-            path: &self.target.path,
-            method: self.parts.method.as_str(),
-            params,
-        };
-        Event {
-            id: id.as_str().to_owned(),
-            event_type: event::HTTP.to_owned(),
-            received_at_ms: self.received_at_ms,
-            data: data.to_payload(),
-            data_type: self.data_type(),
-            attributes: event::Attributes {
-                source: self.target.escaped_path.clone(),
-                is_transformed: true,
-                chain: self.chain(),
-                ..event::Attributes::default()
-            },
-        }
-    }
-
-    /// Notifies the subscribers of received events.
-    pub(super) fn notify_received(&self, shared: &Shared, event: &Event) {
-        let headers = || event_headers(&self.parts.headers, shared);
-        let path = self.target.event_path();
-        shared.emitter.received(&path, event, headers);
-    }
-
-    /// The unchanged request, for a function with the format `raw`. A function that gets no headers gets the body decompressed.
-    fn as_sent(&self, shared: &Shared, function: &Function) -> Result<Encoded, Error> {
-        let fields = &self.parts.headers;
-        let payload = match function.takes_compressed_data() {
-            true => self.body.clone(),
-            false => body::plain(fields, self.body.clone(), &shared.limits)?,
-        };
-        let target = self.parts.uri.path_and_query();
-        let target = target.map_or("/", |target| target.as_str());
-        Ok(Encoded {
-            payload,
-            content_type: self.content_type().unwrap_or_default().to_owned(),
-            call: Call {
-                method: self.parts.method.as_str().to_owned(),
-                target: match target.starts_with('/') {
-                    true => target.to_owned(),
-                    false => format!("/{target}"),
-                },
-                headers: passed_headers(fields, &self.target.host, shared),
-                ..Call::default()
-            },
-        })
-    }
-
-    /// The media type of the data in the envelope.
-    pub(super) fn data_type(&self) -> String {
-        let content_type = self.parts.headers.get(header::CONTENT_TYPE);
-        match content_type.filter(|value| !value.is_empty()) {
-            Some(value) => headers::lossy(value).into_owned(),
-            None => DEFAULT_DATA_TYPE.to_owned(),
-        }
-    }
 }

@@ -3,12 +3,13 @@
 use http::{HeaderMap, Response};
 use protocol::{Event, InvocationId, Qualifier, Space};
 
+use super::arrival::Arrival;
 use super::call::FunctionCall;
-use super::{Arrival, dispatch, response};
-use crate::body::AnswerBody;
+use super::{dispatch, response};
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
-use crate::qualified;
-use crate::surface::Shared;
+use crate::shared::Shared;
+use crate::{headers, qualified};
 
 /// Answers an `invoke` event. The function must have a subscription for it, on exactly this path.
 pub(super) async fn answer(
@@ -24,7 +25,7 @@ pub(super) async fn answer(
     }
     let not_found = || Error::not_found("function or subscription not found");
     let parse_space = |text: &str| text.parse::<Space>().map_err(|_| not_found());
-    let space = match text(fields, &dispatch::SPACE) {
+    let space = match text(fields, &headers::SPACE) {
         "" => Space::default_space(),
         name => parse_space(name).inspect_err(|_| shared.events.received("", "invoke"))?,
     };

@@ -11,11 +11,11 @@ use protocol::invocation::Call;
 use protocol::{Event, Subscription};
 use serde_json::Value;
 
-use super::Arrival;
+use super::arrival::Arrival;
 use super::request_headers::passed_headers;
 use super::target::{self, Target};
-use crate::edge::Client;
-use crate::surface::Shared;
+use crate::client::Client;
+use crate::shared::Shared;
 
 const PORT: &str = "x-forwarded-port";
 const TRACE_ID: &str = "x-amzn-trace-id";

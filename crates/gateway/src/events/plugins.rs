@@ -15,10 +15,10 @@ use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::Arrival;
+use super::arrival::Arrival;
 use super::request_headers::{connection_options, event_headers, is_event_header};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// A request and its event, which plugins may change.
 struct RequestSubject<'a> {

@@ -8,8 +8,8 @@ use http::header::{self, HeaderName};
 use protocol::invocation::is_hop_by_hop;
 
 use super::names;
-use crate::edge::names_client;
-use crate::surface::Shared;
+use crate::client::names_client;
+use crate::shared::Shared;
 
 /// Headers by name in lower case.
 pub(super) type Joined<'a> = Vec<(&'a str, Cow<'a, str>)>;
@@ -88,7 +88,7 @@ pub(super) fn passed_headers(
 
 /// Whether a header contains the token for this node.
 fn is_credential(name: &HeaderName, shared: &Shared) -> bool {
-    *name == header::AUTHORIZATION && shared.guard.requires_token()
+    *name == header::AUTHORIZATION && shared.requires_token
 }
 
 /// The headers that a client declared to be for its connection only, except those with which the node identifies the client.

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 
 use super::sniff;
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
 use crate::headers;
 
@@ -310,6 +310,20 @@ impl<'de> Visitor<'de> for Members {
 /// A text that is not copied unless it has escapes.
 #[derive(Deserialize)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+
+/// A response without a body.
+pub(super) fn empty(status: StatusCode) -> Response<AnswerBody> {
+    let mut response = Response::new(AnswerBody::full(""));
+    *response.status_mut() = status;
+    response
+}
+
+/// The response to a preflight.
+pub(super) fn preflight(fields: HeaderMap) -> Response<AnswerBody> {
+    let mut response = empty(StatusCode::OK);
+    *response.headers_mut() = fields;
+    response
+}
 
 #[cfg(test)]
 mod tests;

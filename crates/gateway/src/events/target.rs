@@ -3,14 +3,16 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
+use http::request::Parts;
 use http::{HeaderMap, Uri, header};
 
 use super::hosted;
+use crate::error::Error;
 use crate::headers;
 
 /// The target of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Target {
+pub(crate) struct Target {
     /// The host, from the target of the request or its `Host` header; empty without either.
     pub(super) host: String,
     /// The path, decoded.
@@ -26,7 +28,15 @@ pub(super) struct Target {
 pub(super) struct BadEscape;
 
 impl Target {
-    /// Reads the target from the head of a request.
+    /// Reads the target of a request.
+    ///
+    /// # Errors
+    /// When its path has a bad escape.
+    pub(crate) fn read(parts: &Parts) -> Result<Self, Error> {
+        let target = Self::of(&parts.uri, &parts.headers);
+        target.map_err(|_| Error::invalid("the path has a % that is not an escape"))
+    }
+
     pub(super) fn of(uri: &Uri, fields: &HeaderMap) -> Result<Self, BadEscape> {
         let host = match uri.authority() {
             Some(authority) => authority.as_str().to_owned(),

@@ -17,15 +17,14 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 mod authorizer;
+mod function;
 
-pub(super) use self::authorizer::Admitted;
-use self::authorizer::{Authorizers, Question, Verdict};
-use super::http_event::{self, Params};
-use super::response::AnswerFormat;
-use super::{Arrival, custom};
-use crate::body::AnswerBody;
+use self::authorizer::{Admitted, Authorizers, Question, Verdict};
+use super::arrival::{Arrival, Params};
+use super::response::{self, AnswerFormat};
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// A request whose event typed subscriptions may get.
 pub(super) struct TypedRequest<'a> {
@@ -94,7 +93,7 @@ impl<'a> TypedRequest<'a> {
                 self.answer(&subscription, event, None, HeaderMap::new())
                     .await
             }
-            None => Ok(custom::with_status(StatusCode::ACCEPTED)),
+            None => Ok(response::empty(StatusCode::ACCEPTED)),
         }
     }
 
@@ -291,7 +290,7 @@ impl<'a> TypedRequest<'a> {
         match answered {
             Ok((completed, format)) => {
                 let method = &self.arrival.parts.method;
-                http_event::client_response(self.shared, completed, format, method, fields)
+                function::client_response(self.shared, completed, format, method, fields)
             }
             Err(error) => Err(error.with_fields(fields)),
         }
@@ -312,7 +311,7 @@ impl<'a> TypedRequest<'a> {
             false => Admitted::default(),
         };
         let event = authorized(event, admitted.said.as_deref());
-        http_event::run(self, subscription, &event, &admitted).await
+        function::run(self, subscription, &event, &admitted).await
     }
 
     /// A plain request as an event of the type `http.request`, which contains forms as text.
@@ -350,7 +349,7 @@ pub(super) fn carried(arrival: &Arrival, mode: Mode) -> Option<Event> {
     let now = arrival.received_at_ms;
     match mode {
         Mode::Structured => cloudevents::read_structured(arrival.plain_body().ok()?, now).ok(),
-        Mode::Binary | Mode::BinaryVersion01 => custom::read_binary(arrival, mode).ok(),
+        Mode::Binary | Mode::BinaryVersion01 => arrival.read_binary(mode).ok(),
         Mode::Batch => None,
     }
 }

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use crate::admin::read_json;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// The first admin to create.
 #[derive(Deserialize, ToSchema)]
@@ -59,7 +59,7 @@ pub(super) async fn init(
     request: Request,
 ) -> Result<Response, Error> {
     let init: Init = read_json(&shared, request, r#"{"token","email","password"}"#).await?;
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     let admin = accounts.init_admin(&init.token, &init.email, &init.password);
     let admin = admin.await?;
     let answer = Made {

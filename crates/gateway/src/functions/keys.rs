@@ -14,9 +14,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::users::Message;
-use crate::admin::{Segments, read_json};
+use crate::admin::read_json;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
 
 /// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
@@ -65,7 +66,7 @@ async fn create(
 ) -> Result<Response, Error> {
     let expected = r#"{"name","scopes","spaces"?,"expiresInSeconds"?,"aws"?}"#;
     let new: NewKey = read_json(&shared, request, expected).await?;
-    let (record, key) = shared.guard.accounts()?.create_key(&caller, new).await?;
+    let (record, key) = shared.accounts()?.create_key(&caller, new).await?;
     let is_access_key = record.access_key_id.is_some();
     let created = Created {
         key: (!is_access_key).then(|| key.expose()),
@@ -89,7 +90,7 @@ async fn list(
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Keys>, Error> {
     let owner = caller.user_id().ok_or_else(Error::no_account)?;
-    let keys = shared.guard.accounts()?.keys(owner).await?;
+    let keys = shared.accounts()?.keys(owner).await?;
     Ok(Json(Keys { keys }))
 }
 
@@ -111,6 +112,6 @@ async fn revoke(
     Segments(id): Segments<String>,
 ) -> Result<Json<Message>, Error> {
     let owner = caller.user_id().ok_or_else(Error::no_account)?;
-    shared.guard.accounts()?.revoke_key(owner, &id).await?;
+    shared.accounts()?.revoke_key(owner, &id).await?;
     Ok(Message::new("Key revoked successfully."))
 }

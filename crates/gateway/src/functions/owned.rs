@@ -16,10 +16,11 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{run, sent};
-use crate::admin::{self, Query, Segments, read_body};
+use crate::admin::{self, read_body};
 use crate::error::Error;
-use crate::surface::Shared;
-use crate::{auth, body};
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
+use crate::{access, body};
 
 /// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
@@ -43,7 +44,7 @@ impl Owner {
     /// # Errors
     /// When the caller's API key does not allow it.
     pub(super) fn may(&self, scope: Scope) -> Result<&Space, Error> {
-        auth::may(&self.caller, &self.space, scope)?;
+        access::may(&self.caller, &self.space, scope)?;
         Ok(&self.space)
     }
 }

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use crate::admin::read_json;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// The admin to recover.
 #[derive(Deserialize, ToSchema)]
@@ -54,7 +54,7 @@ pub(super) async fn recover(
 ) -> Result<Json<RecoveredAdmin>, Error> {
     let sent: AdminRecovery =
         read_json(&shared, request, r#"{"token","email","password"}"#).await?;
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     let recovered = accounts.recover_admin(&sent.token, &sent.email, &sent.password);
     let (admin, recovery) = recovered.await?;
     let message = match recovery {

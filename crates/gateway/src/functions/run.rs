@@ -21,12 +21,12 @@ use tracing::Instrument;
 
 use super::owned::Owner;
 use super::ran::{RunResult, end_of};
-use crate::admin::{Segments, read_body};
-use crate::body;
+use crate::admin::read_body;
 use crate::error::Error;
-use crate::headers;
-use crate::invoke::{note_failure, open_span};
-use crate::surface::Shared;
+use crate::extract::Segments;
+use crate::shared::Shared;
+use crate::spans::{note_failure, open_span};
+use crate::{body, headers};
 
 /// Run one of the caller's functions; the same as `POST /api/v1/functions/{id}`.
 #[utoipa::path(

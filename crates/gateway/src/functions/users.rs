@@ -16,10 +16,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::admin::read_json;
-use crate::deletion;
-use crate::edge::Client;
+use crate::client::Client;
+use crate::deletion::begin_delete;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// The body that a sign-up and a login expect.
 const CREDENTIALS: &str = r#"{"email","password"}"#;
@@ -129,7 +129,7 @@ async fn sign_up(
 ) -> Result<Response, Error> {
     let Credentials { email, password } = read_json(&shared, request, CREDENTIALS).await?;
     let caller = caller.as_deref();
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     accounts.sign_up(caller, &email, &password).await?;
     let message = Message::new("User created successfully.");
     Ok((StatusCode::CREATED, message).into_response())
@@ -151,7 +151,7 @@ async fn login(
     request: Request,
 ) -> Result<Response, Error> {
     let Credentials { email, password } = read_json(&shared, request, CREDENTIALS).await?;
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     let tokens = accounts.login(&email, &password, client.address).await?;
     let message = "User logged successfully.";
     Ok(tokens_response(StatusCode::CREATED, message, &tokens))
@@ -171,11 +171,7 @@ async fn login(
 )]
 async fn refresh(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, Error> {
     let body: Refresh = read_json(&shared, request, r#"{"refreshToken"}"#).await?;
-    let tokens = shared
-        .guard
-        .accounts()?
-        .refresh(&body.refresh_token)
-        .await?;
+    let tokens = shared.accounts()?.refresh(&body.refresh_token).await?;
     let message = "Token refreshed successfully.";
     Ok(tokens_response(StatusCode::CREATED, message, &tokens))
 }
@@ -192,7 +188,7 @@ async fn logout(
     State(shared): State<Arc<Shared>>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Message>, Error> {
-    shared.guard.accounts()?.logout(&caller).await?;
+    shared.accounts()?.logout(&caller).await?;
     Ok(Message::new("User logged out successfully."))
 }
 
@@ -234,17 +230,6 @@ async fn delete(
     Ok(Message::new(message))
 }
 
-/// Revokes all access of a user, and starts to remove its records. Returns its email.
-pub(crate) async fn begin_delete(shared: &Arc<Shared>, id: &UserId) -> Result<String, Error> {
-    let accounts = shared.guard.accounts()?.clone();
-    let user = accounts.begin_delete(id).await?;
-    let shared = Arc::clone(shared);
-    let tasks = shared.tasks.clone();
-    // In a task, so that it continues when the client disconnects. The sweep does what it does not finish.
-    tasks.spawn(async move { deletion::remove(&*shared.node, &accounts, &user.id).await });
-    Ok(user.email)
-}
-
 /// Change the caller's password.
 ///
 /// All sessions of the user end, including this one.
@@ -264,7 +249,7 @@ async fn change_password(
 ) -> Result<Json<Message>, Error> {
     let expected = r#"{"password","newPassword"}"#;
     let body: Passwords = read_json(&shared, request, expected).await?;
-    let accounts = shared.guard.accounts()?;
+    let accounts = shared.accounts()?;
     accounts
         .change_password(&caller, &body.password, &body.new_password, client.address)
         .await?;

@@ -5,10 +5,11 @@ use protocol::function::{ContainerProvider, Provider};
 use protocol::package::{Archive, LAYERS_MAX, LayerUse, Package};
 use serde_json::{Value, json};
 
+use crate::aws::context::Context;
 use crate::aws::sent::{Sent, mismatch, refuse};
-use crate::aws::{Context, code, layers};
+use crate::aws::{code, layer_name};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 const HANDLER_LEN_MAX: usize = 128;
 
@@ -141,7 +142,7 @@ async fn find_layers(
     }
     let mut found: Vec<NamedLayer> = Vec::new();
     for arn in arns {
-        let (name, version) = layers::name::parse_version_arn("layers", &arn)?;
+        let (name, version) = layer_name::parse_version_arn("layers", &arn)?;
         if let Some(other) = found.iter().find(|other| other.name == name) {
             return Err(refuse(format!(
                 "Two different versions of the same layer are not allowed to be referenced in the same function. {} and {arn} are versions of the same layer.",

@@ -12,14 +12,15 @@ use protocol::Function;
 use protocol::function::LAMBDA_HOPS_MAX;
 use serde_json::{Value, json};
 
-use super::{check_architectures, parse, publish_stored, validate};
-use crate::aws::Context;
+use super::{check_architectures, publish_stored};
 use crate::aws::code::Code;
 use crate::aws::configuration::{self, Changes};
+use crate::aws::context::Context;
 use crate::aws::name::{Named, invalid};
+use crate::aws::record::{parse, validate};
 use crate::aws::sent::{Sent, mismatch, refuse};
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Create a function (AWS Lambda's `CreateFunction`).
 ///

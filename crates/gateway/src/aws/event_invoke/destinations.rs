@@ -6,11 +6,11 @@ use protocol::subscription::EventType;
 use protocol::{Destination, Function, FunctionId};
 use serde_json::{Value, json};
 
-use crate::aws::Context;
+use crate::aws::context::Context;
 use crate::aws::name::{Named, invalid, is_account};
 use crate::aws::sent::Sent;
 use crate::error::{AwsKind, Error};
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// The ARNs of a `DestinationConfig`. An empty one removes the destination.
 #[derive(Debug, Default)]

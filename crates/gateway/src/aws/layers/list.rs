@@ -11,13 +11,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 
-use super::{describe, name, read, summary};
-use crate::admin::{Query, Segments};
-use crate::aws::Context;
-use crate::aws::deploy::Page;
+use super::{describe, read, summary};
+use crate::aws::context::Context;
 use crate::aws::download::Endpoint;
+use crate::aws::layer_name;
+use crate::aws::page::Page;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::extract::{Query, Segments};
+use crate::shared::Shared;
 
 /// Selects versions.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -62,7 +63,7 @@ pub(super) async fn layers(
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
     if let Some(arn) = &by.arn {
-        let (name, version) = name::parse_version_arn("arn", arn)?;
+        let (name, version) = layer_name::parse_version_arn("arn", arn)?;
         let layer = read(&shared, &context, name, version).await?;
         return describe(&shared, &context, &endpoint, &layer).await;
     }
@@ -95,7 +96,7 @@ pub(super) async fn versions(
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
-    let name = name::parse(&layer)?;
+    let name = layer_name::parse(&layer)?;
     let mut all = compatible.read(&shared, &context).await?;
     all.retain(|layer| layer.name == name);
     all.reverse();

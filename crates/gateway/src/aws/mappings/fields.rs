@@ -4,10 +4,10 @@ use events::sources::Pattern;
 use protocol::{EventSourceMapping, Space};
 use serde_json::{Value, json};
 
+use crate::aws::configuration::{self, TAGS_MAX};
+use crate::aws::context::Context;
 use crate::aws::name::Named;
 use crate::aws::sent::{Sent, mismatch};
-use crate::aws::tags::TAGS_MAX;
-use crate::aws::{Context, configuration};
 use crate::error::{AwsKind, Error};
 
 const REPORT_FAILURES: &str = "ReportBatchItemFailures";

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
 
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 
 /// Bytes that are handed over at once: hyper buffers what a client does not take yet.
 const PIECE_BYTES_MAX: usize = 64 * 1024;

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::pace::{PACE, Pace};
-use crate::edge::open_files::Idle;
+use crate::open_files::Idle;
 
 /// How many more requests a client may reset before their answer than it lets be answered: each costs a call that is started and
 /// cancelled.

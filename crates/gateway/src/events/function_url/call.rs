@@ -11,12 +11,13 @@ use protocol::function_url::InvokeMode;
 use protocol::invocation::{AnswerRule, Body, BodyStream, Call};
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionUrl, InvocationId, Qualifier};
 
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
+use crate::events::arrival::Arrival;
 use crate::events::call::FunctionCall;
-use crate::events::{Arrival, plugins, response};
+use crate::events::{plugins, response};
 use crate::qualified;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Runs the function for a request. Plugins and subscribers of system events see it as an `http` event.
 pub(super) async fn run(

@@ -18,9 +18,9 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout_at};
 
-use crate::events::Arrival;
+use crate::events::arrival::Arrival;
 use crate::events::call::FunctionCall;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// The header with the result of an authorizer, for functions whose event format has no field for it.
 const AUTHORIZATION: &str = "x-hearth-authorization";
@@ -52,11 +52,11 @@ pub(super) struct Question<'a> {
 
 /// The permission to call a subscription's function.
 #[derive(Default)]
-pub(in crate::events) struct Admitted {
+pub(super) struct Admitted {
     /// The result of the authorizer, if there is one.
-    pub(in crate::events) said: Option<Arc<Value>>,
+    pub(super) said: Option<Arc<Value>>,
     /// When the request began, if there is an authorizer.
-    pub(in crate::events) begun: Option<Instant>,
+    pub(super) begun: Option<Instant>,
 }
 
 /// The results of the authorizers for a request's event, by space. Each is called once.
@@ -103,7 +103,7 @@ impl Authorizers {
 
 impl Admitted {
     /// The header with the result of the authorizer. Clients cannot send it, since the node drops their headers with this prefix.
-    pub(in crate::events) fn header(&self) -> Option<(String, Bytes)> {
+    pub(super) fn header(&self) -> Option<(String, Bytes)> {
         let authorization = self.said.as_ref()?;
         let value = escape_non_ascii(&authorization.to_string());
         Some((AUTHORIZATION.to_owned(), value.into()))

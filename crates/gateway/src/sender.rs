@@ -6,12 +6,11 @@
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use axum::extract::FromRequestParts;
 use config::settings::Network;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 
-use crate::error::Error;
+use crate::client::{Client, FORWARDED_PREFIX};
 use crate::headers;
 
 mod claims;
@@ -22,20 +21,6 @@ const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-
-/// The prefix of headers that only proxies write.
-const FORWARDED_PREFIX: &str = "x-forwarded-";
-
-/// The client of a request, as named by trusted sources.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Client {
-    /// Its address.
-    pub(crate) address: IpAddr,
-    /// Whether it speaks TLS, to this node or to the proxy.
-    pub(crate) is_https: bool,
-    /// The requested host, with the port if the client named one.
-    pub(crate) host: Option<String>,
-}
 
 /// The other end of a connection.
 #[derive(Debug, Clone)]
@@ -93,7 +78,7 @@ impl Sender {
     }
 
     /// The same sender, after a TLS handshake.
-    pub(super) fn over_tls(self) -> Self {
+    pub(crate) fn over_tls(self) -> Self {
         Self {
             is_https: true,
             ..self
@@ -116,20 +101,20 @@ impl Sender {
 
     /// Adds the client to the extensions of a request to the node itself. An instance is the client of its own requests, even if
     /// it names another: failed logins count for this address.
-    pub(crate) fn name_client<B>(&self, request: &mut Request<B>) {
-        let (uri, fields) = (request.uri(), request.headers());
+    pub(crate) fn name_client(&self, parts: &mut Parts) {
+        let (uri, fields) = (&parts.uri, &parts.headers);
         let client = match self.trust {
             Trust::Anybody => self.as_client(uri, fields),
             Trust::Nobody | Trust::Proxies(_) => self.route(uri, fields).client,
         };
-        request.extensions_mut().insert(client);
+        parts.extensions.insert(client);
     }
 
     /// Does the same for a request whose headers functions get, and replaces those that name a client.
-    pub(crate) fn forward_client<B>(&self, request: &mut Request<B>) {
-        let route = self.route(request.uri(), request.headers());
-        self.write_headers(&route, request.headers_mut());
-        request.extensions_mut().insert(route.client);
+    pub(crate) fn forward_client(&self, parts: &mut Parts) {
+        let route = self.route(&parts.uri, &parts.headers);
+        self.write_headers(&route, &mut parts.headers);
+        parts.extensions.insert(route.client);
     }
 
     /// The sender as the client of its request.
@@ -232,20 +217,6 @@ impl Trust {
             Self::Anybody => true,
         }
     }
-}
-
-impl<S: Send + Sync> FromRequestParts<S> for Client {
-    type Rejection = Error;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
-        let client = parts.extensions.get::<Self>().cloned();
-        client.ok_or_else(Error::lost)
-    }
-}
-
-/// Whether a header names the client. A client cannot have such a header dropped by listing it in `Connection`.
-pub(crate) fn names_client(name: &str) -> bool {
-    name == "forwarded" || name == "x-real-ip" || name.starts_with(FORWARDED_PREFIX)
 }
 
 fn requested_host(uri: &Uri, fields: &HeaderMap) -> Option<String> {

@@ -1,9 +1,7 @@
-//! Enforces the edge's limits: memory for bodies, and connections per address.
+//! Limits the memory that the bodies of requests take.
 
-use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use config::settings::LimitsSettings;
@@ -24,14 +22,14 @@ pub(crate) struct EdgeLimits {
 
 /// The memory reserved for a body, released with its last byte.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(super) struct Room {
     bodies: Arc<Semaphore>,
     taken: Option<OwnedSemaphorePermit>,
 }
 
 /// `limits.bodies_max` is exhausted.
 #[derive(Debug)]
-pub(crate) struct NoRoom;
+pub(super) struct NoRoom;
 
 impl EdgeLimits {
     /// Starts with all permits free.
@@ -55,12 +53,12 @@ impl EdgeLimits {
     }
 
     /// The largest body that is allowed and needs no reservation.
-    pub(crate) fn unreserved_bytes_max(&self) -> u64 {
+    pub(super) fn unreserved_bytes_max(&self) -> u64 {
         self.body_max.as_u64().min(SMALL_BYTES_MAX as u64)
     }
 
     /// A reservation for a body that has no bytes yet.
-    pub(crate) fn room(&self) -> Room {
+    pub(super) fn room(&self) -> Room {
         Room {
             bodies: Arc::clone(&self.bodies),
             taken: None,
@@ -81,7 +79,7 @@ impl Room {
     ///
     /// # Errors
     /// [`NoRoom`] when too few permits are free.
-    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), NoRoom> {
+    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), NoRoom> {
         if bytes <= SMALL_BYTES_MAX {
             return Ok(());
         }
@@ -100,7 +98,7 @@ impl Room {
     }
 
     /// Keeps the reservation until the last reference to these bytes is dropped.
-    pub(crate) fn hold(self, body: Bytes) -> Bytes {
+    pub(super) fn hold(self, body: Bytes) -> Bytes {
         match self.taken {
             None => body,
             Some(taken) => Bytes::from_owner(ReservedBytes {
@@ -119,74 +117,6 @@ struct ReservedBytes {
 impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.body
-    }
-}
-
-/// How many connections of a listener each address has.
-#[derive(Debug, Clone)]
-pub(super) struct Addresses {
-    open: Arc<Mutex<HashMap<IpAddr, usize>>>,
-    connections_max: usize,
-}
-
-/// The permit for one connection of an address.
-#[derive(Debug)]
-pub(super) struct AddressPermit {
-    addresses: Addresses,
-    address: IpAddr,
-}
-
-impl Addresses {
-    /// Allows `connections_max` connections per address.
-    pub(super) fn new(connections_max: usize) -> Self {
-        Self {
-            open: Arc::default(),
-            connections_max,
-        }
-    }
-
-    /// Counts a connection. `None` if its address has reached the limit, unless `replace` closes another one.
-    pub(super) fn admit(
-        &self,
-        from: IpAddr,
-        replace: impl FnOnce() -> bool,
-    ) -> Option<AddressPermit> {
-        let address = counted_address(from);
-        let mut open = self.open();
-        let count = open.entry(address).or_default();
-        if *count >= self.connections_max && !replace() {
-            return None;
-        }
-        *count += 1;
-        drop(open);
-        Some(AddressPermit {
-            addresses: self.clone(),
-            address,
-        })
-    }
-
-    fn open(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for AddressPermit {
-    fn drop(&mut self) {
-        let mut open = self.addresses.open();
-        match open.get_mut(&self.address) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => {
-                open.remove(&self.address);
-            }
-        }
-    }
-}
-
-/// The address that a client's connections count for: an IPv6 client usually has a whole /64 network, which counts as one.
-pub(super) fn counted_address(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address @ IpAddr::V4(_) => address,
     }
 }
 
@@ -218,21 +148,5 @@ mod tests {
         assert_eq!(part, [7][..]);
         drop(part);
         assert_eq!(limits.bodies.available_permits(), 100);
-    }
-
-    #[test]
-    fn connection_limit_counts_ipv6_networks_as_one_address() {
-        let addresses = Addresses::new(2);
-        let admit = |from: &str| addresses.admit(from.parse().unwrap(), || false);
-        let first = admit("192.0.2.1").unwrap();
-        let second = admit("::ffff:192.0.2.1").unwrap();
-        assert!(admit("192.0.2.1").is_none());
-        let _other = admit("192.0.2.2").unwrap();
-        drop(first);
-        let third = admit("192.0.2.1").unwrap();
-        drop((second, third));
-        let _six = [admit("2001:db8::1").unwrap(), admit("2001:db8::2").unwrap()];
-        assert!(admit("2001:db8::3").is_none());
-        assert_eq!(addresses.open().len(), 2, "unused addresses are removed");
     }
 }

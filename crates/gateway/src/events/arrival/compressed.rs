@@ -8,16 +8,15 @@ use protocol::event::{Compression, ContentCoding, Encoded, Payload, is_json};
 use protocol::{Event, Function};
 
 use super::Arrival;
-use super::dispatch::Kind;
-use super::request_headers::{Joined, joined_headers, with_canonical_names};
-use crate::body;
-use crate::edge::EdgeLimits;
+use crate::body::{self, EdgeLimits};
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::events::dispatch::Kind;
+use crate::events::request_headers::{Joined, joined_headers, with_canonical_names};
+use crate::shared::Shared;
 
 /// A compressed body that an event contains as JSON or text.
 #[derive(Clone)]
-pub(super) struct Compressed {
+pub(in crate::events) struct Compressed {
     coding: ContentCoding,
     /// The body decompressed, or why that is not possible.
     plain: Result<Bytes, Error>,
@@ -26,7 +25,7 @@ pub(super) struct Compressed {
 impl Compressed {
     /// Decompresses the body of a request if its event contains it as JSON or text. An `http` event of another media type
     /// contains the compressed bytes, beside the headers that name their coding.
-    pub(super) fn read(
+    pub(in crate::events) fn read(
         kind: &Kind,
         fields: &HeaderMap,
         body: &Bytes,
@@ -43,7 +42,7 @@ impl Compressed {
     }
 
     /// Whether it could be decompressed.
-    pub(super) fn is_readable(&self) -> bool {
+    pub(in crate::events) fn is_readable(&self) -> bool {
         self.plain.is_ok()
     }
 }
@@ -59,7 +58,7 @@ impl Arrival {
     ///
     /// # Errors
     /// When it cannot be decompressed.
-    pub(super) fn plain_body(&self) -> Result<&Bytes, Error> {
+    pub(in crate::events) fn plain_body(&self) -> Result<&Bytes, Error> {
         match &self.compressed {
             None => Ok(&self.body),
             Some(compressed) => compressed.plain.as_ref().map_err(Error::clone),
@@ -67,12 +66,12 @@ impl Arrival {
     }
 
     /// Why the body is not available as JSON or text.
-    pub(super) fn unreadable(&self) -> Option<&Error> {
+    pub(in crate::events) fn unreadable(&self) -> Option<&Error> {
         self.compressed.as_ref()?.plain.as_ref().err()
     }
 
     /// The error for the client when its events are not accepted.
-    pub(super) fn not_emitted(&self, error: emit::Error) -> Error {
+    pub(in crate::events) fn not_emitted(&self, error: emit::Error) -> Error {
         match (error, self.unreadable()) {
             (emit::Error::Failed(failure), _) => failure.into(),
             (emit::Error::Unreadable, Some(why)) => why.clone(),
@@ -84,7 +83,7 @@ impl Arrival {
     ///
     /// # Errors
     /// When the media type is JSON, but the body is not.
-    pub(super) fn payload(&self) -> Result<Payload, Error> {
+    pub(in crate::events) fn payload(&self) -> Result<Payload, Error> {
         let Ok(body) = self.plain_body() else {
             return Ok(Payload::Bytes(self.body.clone()));
         };
@@ -93,7 +92,7 @@ impl Arrival {
     }
 
     /// The headers in the data of an event. If the body was decompressed, they have no coding, and the new length.
-    pub(super) fn joined_headers(&self, shared: &Shared) -> Joined<'_> {
+    pub(in crate::events) fn joined_headers(&self, shared: &Shared) -> Joined<'_> {
         let mut headers = joined_headers(&self.parts.headers, shared);
         if let Some(Compressed {
             plain: Ok(plain), ..
@@ -111,12 +110,12 @@ impl Arrival {
     }
 
     /// The same by canonical name.
-    pub(super) fn event_headers(&self, shared: &Shared) -> Vec<(String, String)> {
+    pub(in crate::events) fn event_headers(&self, shared: &Shared) -> Vec<(String, String)> {
         with_canonical_names(self.joined_headers(shared))
     }
 
     /// The event with the body as it was sent, if that is compressed.
-    pub(super) fn with_sent_data(&self, mut event: Event) -> Event {
+    pub(in crate::events) fn with_sent_data(&self, mut event: Event) -> Event {
         if let Some(Compressed { coding, plain }) = &self.compressed {
             event.data = Payload::Bytes(self.body.clone());
             event.attributes.compression = Some(Compression {
@@ -131,7 +130,7 @@ impl Arrival {
     ///
     /// # Errors
     /// When the function needs the body decompressed, and that is not possible.
-    pub(super) fn encode(
+    pub(in crate::events) fn encode(
         &self,
         shared: &Shared,
         event: &Event,

@@ -16,8 +16,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::Listener;
-use super::limits::counted_address;
+use crate::addresses::counted_address;
+use crate::listener::Listener;
 
 /// The largest reserve: a call needs one or two files besides its client's, and `limits.in_flight_max` bounds the calls.
 const RESERVE_MAX: usize = 16_384;
@@ -72,14 +72,14 @@ struct Connection {
 }
 
 /// Reports how long a connection has been idle.
-pub(super) trait Idle: Send + Sync {
+pub(crate) trait Idle: Send + Sync {
     /// Since when it waits for a request, and whether it had one before. `None` while it has one.
     fn idle_since(&self) -> Option<(Instant, bool)>;
 }
 
 /// The decision about a new connection.
 #[derive(Debug)]
-pub(super) enum Admission {
+pub(crate) enum Admission {
     /// It is served.
     Served(TcpStream),
     /// It is served, after idle connections were closed.
@@ -92,7 +92,7 @@ pub(super) enum Admission {
 
 /// Registers a connection as one that may be closed, until this is dropped.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     files: OpenFiles,
     id: u64,
 }
@@ -113,12 +113,12 @@ impl OpenFiles {
     }
 
     /// How many files the process may open.
-    pub(super) fn files_max(&self) -> usize {
+    pub(crate) fn files_max(&self) -> usize {
         self.shared.files_max
     }
 
     /// Decides about an accepted connection. If few files are left, closes idle ones to serve it.
-    pub(super) async fn admit(&self, listener: Listener, mut stream: TcpStream) -> Admission {
+    pub(crate) async fn admit(&self, listener: Listener, mut stream: TcpStream) -> Admission {
         let descriptors_max = self.descriptors_max(listener);
         let is_over_limit = |stream: &TcpStream| {
             usize::try_from(stream.as_raw_fd()).is_ok_and(|number| number >= descriptors_max)
@@ -159,7 +159,7 @@ impl OpenFiles {
     }
 
     /// Registers a connection. Cancelling `close` must end it, once it is idle or its answer is sent.
-    pub(super) fn enter(
+    pub(crate) fn enter(
         &self,
         (listener, from): (Listener, IpAddr),
         idle: Arc<dyn Idle>,
@@ -186,7 +186,7 @@ impl OpenFiles {
     }
 
     /// Closes the connections that have been idle longest. Returns how many are about to end.
-    pub(super) fn close_idle(&self) -> usize {
+    pub(crate) fn close_idle(&self) -> usize {
         let mut connections = self.connections();
         let now = Instant::now();
         let is_recent = |at| now.duration_since(at) < ROOM_TIMEOUT;
@@ -213,7 +213,7 @@ impl OpenFiles {
 
     /// Closes the connection of a listener that has been idle longest, for a new client. With `from`, it must be of that address and
     /// have had a request. Returns whether there was one.
-    pub(super) fn replace_idle(&self, listener: Listener, from: Option<IpAddr>) -> bool {
+    pub(crate) fn replace_idle(&self, listener: Listener, from: Option<IpAddr>) -> bool {
         let (now, from) = (Instant::now(), from.map(counted_address));
         let mut connections = self.connections();
         let open = connections.open.iter();

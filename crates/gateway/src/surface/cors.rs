@@ -1,17 +1,12 @@
 //! Answers to web pages of allowed origins on the functions and config APIs. Event subscriptions have rules of their own.
 
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 use crate::headers;
 
-/// Whether a request is a browser's preflight.
-pub(crate) fn is_preflight(method: &Method, fields: &HeaderMap) -> bool {
-    method == Method::OPTIONS && fields.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
-}
-
 /// The answer to a preflight of an allowed origin. It needs no credential: browsers send none.
-pub(crate) fn preflight() -> Response<AnswerBody> {
+pub(super) fn preflight() -> Response<AnswerBody> {
     let mut response = Response::new(AnswerBody::full(""));
     *response.status_mut() = StatusCode::NO_CONTENT;
     let fields = response.headers_mut();
@@ -33,7 +28,7 @@ pub(crate) fn preflight() -> Response<AnswerBody> {
 }
 
 /// Lets the page of an allowed origin read the answer.
-pub(crate) fn allow(fields: &mut HeaderMap, origin: HeaderValue) {
+pub(super) fn allow(fields: &mut HeaderMap, origin: HeaderValue) {
     fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     fields.insert(
         header::ACCESS_CONTROL_EXPOSE_HEADERS,

@@ -1,6 +1,6 @@
 //! The names and ARNs of layers. As for functions, an ARN may have any account and region.
 
-use crate::aws::Context;
+use crate::aws::context::Context;
 use crate::aws::name::{invalid, is_account};
 use crate::error::Error;
 
@@ -8,7 +8,7 @@ const NAME_LEN_MAX: usize = 140;
 
 impl Context {
     /// The ARN of a layer, without a version.
-    pub(in crate::aws) fn layer_arn(&self, name: &str) -> String {
+    pub(super) fn layer_arn(&self, name: &str) -> String {
         format!(
             "arn:aws:lambda:{}:{}:layer:{name}",
             self.region, self.account_id
@@ -37,10 +37,7 @@ pub(super) fn parse_version(text: &str) -> Result<u32, Error> {
 }
 
 /// Reads name and number from the ARN of a version, which is the value of `field`.
-pub(in crate::aws) fn parse_version_arn<'a>(
-    field: &str,
-    arn: &'a str,
-) -> Result<(&'a str, u32), Error> {
+pub(super) fn parse_version_arn<'a>(field: &str, arn: &'a str) -> Result<(&'a str, u32), Error> {
     let parsed = arn
         .rsplit_once(':')
         .and_then(|(layer, version)| name_in_arn(layer).zip(version.parse().ok()));

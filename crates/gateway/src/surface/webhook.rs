@@ -3,7 +3,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 
-use crate::body::AnswerBody;
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
 
 const REQUEST_ORIGIN: HeaderName = HeaderName::from_static("webhook-request-origin");
@@ -11,7 +11,7 @@ const ALLOWED_ORIGIN: HeaderName = HeaderName::from_static("webhook-allowed-orig
 const ALLOWED_RATE: HeaderName = HeaderName::from_static("webhook-allowed-rate");
 
 /// Whether a request is such a handshake.
-pub(crate) fn is_handshake(method: &Method, fields: &HeaderMap) -> bool {
+pub(super) fn is_handshake(method: &Method, fields: &HeaderMap) -> bool {
     method == Method::OPTIONS && fields.contains_key(REQUEST_ORIGIN)
 }
 
@@ -20,7 +20,7 @@ pub(crate) fn is_handshake(method: &Method, fields: &HeaderMap) -> bool {
 ///
 /// # Errors
 /// For every other sender.
-pub(crate) fn answer(
+pub(super) fn answer(
     allowed: &[String],
     fields: &HeaderMap,
 ) -> Result<Response<AnswerBody>, Error> {

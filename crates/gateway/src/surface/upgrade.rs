@@ -8,7 +8,7 @@ const IGNORED: [&str; 3] = ["h2c", "http", "tls"];
 
 /// The unsupported protocol that a request asks for, such as `websocket`. `None` if the request can be answered without an
 /// upgrade.
-pub(crate) fn unserved_upgrade(fields: &HeaderMap) -> Option<&str> {
+pub(super) fn unserved_upgrade(fields: &HeaderMap) -> Option<&str> {
     let upgrade = fields.get(header::UPGRADE)?;
     let is_upgrade = |option: &str| option.trim().eq_ignore_ascii_case("upgrade");
     let connection = fields.get_all(header::CONNECTION).iter();

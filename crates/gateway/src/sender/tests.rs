@@ -1,3 +1,5 @@
+use http::Request;
+
 use super::*;
 
 const CLIENT: &str = "203.0.113.7";
@@ -9,14 +11,14 @@ fn trusted() -> Arc<[Network]> {
         .into()
 }
 
-fn request(fields: &[(&'static str, &str)]) -> Request<()> {
+fn request(fields: &[(&'static str, &str)]) -> Parts {
     let request = Request::builder()
         .uri("/a")
         .header("host", "node.example:4000");
     let request = fields.iter().fold(request, |request, (name, value)| {
         request.header(*name, *value)
     });
-    request.body(()).unwrap()
+    request.body(()).unwrap().into_parts().0
 }
 
 fn sender(address: &str) -> Sender {
@@ -27,8 +29,8 @@ fn sender(address: &str) -> Sender {
 fn forwarded_fields(sender: &Sender, fields: &[(&'static str, &str)]) -> [String; 4] {
     let mut request = request(fields);
     sender.forward_client(&mut request);
-    let client = request.extensions().get::<Client>().unwrap();
-    let fields = request.headers();
+    let client = request.extensions.get::<Client>().unwrap();
+    let fields = &request.headers;
     let first = fields[FOR].to_str().unwrap().split(',').next().unwrap();
     assert_eq!(first, client.address.to_string(), "the first is the client");
     [FOR, PROTO, HOST, header::FORWARDED].map(|name| {
@@ -70,7 +72,7 @@ fn other_proxy_headers_are_kept_only_from_trusted_proxy() {
     let names = |sender: &Sender| {
         let mut request = request(&sent);
         sender.forward_client(&mut request);
-        let fields = request.headers();
+        let fields = &request.headers;
         assert_eq!(fields["x-real-ip"], sender.address().to_string());
         assert!(fields.contains_key("x-mine"));
         ["x-forwarded-port", "x-forwarded-prefix"].map(|name| fields.contains_key(name))
@@ -182,7 +184,7 @@ fn instance_is_the_client_of_its_own_requests_to_the_node() {
     let client_address = |sender: &Sender| {
         let mut request = request(&[("x-forwarded-for", CLIENT)]);
         sender.name_client(&mut request);
-        let client = request.extensions().get::<Client>().unwrap();
+        let client = request.extensions.get::<Client>().unwrap();
         client.address.to_string()
     };
     let instance = Sender::instance("172.18.0.5".parse().unwrap());

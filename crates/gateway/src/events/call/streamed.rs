@@ -13,13 +13,13 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 use tracing::Span;
 
-use super::call::FunctionCall;
-use crate::body::AnswerBody;
-use crate::invoke;
-use crate::surface::Shared;
+use super::FunctionCall;
+use crate::answer_body::AnswerBody;
+use crate::shared::{InFlight, Shared};
+use crate::spans;
 
 /// Lets a streamed response keep its permit for an invocation in flight until it ends.
-pub(super) fn hold(
+pub(in crate::events) fn hold(
     body: AnswerBody,
     shared: &Arc<Shared>,
     permit: SemaphorePermit<'_>,
@@ -27,9 +27,8 @@ pub(super) fn hold(
     let AnswerBody::Stream(stream) = body else {
         return body;
     };
-    permit.forget();
-    let admitted = Admitted(Arc::clone(shared));
-    AnswerBody::Stream(stream.on_end(move |_| drop(admitted)))
+    let in_flight = InFlight::new(shared, permit);
+    AnswerBody::Stream(stream.on_end(move |_| drop(in_flight)))
 }
 
 /// Reports the outcome of a streamed response when it ends. That of other responses is reported when they arrive.
@@ -50,15 +49,6 @@ pub(super) fn report_stream_end(
             }))
         }
     };
-}
-
-/// The permit for an invocation in flight.
-struct Admitted(Arc<Shared>);
-
-impl Drop for Admitted {
-    fn drop(&mut self) {
-        self.0.in_flight.add_permits(1);
-    }
 }
 
 /// All that is needed to report how a response ended.
@@ -120,7 +110,7 @@ impl Ending {
         self.is_reported = true;
         count("cut");
         self.failed.record(self.begun.elapsed());
-        invoke::note_failure(&self.span, failure.code);
+        spans::note_failure(&self.span, failure.code);
         let (space, function, invocation) = (&self.space, &self.function_id, &self.id);
         let (code, component) = (failure.code, failure.component);
         let node = failure.node.as_deref().unwrap_or(&self.node);

@@ -19,13 +19,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-use super::Listener;
+use crate::listener::Listener;
 
 /// The first byte of each record of a handshake (RFC 8446, 5.1). No HTTP method begins with it.
 const HANDSHAKE: u8 = 22;
 
 /// The protocols that clients may choose, as ALPN names them (RFC 9113, 3.2).
-pub(super) const HTTP_2: &[u8] = b"h2";
+pub(crate) const HTTP_2: &[u8] = b"h2";
 const HTTP_1: &[u8] = b"http/1.1";
 
 /// The largest file that is read: a chain of certificates has some kilobytes.
@@ -77,7 +77,7 @@ struct Loaded {
 }
 
 /// How a client began its connection.
-pub(super) enum HandshakeOutcome<S> {
+pub(crate) enum HandshakeOutcome<S> {
     /// With a TLS handshake, which is complete.
     Secure(Box<TlsStream<S>>),
     /// With something else, such as a request of plain HTTP.
@@ -89,7 +89,7 @@ impl Certificate {
     ///
     /// # Errors
     /// When one of them cannot be read, or they do not match.
-    pub(super) fn load(
+    pub(crate) fn load(
         listener: Listener,
         files: CertificateFiles<'_>,
         handshake_timeout: Duration,
@@ -113,7 +113,7 @@ impl Certificate {
 
     /// Checks the files periodically, until the node stops accepting. A pair that cannot be used changes nothing: the certificate
     /// before it stays in use.
-    pub(super) async fn reload_periodically(
+    pub(crate) async fn reload_periodically(
         self: Arc<Self>,
         interval: Duration,
         closing: CancellationToken,
@@ -187,7 +187,7 @@ impl Certificate {
     ///
     /// # Errors
     /// When the handshake fails, or takes longer than its limit.
-    pub(super) async fn accept<S>(
+    pub(crate) async fn accept<S>(
         &self,
         wrap: impl FnOnce(TcpStream) -> S,
         stream: TcpStream,

@@ -8,9 +8,9 @@ use protocol::ErrorCode;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use crate::admin::JsonLine;
+use super::JsonLine;
 use crate::error::Error;
-use crate::surface::Shared;
+use crate::shared::Shared;
 
 /// Whether a load balancer should send requests to this node.
 #[derive(ToSchema)]
@@ -18,7 +18,7 @@ use crate::surface::Shared;
     dead_code,
     reason = "only describes the response, which is written without it"
 )]
-pub(crate) struct Ready {
+pub(super) struct Ready {
     /// Whether the node is ready.
     ready: bool,
     /// The reason, if it is not.
@@ -34,7 +34,7 @@ pub(crate) struct Ready {
     security(()),
     responses((status = 200, description = "The process responds")),
 )]
-pub(crate) async fn status() {}
+pub(super) async fn status() {}
 
 /// Check readiness: whether a load balancer should send requests to this node.
 #[utoipa::path(
@@ -48,7 +48,7 @@ pub(crate) async fn status() {}
         (status = 503, description = "The node is not ready, with the reason", body = Ready),
     ),
 )]
-pub(crate) async fn ready(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Value>, Error> {
+pub(super) async fn ready(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Value>, Error> {
     match shared.node.readiness() {
         Readiness::Ready => Ok(JsonLine(json!({ "ready": true }))),
         Readiness::Loading => {

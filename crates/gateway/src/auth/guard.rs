@@ -1,0 +1,216 @@
+//! Checks Origin, Host and bearer token. With auth, a request needs a credential whose user or key has access to the space of the
+//! call; without auth, it needs a Host that is a loopback name. In both cases its Origin is checked.
+//!
+//! Without auth the node trusts every loopback connection. A web page can open one too, through a browser on this machine: by a
+//! plain cross-origin request, which its Origin reveals, or after rebinding its own host name to 127.0.0.1, which its Host
+//! reveals.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use accounts::{Caller, Scope, Verdict};
+use config::settings::{AuthSettings, Secret};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, header};
+use protocol::{Failure, Space};
+use subtle::ConstantTimeEq;
+
+use super::host::{check_host, is_own_by_name, own_origins};
+use super::required_access::RequiredAccess;
+use crate::access::{may, named_space};
+use crate::error::Error;
+use crate::headers;
+use crate::listener::Listener;
+use crate::shared::Shared;
+
+/// The access rules of one node.
+pub(crate) struct Guard {
+    pub(super) shared: Arc<Shared>,
+    admin_token: Option<Secret>,
+    /// The node's own origins and the listed ones, in lower case.
+    origins: Vec<String>,
+    /// The schemes and ports of the listeners that serve the node's own pages.
+    page_ports: [(&'static str, u16); 2],
+}
+
+impl Guard {
+    /// Makes the rules; with auth required and neither token nor accounts, every caller is refused. `page_servers` are the
+    /// schemes and addresses of the listeners that serve the node's own web pages.
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        settings: &AuthSettings,
+        admin_token: Option<Secret>,
+        page_servers: [(&'static str, SocketAddr); 2],
+    ) -> Self {
+        let node_origins = page_servers
+            .into_iter()
+            .flat_map(|(scheme, address)| own_origins(scheme, address));
+        let listed = settings
+            .origins
+            .iter()
+            .map(|origin| origin.trim_end_matches('/').to_ascii_lowercase());
+        Self {
+            shared: Arc::clone(shared),
+            admin_token,
+            origins: node_origins.chain(listed).collect(),
+            page_ports: page_servers.map(|(scheme, address)| (scheme, address.port())),
+        }
+    }
+
+    /// Checks the Origin of a request and returns it when there is one. The events API has CORS rules of its own.
+    ///
+    /// # Errors
+    /// When the request comes from a page of another origin than the node's own and the listed ones.
+    pub(super) fn origin<'a>(
+        &self,
+        listener: Listener,
+        headers: &'a HeaderMap,
+    ) -> Result<Option<&'a HeaderValue>, Error> {
+        if listener == Listener::Events {
+            return Ok(None);
+        }
+        let mut values = headers.get_all(header::ORIGIN).iter();
+        let Some(value) = values.next() else {
+            return Ok(None);
+        };
+        let origin = value.to_str().unwrap_or("");
+        let is_known = self
+            .origins
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(origin));
+        // Without auth, a name proves nothing: its owner can point it at this machine.
+        let is_own =
+            || self.shared.requires_token && is_own_by_name(origin, headers, &self.page_ports);
+        if (is_known || is_own()) && values.next().is_none() {
+            Ok(Some(value))
+        } else {
+            Err(Error::origin(origin))
+        }
+    }
+
+    /// Authenticates and authorizes a request before any handler sees it. If the body names the space of
+    /// a call, its handler checks it.
+    ///
+    /// # Errors
+    /// When a credential is missing, invalid or insufficient; without auth, when the Host is not a loopback name.
+    pub(super) async fn authorize(
+        &self,
+        listener: Listener,
+        parts: &mut Parts,
+    ) -> Result<Option<Caller>, Error> {
+        // The inner listener has rules of its own, and these admit nobody there.
+        if listener == Listener::Inner {
+            return Err(Error::unknown_instance());
+        }
+        let is_off = !self.shared.requires_token;
+        if is_off && listener == Listener::Events {
+            return Ok(None);
+        }
+        if is_off {
+            check_host(&parts.uri, &parts.headers)?;
+        }
+        let access = match listener {
+            Listener::Events => self.required_access_of_event(&mut parts.headers)?,
+            _ => RequiredAccess::of(listener, &parts.method, parts.uri.path()),
+        };
+        // These requests concern the caller's own account, which its token names, with auth and without.
+        let is_needed =
+            !is_off || matches!(access, RequiredAccess::Account(_) | RequiredAccess::Session);
+        if access == RequiredAccess::Nothing || !is_needed {
+            return Ok(is_off.then(Caller::operator));
+        }
+        let caller = self.caller(&parts.headers).await?;
+        check(&access, &caller)?;
+        Ok(Some(caller))
+    }
+
+    /// The access that an event requires. With auth, an event that names no space is for the default one; without auth, for all.
+    fn required_access_of_event(&self, fields: &mut HeaderMap) -> Result<RequiredAccess, Error> {
+        let space = match named_space(fields)? {
+            Some(space) => space,
+            None => {
+                let space = Space::default_space();
+                fields.insert(headers::SPACE, HeaderValue::from_static(DEFAULT_SPACE));
+                space
+            }
+        };
+        let accounts = self.shared.accounts.as_ref();
+        Ok(
+            match accounts.is_some_and(|accounts| accounts.events_are_open(&space)) {
+                true => RequiredAccess::Nothing,
+                false => RequiredAccess::Space(space, Scope::Emit),
+            },
+        )
+    }
+
+    /// Identifies the caller by the credential of a request.
+    pub(super) async fn caller(&self, fields: &HeaderMap) -> Result<Caller, Error> {
+        let credential = token(fields).ok_or_else(Error::unauthorized)?;
+        if let Some(token) = &self.admin_token
+            && bool::from(credential.ct_eq(token.expose().as_bytes()))
+        {
+            return Ok(Caller::operator());
+        }
+        let Some(accounts) = &self.shared.accounts else {
+            return Err(Error::unauthorized());
+        };
+        let denied = match accounts.verify(credential) {
+            Verdict::Known(caller) => return Ok(caller),
+            // Boxed, to keep the future for known credentials small.
+            Verdict::Unknown => match Box::pin(accounts.verify_in_store(credential)).await {
+                Ok(caller) => return Ok(caller),
+                Err(denied) => denied,
+            },
+            Verdict::Denied(denied) => denied,
+        };
+        Err(Failure::from(denied).into())
+    }
+}
+
+/// The space of events that name none.
+const DEFAULT_SPACE: &str = "default";
+
+/// Checks that the caller has the required access.
+pub(super) fn check(required: &RequiredAccess, caller: &Caller) -> Result<(), Error> {
+    match required {
+        RequiredAccess::Nothing | RequiredAccess::Credential => Ok(()),
+        RequiredAccess::Admin if caller.is_admin() => Ok(()),
+        RequiredAccess::Admin => Err(Error::admin_needed()),
+        RequiredAccess::Space(space, scope) => may(caller, space, *scope),
+        RequiredAccess::Any(scope) if caller.has_scope(*scope) => Ok(()),
+        RequiredAccess::Any(scope) => Err(Error::scope_needed(*scope)),
+        RequiredAccess::Account(_) | RequiredAccess::Session if caller.user_id().is_none() => {
+            Err(Error::no_account())
+        }
+        RequiredAccess::Session if caller.is_key() => Err(Error::no_account()),
+        RequiredAccess::Session => Ok(()),
+        RequiredAccess::Account(scope) if caller.has_scope(*scope) => Ok(()),
+        RequiredAccess::Account(scope) => Err(Error::scope_needed(*scope)),
+    }
+}
+
+/// The bearer token of a request.
+pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
+    let value = headers.get(header::AUTHORIZATION)?;
+    bearer(value.as_bytes())
+}
+
+fn bearer(value: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = value.split_at_checked(7)?;
+    scheme
+        .eq_ignore_ascii_case(b"bearer ")
+        .then(|| token.trim_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bearer_scheme_is_read_without_case() {
+        assert_eq!(bearer(b"Bearer abc"), Some(b"abc".as_slice()));
+        assert_eq!(bearer(b"bEARER   abc "), Some(b"abc".as_slice()));
+        assert_eq!(bearer(b"Basic abc"), None);
+        assert_eq!(bearer(b"Bearer"), None);
+    }
+}

@@ -1,0 +1,84 @@
+//! The caller of an operation, and what follows from it: space, region and account.
+
+use std::sync::Arc;
+
+use accounts::{Caller, Scope};
+use axum::extract::FromRequestParts;
+use config::settings::LambdaSettings;
+use http::request::Parts;
+use protocol::{FunctionId, InvocationId, Space};
+
+use crate::access;
+use crate::error::Error;
+use crate::shared::InFlight;
+
+/// The authenticated caller of an operation.
+#[derive(Debug)]
+pub(crate) struct LambdaCaller {
+    pub(crate) caller: Caller,
+    /// The region that the request was signed for.
+    pub(crate) region: Option<String>,
+    /// Counts the request until its operation has ended.
+    pub(crate) in_flight: InFlight,
+}
+
+/// What every operation needs of its request.
+#[derive(Debug, Clone)]
+pub(super) struct Context {
+    pub(super) id: InvocationId,
+    pub(super) caller: Caller,
+    /// The space of everything that the request names.
+    pub(super) space: Space,
+    pub(super) region: Arc<str>,
+    pub(super) account_id: Arc<str>,
+    /// Given back when the last clone of the context is dropped.
+    _in_flight: Arc<InFlight>,
+}
+
+impl Context {
+    pub(super) fn new(
+        id: &InvocationId,
+        verified: LambdaCaller,
+        settings: &LambdaSettings,
+    ) -> Self {
+        let is_region = |text: &&str| {
+            let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+            (1..=32).contains(&text.len()) && text.bytes().all(is_plain)
+        };
+        let region = verified.region.as_deref().filter(is_region);
+        let region = region.unwrap_or(&settings.region);
+        Self {
+            id: id.clone(),
+            space: verified.caller.home_space(),
+            region: region.into(),
+            account_id: settings.account_id.as_str().into(),
+            caller: verified.caller,
+            _in_flight: Arc::new(verified.in_flight),
+        }
+    }
+
+    /// Checks that the caller has the scope in its space.
+    pub(super) fn may(&self, scope: Scope) -> Result<(), Error> {
+        access::may(&self.caller, &self.space, scope)
+    }
+
+    /// The ARN of a function, with the region that the caller uses.
+    pub(super) fn arn(&self, id: &FunctionId, qualifier: Option<&str>) -> String {
+        let (region, account) = (&self.region, &self.account_id);
+        match qualifier {
+            None => format!("arn:aws:lambda:{region}:{account}:function:{id}"),
+            Some(qualifier) => {
+                format!("arn:aws:lambda:{region}:{account}:function:{id}:{qualifier}")
+            }
+        }
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Context {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        let context = parts.extensions.get::<Self>().cloned();
+        context.ok_or_else(Error::lost)
+    }
+}

@@ -1,0 +1,138 @@
+//! A request whose body was read, and the events that are made from it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header;
+use http::request::Parts;
+use protocol::event::cloudevents::{self, Mode};
+use protocol::event::{self, DEFAULT_DATA_TYPE, Encoded, HttpData, Payload};
+use protocol::invocation::{Call, Chain};
+use protocol::{Event, Function, InvocationId};
+
+use super::request_headers::{event_headers, passed_headers};
+use super::target::{self, Target};
+use crate::error::Error;
+use crate::shared::Shared;
+use crate::{body, headers};
+
+mod compressed;
+
+pub(super) use compressed::Compressed;
+
+/// A request whose body was read.
+#[derive(Clone)]
+pub(super) struct Arrival {
+    pub(super) parts: Parts,
+    pub(super) target: Target,
+    /// The body as it was sent.
+    pub(super) body: Bytes,
+    pub(super) compressed: Option<Compressed>,
+    pub(super) received_at_ms: u64,
+    /// Whether the caller may run functions; a preflight comes without credentials.
+    pub(super) is_trusted: bool,
+}
+
+/// Parameters by name, not decoded.
+pub(super) type Params = Option<Vec<(String, String)>>;
+
+impl Arrival {
+    /// What led to the request, if a function sent it.
+    pub(super) fn chain(&self) -> Option<Arc<Chain>> {
+        self.parts.extensions.get().cloned()
+    }
+
+    /// The media type of the body, if the client named one.
+    pub(super) fn content_type(&self) -> Option<&str> {
+        let value = self.parts.headers.get(header::CONTENT_TYPE)?;
+        value.to_str().ok().filter(|value| !value.is_empty())
+    }
+
+    /// Reads an event in either binary mode.
+    pub(super) fn read_binary(&self, mode: Mode) -> Result<Event, cloudevents::Invalid> {
+        let fields = self.parts.headers.iter();
+        let fields = fields.map(|(name, value)| (name.as_str(), value.as_bytes()));
+        // A body that cannot be decompressed is not parsed.
+        let body = self.plain_body().cloned().unwrap_or_default();
+        let (content_type, now) = (self.content_type(), self.received_at_ms);
+        let event = match mode {
+            Mode::BinaryVersion01 => {
+                cloudevents::read_binary_version_01(fields, content_type, body, now)
+            }
+            _ => cloudevents::read_binary(fields, content_type, body, now),
+        };
+        event.map(|event| self.with_sent_data(event))
+    }
+
+    /// The event as functions and subscribers of system events get it.
+    pub(super) fn http_event(
+        &self,
+        shared: &Shared,
+        id: &InvocationId,
+        body: Payload,
+        params: Params,
+    ) -> Event {
+        let data = HttpData {
+            headers: self.joined_headers(shared),
+            query: target::query(&self.parts.uri),
+            body,
+            host: &self.target.host,
+            path: &self.target.path,
+            method: self.parts.method.as_str(),
+            params,
+        };
+        Event {
+            id: id.as_str().to_owned(),
+            event_type: event::HTTP.to_owned(),
+            received_at_ms: self.received_at_ms,
+            data: data.to_payload(),
+            data_type: self.data_type(),
+            attributes: event::Attributes {
+                source: self.target.escaped_path.clone(),
+                is_transformed: true,
+                chain: self.chain(),
+                ..event::Attributes::default()
+            },
+        }
+    }
+
+    /// Notifies the subscribers of received events.
+    pub(super) fn notify_received(&self, shared: &Shared, event: &Event) {
+        let headers = || event_headers(&self.parts.headers, shared);
+        let path = self.target.event_path();
+        shared.emitter.received(&path, event, headers);
+    }
+
+    /// The unchanged request, for a function with the format `raw`. A function that gets no headers gets the body decompressed.
+    pub(super) fn as_sent(&self, shared: &Shared, function: &Function) -> Result<Encoded, Error> {
+        let fields = &self.parts.headers;
+        let payload = match function.takes_compressed_data() {
+            true => self.body.clone(),
+            false => body::plain(fields, self.body.clone(), &shared.limits)?,
+        };
+        let target = self.parts.uri.path_and_query();
+        let target = target.map_or("/", |target| target.as_str());
+        Ok(Encoded {
+            payload,
+            content_type: self.content_type().unwrap_or_default().to_owned(),
+            call: Call {
+                method: self.parts.method.as_str().to_owned(),
+                target: match target.starts_with('/') {
+                    true => target.to_owned(),
+                    false => format!("/{target}"),
+                },
+                headers: passed_headers(fields, &self.target.host, shared),
+                ..Call::default()
+            },
+        })
+    }
+
+    /// The media type of the data in the envelope.
+    pub(super) fn data_type(&self) -> String {
+        let content_type = self.parts.headers.get(header::CONTENT_TYPE);
+        match content_type.filter(|value| !value.is_empty()) {
+            Some(value) => headers::lossy(value).into_owned(),
+            None => DEFAULT_DATA_TYPE.to_owned(),
+        }
+    }
+}

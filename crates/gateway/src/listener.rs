@@ -1,0 +1,33 @@
+//! The listeners of a node, and their names.
+
+/// One of the listeners.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listener {
+    Functions,
+    Events,
+    Config,
+    /// For instances of the node's functions.
+    Inner,
+}
+
+impl Listener {
+    /// The setting of its address.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            Self::Functions => "listen.functions",
+            Self::Events => "listen.events",
+            Self::Config => "listen.config",
+            Self::Inner => "listen.inner_port",
+        }
+    }
+
+    /// Its name in metrics.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Functions => "functions",
+            Self::Events => "events",
+            Self::Config => "config",
+            Self::Inner => "inner",
+        }
+    }
+}

@@ -5,10 +5,26 @@ use std::collections::HashMap;
 
 use http::request::Parts;
 use http::{HeaderMap, Uri, header};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::hosted;
 use crate::error::Error;
 use crate::headers;
+
+/// The characters that a path cannot contain. `%` is not among them, so that existing escapes stay as they are.
+const NOT_IN_PATH: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'#')
+    .add(b'<')
+    .add(b'>')
+    .add(b'?')
+    .add(b'\\')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
 
 /// The target of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +64,7 @@ impl Target {
         Ok(Self {
             label: hosted::label(&host).map(str::to_owned),
             path: decode(sent_path, false).ok_or(BadEscape)?.into_owned(),
-            escaped_path: escape(sent_path),
+            escaped_path: Cow::from(utf8_percent_encode(sent_path, NOT_IN_PATH)).into_owned(),
             host,
         })
     }
@@ -109,49 +125,20 @@ pub(super) fn decode(text: &str, is_query: bool) -> Option<Cow<'_, str>> {
     if text.bytes().all(is_plain) {
         return Some(Cow::Borrowed(text));
     }
-    let hex = |byte: &u8| char::from(*byte).to_digit(16);
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        match first {
-            b'%' => {
-                let [high, low, after @ ..] = tail else {
-                    return None;
-                };
-                let byte = hex(high)? * 16 + hex(low)?;
-                bytes.push(u8::try_from(byte).expect("two hexadecimal digits fit"));
-                rest = after;
-            }
-            b'+' if is_query => bytes.push(b' '),
-            byte => bytes.push(*byte),
-        }
-    }
-    Some(Cow::Owned(String::from_utf8_lossy(&bytes).into_owned()))
-}
-
-/// Escapes characters that a path cannot contain. Existing escapes stay as they are.
-fn escape(path: &str) -> String {
-    let is_allowed = |byte: u8| {
-        byte.is_ascii_alphanumeric()
-            || matches!(
-                byte,
-                b'!' | b'$'..=b'/' | b':' | b';' | b'=' | b'@' | b'[' | b']' | b'_' | b'~'
-            )
+    let is_escape = |after: &str| {
+        let digits = after.as_bytes().get(..2);
+        digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     };
-    if path.bytes().all(is_allowed) {
-        return path.to_owned();
+    if !text.split('%').skip(1).all(is_escape) {
+        return None;
     }
-    let mut escaped = String::with_capacity(path.len() + 16);
-    for byte in path.bytes() {
-        if is_allowed(byte) {
-            escaped.push(char::from(byte));
-        } else {
-            let digit = |value: u8| char::from(b"0123456789ABCDEF"[usize::from(value)]);
-            escaped.extend(['%', digit(byte >> 4), digit(byte & 15)]);
-        }
-    }
-    escaped
+    let spaced: Cow<'_, str> = if is_query {
+        text.replace('+', " ").into()
+    } else {
+        text.into()
+    };
+    let decoded = percent_decode_str(&spaced).decode_utf8_lossy();
+    Some(Cow::Owned(decoded.into_owned()))
 }
 
 #[cfg(test)]

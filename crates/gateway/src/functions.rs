@@ -15,7 +15,6 @@ mod first_admin;
 mod keys;
 mod owned;
 mod ran;
-mod recovery;
 mod run;
 mod sent;
 mod users;
@@ -25,7 +24,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
         .routes(routes!(about))
         .routes(routes!(first_admin::init))
-        .routes(routes!(recovery::recover))
+        .routes(routes!(first_admin::recover))
         .merge(users::routes())
         .merge(keys::routes())
         .merge(owned::routes())

@@ -22,7 +22,7 @@ mod lambda;
 mod responses;
 mod shapes;
 pub(crate) mod streams;
-mod system;
+mod system_events;
 mod typed;
 
 /// The functions of a space. Their ids name their type and event format.

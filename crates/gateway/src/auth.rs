@@ -17,19 +17,17 @@ use accounts::{Accounts, Caller};
 use bytes::Bytes;
 use catalog::quotas::Admitted;
 use config::settings::Secret;
+use gateway_core::invoke::{self, CallerIdentity};
+use gateway_core::shares::{Holder, SharePermit};
+use gateway_core::{Error, InFlight, Shared, body, headers};
+use gateway_events::{Target, UrlCall, UrlLookup};
+use gateway_lambda::{self, LambdaCaller};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, header};
 use http1::server::Incoming;
 use protocol::function_url::AuthType;
 
-use crate::aws::{self, LambdaCaller};
-use crate::error::Error;
-use crate::events::{Target, UrlCall, UrlLookup};
-use crate::invoke::{self, CallerIdentity};
 use crate::listener::Listener;
-use crate::shared::{InFlight, Shared};
-use crate::shares::{Holder, SharePermit};
-use crate::{body, headers};
 
 mod guard;
 mod host;
@@ -110,8 +108,8 @@ impl<'a> Entrance<'a> {
             (Listener::Functions, _) if method == Method::POST && path == invoke::PATH => {
                 Self::Invoke
             }
-            (Listener::Functions, _) if aws::is_download(path) => Self::Download,
-            (Listener::Functions, _) if aws::is_path(path) => Self::Lambda,
+            (Listener::Functions, _) if gateway_lambda::is_download(path) => Self::Download,
+            (Listener::Functions, _) if gateway_lambda::is_path(path) => Self::Lambda,
             (Listener::Events, _) => {
                 UrlLookup::of(shared, parts).map_or(Self::Client(listener), Self::FunctionUrl)
             }
@@ -246,7 +244,7 @@ impl Guard {
         let in_flight = InFlight::new(shared, shared.enter_in_flight()?);
         let unverified = self.enter(parts).await?;
         admission.is_body_read = true;
-        let body = aws::read_body(shared, parts, body).await?;
+        let body = gateway_lambda::read_body(shared, parts, body).await?;
         let (caller, region) = self.verify_signature(unverified, parts, &body).await?;
         admission.share = shared.enter_call(|| Holder::of(&caller))?;
         admission.quota = self.count(&caller).await?;

@@ -9,15 +9,11 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::get;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use gateway_core::{Error, Segments, Shared, headers};
 use http::{HeaderMap, StatusCode, header};
 use sha2::{Digest, Sha256};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-
-use crate::error::Error;
-use crate::extract::Segments;
-use crate::headers;
-use crate::shared::Shared;
 
 /// The path that redirects to the page, which is at the same path with a slash.
 pub(crate) const PAGE: &str = "/console";

@@ -10,6 +10,11 @@ use axum::Router;
 use config::Settings;
 use config::settings::{AuthMode, CertificateFiles, TlsSettings};
 use events::Emitter;
+use gateway_admin::deletion;
+use gateway_core::body::EdgeLimits;
+use gateway_core::meters::{EventMeters, InvocationMeters};
+use gateway_core::shares::Shares;
+use gateway_core::{Node, Propagate, RenderMetrics, Shared, headers};
 use monitor::Monitor;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
@@ -18,16 +23,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::auth::{Access, Callers, Guard};
-use crate::body::EdgeLimits;
 use crate::listener::Listener;
-use crate::meters::{EventMeters, InvocationMeters};
-use crate::node::Node;
 use crate::open_files::OpenFiles;
-use crate::shared::{Propagate, RenderMetrics, Shared};
-use crate::shares::Shares;
+use crate::routers;
 use crate::surface::Surface;
 use crate::tls::{Certificate, CertificateError};
-use crate::{deletion, headers, routers};
 
 mod accept;
 mod connection;
@@ -217,8 +217,8 @@ impl Edge {
             lambda: settings.lambda.clone(),
             propagate,
             render_metrics,
-            invocations: InvocationMeters::new(),
-            events: EventMeters::new(),
+            invocations: InvocationMeters::register(),
+            events: EventMeters::register(),
             emitter,
             monitor: OnceLock::new(),
             sqs: OnceLock::new(),

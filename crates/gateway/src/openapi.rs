@@ -9,6 +9,8 @@ use std::sync::{Arc, LazyLock};
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Redirect, Response as Answer};
 use axum::routing::get;
+use gateway_admin::{config_api, users_api};
+use gateway_core::{Error, Shared, headers};
 use http::{HeaderMap, StatusCode, header};
 use utoipa::OpenApi;
 use utoipa::openapi::path::{Operation, PathItem};
@@ -20,9 +22,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use utoipa_swagger_ui::{Config, Url};
 
-use crate::error::Error;
-use crate::shared::Shared;
-use crate::{admin, aws, console, functions, headers};
+use crate::console;
 
 mod unrouted;
 
@@ -180,7 +180,7 @@ impl ErrorFormat {
         (name = "config", description = "Records, the node and the cluster (port 4001)"),
         (name = "spaceless", description = "The same records of the space `default`, in the shapes of the Event Gateway's first versions (port 4001)"),
     ),
-    components(schemas(protocol::api::InvokeError, protocol::api::Errors, aws::ErrorBody))
+    components(schemas(protocol::api::InvokeError, protocol::api::Errors, gateway_lambda::ErrorBody))
 )]
 struct Document;
 
@@ -282,12 +282,14 @@ static JSON: LazyLock<String> = LazyLock::new(|| {
 
 /// The described routes of the functions listener.
 pub(crate) fn functions_routes() -> OpenApiRouter<Arc<Shared>> {
-    functions::routes().merge(pages()).merge(aws::routes())
+    users_api::routes()
+        .merge(pages())
+        .merge(gateway_lambda::routes())
 }
 
 /// The described routes of the config listener.
 pub(crate) fn config_routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
-    admin::routes(debug_kill).merge(pages())
+    config_api::routes(debug_kill).merge(pages())
 }
 
 /// The routes of the description, its page and the console, which both listeners have.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::any;
+use gateway_admin::config_api;
+use gateway_core::{Error, Shared, invoke};
 use http::{Method, Uri};
 
-use crate::error::Error;
-use crate::shared::Shared;
-use crate::{admin, aws, console, invoke, openapi};
+use crate::{console, openapi};
 
 /// The router of the functions listener and of the inner one. `POST /invoke` does not pass it.
 pub(crate) fn functions() -> Router<Arc<Shared>> {
@@ -19,7 +19,7 @@ pub(crate) fn functions() -> Router<Arc<Shared>> {
             any(async || Error::method_not_allowed("POST")),
         )
         .method_not_allowed_fallback(async |method: Method| Error::method_not_taken(&method))
-        .fallback(async |uri: Uri| match aws::is_path(uri.path()) {
+        .fallback(async |uri: Uri| match gateway_lambda::is_path(uri.path()) {
             true => Error::no_such_operation(uri.path()),
             false => Error::no_such_path(uri.path()),
         })
@@ -28,5 +28,5 @@ pub(crate) fn functions() -> Router<Arc<Shared>> {
 /// The router of the config listener. `debug_kill` adds the route that kills actors.
 pub(crate) fn config(debug_kill: bool) -> Router<Arc<Shared>> {
     let pages = [openapi::PAGE, console::PAGE];
-    admin::router(openapi::config_routes(debug_kill), &pages)
+    config_api::router(openapi::config_routes(debug_kill), &pages)
 }

@@ -7,11 +7,10 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use config::settings::Network;
+use gateway_core::client::{Client, FORWARDED_PREFIX};
+use gateway_core::headers;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
-
-use crate::client::{Client, FORWARDED_PREFIX};
-use crate::headers;
 
 mod claims;
 

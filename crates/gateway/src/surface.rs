@@ -8,6 +8,7 @@ use axum::Router;
 use axum::body::Body;
 use config::Settings;
 use config::settings::Network;
+use gateway_core::{AnswerBody, Error, Shape, Shared, body, headers, invoke};
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, header};
 use http1::server::{FieldLines, Incoming};
@@ -15,15 +16,11 @@ use protocol::{ErrorCode, InvocationId};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::answer_body::AnswerBody;
 use crate::auth::{Admission, Callers, Destination, Entrance, Guard};
-use crate::error::{Error, Shape};
 use crate::listener::Listener;
 use crate::open_files::OpenFiles;
 use crate::sender::Sender;
-use crate::shared::Shared;
 use crate::tls::Certificate;
-use crate::{aws, body, events, headers, invoke};
 
 mod cors;
 mod meters;
@@ -139,7 +136,7 @@ impl Surface {
             }
             Ok(Destination::Events { is_trusted }) => {
                 sender.forward_client(&mut parts);
-                events::answer(shared, &id, parts, body, is_trusted).await
+                gateway_events::answer(shared, &id, parts, body, is_trusted).await
             }
             Ok(Destination::Router(caller)) => {
                 if let Some(caller) = caller {
@@ -151,7 +148,11 @@ impl Surface {
             Ok(Destination::Lambda(call)) => {
                 let (caller, body) = *call;
                 sender.name_client(&mut parts);
-                Box::pin(self.route(&id, aws::prepare(shared, &id, parts, body, caller))).await
+                Box::pin(self.route(
+                    &id,
+                    gateway_lambda::prepare(shared, &id, parts, body, caller),
+                ))
+                .await
             }
             Ok(Destination::FunctionUrl(call)) => {
                 let answered = Box::pin(call.answer(shared, &id, parts)).await;
@@ -188,7 +189,7 @@ impl Surface {
             response = response.map(|body| admission.share.hold(body));
         }
         match entrance {
-            Entrance::Lambda => aws::add_request_id(response.headers_mut(), &id),
+            Entrance::Lambda => gateway_lambda::add_request_id(response.headers_mut(), &id),
             Entrance::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
             _ => {}
         }
@@ -219,7 +220,7 @@ impl Surface {
         };
         // The label of a hosted domain is the first segment of the path, or a space.
         has_route(parts.uri.path())
-            || events::route_path(parts).is_some_and(|path| has_route(&path))
+            || gateway_events::route_path(parts).is_some_and(|path| has_route(&path))
     }
 
     /// Answers a request with an error, and closes its connection.
@@ -319,7 +320,7 @@ impl Surface {
     /// The error format of the API that a path belongs to.
     fn shape(&self, path: &str) -> Shape {
         match self.listener {
-            Listener::Functions if aws::is_path(path) => Shape::Aws,
+            Listener::Functions if gateway_lambda::is_path(path) => Shape::Aws,
             Listener::Functions | Listener::Inner => Shape::Functions,
             Listener::Events | Listener::Config => Shape::EventGateway,
         }

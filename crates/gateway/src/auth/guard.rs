@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use accounts::{Caller, Scope, Verdict};
 use config::settings::{AuthSettings, Secret};
+use gateway_core::access::{may, named_space};
+use gateway_core::{Error, Shared, headers};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
 use protocol::{Failure, Space};
@@ -17,11 +19,7 @@ use subtle::ConstantTimeEq;
 
 use super::host::{check_host, is_own_by_name, own_origins};
 use super::required_access::RequiredAccess;
-use crate::access::{may, named_space};
-use crate::error::Error;
-use crate::headers;
 use crate::listener::Listener;
-use crate::shared::Shared;
 
 /// The access rules of one node.
 pub(crate) struct Guard {

@@ -2,10 +2,9 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use gateway_core::Error;
 use http::uri::Authority;
 use http::{HeaderMap, Uri, header};
-
-use crate::error::Error;
 
 /// The origins that pages served from an address have: the address itself and the loopback names.
 pub(super) fn own_origins(scheme: &str, address: SocketAddr) -> Vec<String> {

@@ -7,13 +7,12 @@ use std::fmt;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
+use gateway_core::{Error, Shape, headers, invoke};
 use http::{HeaderMap, HeaderValue, Method, header};
 use protocol::Space;
 use protocol::invocation::Chain;
 
 use super::guard::token;
-use crate::error::{Error, Shape};
-use crate::{events, headers, invoke};
 
 /// Authenticates the instances of this node.
 #[async_trait]
@@ -59,8 +58,9 @@ impl InnerApi {
     /// The functions API has `POST /invoke` unless it is an event, executions, and all below `/api/v1/`; the events API has the
     /// rest.
     pub(super) fn of(method: &Method, path: &str, fields: &HeaderMap) -> Self {
-        let is_invoke =
-            path == invoke::PATH && method == Method::POST && !events::is_named(method, fields);
+        let is_invoke = path == invoke::PATH
+            && method == Method::POST
+            && !gateway_events::is_named(method, fields);
         let is_execution = space_of_executions(path).is_some();
         match is_invoke || is_execution || path.starts_with("/api/v1/") {
             true => Self::Functions,

@@ -2,11 +2,12 @@
 //! forgotten.
 
 use accounts::Scope;
+use gateway_core::invoke;
 use http::Method;
 use protocol::Space;
 
+use crate::console;
 use crate::listener::Listener;
-use crate::{aws, console, invoke};
 
 /// The access that a caller must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +51,7 @@ fn functions_api_access(method: &Method, path: &str) -> RequiredAccess {
         invoke::PATH => RequiredAccess::Any(Scope::Invoke),
         _ if path.starts_with("/docs/") => RequiredAccess::Nothing,
         _ if is_under(path, console::PAGE) => RequiredAccess::Nothing,
-        _ if aws::is_path(path) => aws_access(method, path),
+        _ if gateway_lambda::is_path(path) => aws_access(method, path),
         _ => match (path.strip_prefix("/api/v1"), space_access(method, path)) {
             (Some(rest), _) => user_api_access(method, rest),
             (None, Some(required)) => required,

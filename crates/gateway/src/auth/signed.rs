@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use accounts::{Caller, Denied, Scope};
 use bytes::Bytes;
 use config::settings::Secret;
+use gateway_core::{AwsKind, Error};
 use http::request::Parts;
 use protocol::event::lambda_proxy::IamCaller;
 use protocol::{Failure, Space};
@@ -16,7 +17,6 @@ use sigv4::Claim;
 use super::guard::{Guard, check, token};
 use super::host::check_host;
 use super::required_access::RequiredAccess;
-use crate::error::{AwsKind, Error};
 use crate::listener::Listener;
 
 /// The service that requests are signed for.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gateway_core::Error;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -14,7 +15,6 @@ use tokio_util::task::TaskTracker;
 
 use super::connection::{Connected, Permits, Welcome, serve_plain, serve_secure};
 use crate::addresses::Addresses;
-use crate::error::Error;
 use crate::listener::Listener;
 use crate::open_files::Admission;
 use crate::sender::Sender;

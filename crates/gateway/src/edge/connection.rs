@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use gateway_core::{AnswerBody, Error};
 use http1::WhenWoken;
 use http1::server::{Activity, Options};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -17,8 +18,6 @@ use tokio_util::task::TaskTracker;
 use super::http2;
 use super::progress::{Progress, Streaming};
 use crate::addresses::AddressPermit;
-use crate::answer_body::AnswerBody;
-use crate::error::Error;
 use crate::open_files::Idle;
 use crate::sender::Sender;
 use crate::surface::Surface;

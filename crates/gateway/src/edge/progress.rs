@@ -7,12 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use gateway_core::AnswerBody;
 use http::Version;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
-
-use crate::answer_body::AnswerBody;
 
 /// What a connection must know about an answer that streams; clones share it.
 #[derive(Debug, Clone, Default)]

@@ -18,7 +18,7 @@ pub(super) struct Events;
 #[derive(ToSchema)]
 #[expect(
     dead_code,
-    reason = "only describes the response, which crates/gateway/src/invoke.rs writes"
+    reason = "only describes the response, which crates/gateway-core/src/invoke.rs writes"
 )]
 struct Invoked {
     /// `Function invoked successfully`.

@@ -1,9 +1,7 @@
 //! Answers to web pages of allowed origins on the functions and config APIs. Event subscriptions have rules of their own.
 
+use gateway_core::{AnswerBody, headers};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
-
-use crate::answer_body::AnswerBody;
-use crate::headers;
 
 /// The answer to a preflight of an allowed origin. It needs no credential: browsers send none.
 pub(super) fn preflight() -> Response<AnswerBody> {

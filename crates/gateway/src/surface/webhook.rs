@@ -1,10 +1,8 @@
 //! The handshake in which a sender asks for permission to deliver events, as Azure Event Grid does ("HTTP 1.1 Web Hooks for
 //! Event Delivery" 1.0.2 of CloudEvents, section 4).
 
+use gateway_core::{AnswerBody, Error};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
-
-use crate::answer_body::AnswerBody;
-use crate::error::Error;
 
 const REQUEST_ORIGIN: HeaderName = HeaderName::from_static("webhook-request-origin");
 const ALLOWED_ORIGIN: HeaderName = HeaderName::from_static("webhook-allowed-origin");

@@ -6,10 +6,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use gateway_core::AnswerBody;
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
-
-use crate::answer_body::AnswerBody;
 
 /// Bytes that are handed over at once: hyper buffers what a client does not take yet.
 const PIECE_BYTES_MAX: usize = 64 * 1024;

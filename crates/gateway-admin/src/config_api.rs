@@ -1,0 +1,301 @@
+//! The config API on port 4001: functions, their versions and aliases, subscriptions, event types, CORS, schedules, secrets, status, diagnostics.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::Request;
+use axum::middleware;
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use axum::{Extension, Router};
+use gateway_core::{Error, Shared, body, headers};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use protocol::json::Sent;
+use protocol::{CorsRecord, EventTypeRecord, ScheduleRecord, Subscription};
+use serde::de::DeserializeOwned;
+use serde::{Deserializer, Serialize};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+mod access;
+mod activity;
+mod aliases;
+mod archives;
+mod attention;
+mod backup;
+mod cors;
+mod dead_letter_search;
+mod dead_letters;
+mod event_steps;
+mod event_types;
+pub(crate) mod executions;
+mod filter;
+mod functions;
+mod health;
+mod images;
+mod meters;
+mod named;
+mod records;
+mod scaling;
+mod schedules;
+mod secrets;
+mod selectors;
+mod shared_images;
+mod spaceless;
+mod spaces;
+mod subscriptions;
+mod tags;
+mod users;
+mod versions;
+mod view;
+
+/// The routes, and their description. `debug_kill` adds the one that kills actors.
+pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
+    let routes = OpenApiRouter::new()
+        .routes(routes!(health::status))
+        .routes(routes!(health::ready))
+        .routes(routes!(view::cluster))
+        .routes(routes!(view::metrics))
+        .routes(routes!(view::actors))
+        .routes(routes!(view::route))
+        .routes(routes!(view::spaces))
+        .routes(routes!(backup::export))
+        .routes(routes!(backup::import))
+        .routes(routes!(images::import))
+        .merge(shared_images::routes())
+        .routes(routes!(attention::list))
+        .routes(routes!(archives::download, archives::upload))
+        .merge(accounts())
+        .merge(all_records())
+        .merge(versions())
+        .merge(executions())
+        .merge(dead_letters())
+        .merge(spaceless::routes())
+        .merge(dead_letter_search::routes())
+        .merge(activity::routes())
+        .merge(event_steps::routes())
+        .merge(access::routes());
+    match debug_kill {
+        true => routes.routes(routes!(view::kill_actor)),
+        false => routes,
+    }
+}
+
+/// The router of the routes. `pages` are paths that have a route with a slash of their own.
+pub fn router(routes: OpenApiRouter<Arc<Shared>>, pages: &[&str]) -> Router<Arc<Shared>> {
+    let (mut router, described) = routes.split_for_parts();
+    // The same paths with a superfluous slash.
+    for path in described
+        .paths
+        .paths
+        .keys()
+        .filter(|path| !pages.contains(&path.as_str()))
+    {
+        router = router.route(&format!("{path}/"), any(without_slash));
+    }
+    router
+        .layer(middleware::from_fn_with_state(
+            Arc::new(described.paths),
+            selectors::refuse_ignored,
+        ))
+        .layer(Extension(RecordRequest))
+        .layer(middleware::from_fn(meters::count))
+        .method_not_allowed_fallback(async || Error::plain_method_not_allowed())
+        .fallback(async || Error::plain_not_found())
+}
+
+/// The routes of users, and of the settings of spaces.
+fn accounts() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(users::list, users::create))
+        .routes(routes!(users::read, users::change, users::delete))
+        .routes(routes!(spaces::read, spaces::change))
+        .routes(routes!(users::join, users::leave))
+}
+
+/// The routes of this node's dead letters.
+fn dead_letters() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(dead_letters::list))
+        .routes(routes!(dead_letters::read, dead_letters::purge))
+        .routes(routes!(dead_letters::redrive))
+}
+
+/// The routes of executions, which the functions API has as well.
+pub(crate) fn executions() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(executions::list))
+        .routes(routes!(executions::read, executions::cancel))
+}
+
+/// The routes of all records.
+fn all_records() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(functions::list, functions::create))
+        .routes(routes!(
+            functions::read,
+            functions::replace,
+            functions::delete
+        ))
+        .routes(routes!(functions::logs))
+        .routes(routes!(scaling::read))
+        .merge(records::routes::<Subscription>())
+        .merge(records::routes::<EventTypeRecord>())
+        .merge(records::routes::<CorsRecord>())
+        .merge(records::routes::<ScheduleRecord>())
+        .routes(routes!(secrets::list))
+        .routes(routes!(secrets::set, secrets::delete))
+}
+
+/// The routes of versions and aliases of functions.
+fn versions() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(versions::list, versions::publish))
+        .routes(routes!(versions::read, versions::delete))
+        .routes(routes!(aliases::list))
+        .routes(routes!(aliases::read, aliases::set, aliases::delete))
+        .routes(routes!(aliases::roll_back))
+}
+
+/// Redirects to the path without its last slash. Event Gateway's router answers 301, which clients follow with a GET, so other
+/// methods get 307.
+async fn without_slash(method: Method, uri: Uri) -> Response {
+    let path = uri.path().trim_end_matches('/');
+    let target = uri
+        .query()
+        .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+    let status = match method {
+        Method::GET | Method::HEAD => StatusCode::MOVED_PERMANENTLY,
+        _ => StatusCode::TEMPORARY_REDIRECT,
+    };
+    match HeaderValue::try_from(target) {
+        Ok(target) => (status, [(header::LOCATION, target)]).into_response(),
+        Err(_) => Error::plain_not_found().into_response(),
+    }
+}
+
+/// Marks the requests of the config API, whose bodies are records and are converted to UTF-8. Payloads stay as they are.
+#[derive(Debug, Clone, Copy)]
+struct RecordRequest;
+
+/// Names problems of a record that was accepted.
+const WARNING: HeaderName = HeaderName::from_static("x-hearth-warning");
+/// The longest text of a warning: a client may send any number of fields.
+const WARNING_CHARS_MAX: usize = 1000;
+
+/// Adds a warning that names the unknown fields of a record.
+fn with_warning(mut response: Response, unknown: &[impl Display]) -> Response {
+    if !unknown.is_empty() {
+        let names: Vec<_> = unknown.iter().map(ToString::to_string).collect();
+        let text = format!("unknown fields were ignored: {}", names.join(", "));
+        let text: String = text.chars().take(WARNING_CHARS_MAX).collect();
+        response.headers_mut().insert(WARNING, headers::text(&text));
+    }
+    response
+}
+
+/// Converts a record to UTF-8: editors also save other encodings.
+fn decode(body: Bytes) -> Result<Bytes, Error> {
+    match protocol::text::decode(&body) {
+        Ok(Cow::Borrowed(text)) => Ok(body.slice_ref(text)),
+        Ok(Cow::Owned(text)) => Ok(text.into()),
+        Err(why) => Err(Error::invalid(format!("the body cannot be read: {why}")).undecodable()),
+    }
+}
+
+/// Reads a record's body, with the header fields of its request.
+pub(crate) async fn read_body(
+    shared: &Shared,
+    request: Request,
+) -> Result<(HeaderMap, Bytes), Error> {
+    let (parts, mut body) = request.into_parts();
+    let bytes = body::read(&parts.headers, &mut body, &shared.limits).await?;
+    let bytes = match parts.extensions.get::<RecordRequest>() {
+        Some(RecordRequest) => decode(bytes)?,
+        None => bytes,
+    };
+    Ok((parts.headers, bytes))
+}
+
+/// Parses a JSON body, and refuses unknown fields. Errors name what was `expected`.
+pub(crate) async fn read_json<T: DeserializeOwned>(
+    shared: &Shared,
+    request: Request,
+    expected: &str,
+) -> Result<T, Error> {
+    let (_, body) = read_body(shared, request).await?;
+    let body = decode(body)?;
+    let refused = |why: &dyn Display| {
+        let message = format!("the body cannot be read, expected {expected}: {why}");
+        Error::invalid(message)
+    };
+    let mut unknown = None;
+    let mut deserializer = serde_json::Deserializer::from_slice(&body);
+    let mut track = serde_path_to_error::Track::new();
+    let tracked = serde_path_to_error::Deserializer::new(&mut deserializer, &mut track);
+    let parsed = without_unknown(tracked, &mut unknown);
+    let field = track.path().to_string();
+    let parsed = parsed.and_then(|parsed| deserializer.end().map(|()| parsed));
+    let parsed = parsed.or_else(|error| {
+        // `Sent` accepts a whole number that is written like `4000.0`. Other errors are final, since a `Value` hides duplicate
+        // fields.
+        let is_float = error
+            .to_string()
+            .starts_with("invalid type: floating point");
+        let value = is_float.then(|| serde_json::from_slice(&body));
+        let Some(Ok(value)) = value else {
+            return Err(error);
+        };
+        unknown = None;
+        without_unknown(Sent(&value), &mut unknown).map_err(|_| error)
+    });
+    match (parsed, unknown) {
+        // Other messages name their field by themselves, or concern none.
+        (Err(error), _)
+            if field != "." && error.to_string().starts_with("invalid ") && error.is_data() =>
+        {
+            Err(refused(&format!("{field}: {error}")))
+        }
+        (Err(error), _) => Err(refused(&error)),
+        (Ok(_), Some(path)) => Err(refused(&format!("unknown field `{path}`"))),
+        (Ok(parsed), None) => Ok(parsed),
+    }
+}
+
+/// Deserializes a value, and sets `unknown` to its first unknown field.
+fn without_unknown<'de, T: DeserializeOwned, D: Deserializer<'de>>(
+    deserializer: D,
+    unknown: &mut Option<String>,
+) -> Result<T, D::Error> {
+    serde_ignored::deserialize(deserializer, |path| {
+        unknown.get_or_insert_with(|| path.to_string().replace("?.", ""));
+    })
+}
+
+/// The error of a refused record, marked as undecodable if the body is no JSON.
+fn refused(error: Error, body: &[u8]) -> Error {
+    match serde_json::from_slice::<serde::de::IgnoredAny>(body) {
+        Ok(_) => error,
+        Err(_) => error.undecodable(),
+    }
+}
+
+/// The response to a successful delete.
+fn gone() -> Response {
+    let content_type = [(header::CONTENT_TYPE, headers::JSON)];
+    (StatusCode::NO_CONTENT, content_type).into_response()
+}
+
+/// A JSON answer that ends with a newline, as Event Gateway's do.
+pub(crate) struct JsonLine<T>(pub(crate) T);
+
+impl<T: Serialize> IntoResponse for JsonLine<T> {
+    fn into_response(self) -> Response {
+        let mut body =
+            serde_json::to_vec(&self.0).expect("answers have maps with string keys only");
+        body.push(b'\n');
+        ([(header::CONTENT_TYPE, headers::JSON)], body).into_response()
+    }
+}

@@ -1,0 +1,113 @@
+//! Who has access: what the caller may see, and the members of a space.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use accounts::{Caller, Role, Scope, UserId};
+use axum::Extension;
+use axum::extract::State;
+use gateway_core::{Error, Segments, Shared};
+use protocol::Space;
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::JsonLine;
+
+/// Users that are read from the store at once.
+const PAGE_LEN: usize = 1_000;
+
+/// What a caller may see.
+#[derive(Serialize, ToSchema)]
+struct CallerAccess {
+    /// Whether it is an admin. Without auth, every caller is.
+    admin: bool,
+    /// The email of its user; absent for the administrator's token, and without auth.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    email: Option<String>,
+    /// The spaces that it may read: those that have records, and those that it is a member of.
+    spaces: BTreeSet<Space>,
+}
+
+/// The members of a space.
+#[derive(Serialize, ToSchema)]
+struct SpaceMembers {
+    /// The users that were added to it, by id.
+    members: Vec<SpaceMember>,
+}
+
+/// A member of a space.
+#[derive(Serialize, ToSchema)]
+struct SpaceMember {
+    /// The user's id.
+    id: UserId,
+    /// The user's email.
+    email: String,
+    /// The user's role.
+    role: Role,
+}
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(show_access))
+        .routes(routes!(list_members))
+}
+
+/// Show the role and the spaces of the caller.
+#[utoipa::path(
+    get,
+    path = "/v1/access",
+    operation_id = "show_access",
+    tag = "config",
+    responses((status = 200, description = "What the caller may see", body = CallerAccess)),
+)]
+async fn show_access(
+    State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
+) -> JsonLine<CallerAccess> {
+    let known = shared
+        .catalog()
+        .spaces()
+        .into_iter()
+        .chain(caller.spaces().cloned());
+    JsonLine(CallerAccess {
+        admin: caller.is_admin(),
+        email: caller.email().map(str::to_owned),
+        spaces: known
+            .filter(|space| caller.can_access(space, Scope::Read))
+            .collect(),
+    })
+}
+
+/// List the members of a space.
+#[utoipa::path(
+    get,
+    path = "/v1/spaces/{space}/members",
+    operation_id = "list_members",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    responses((status = 200, description = "The members", body = SpaceMembers)),
+)]
+async fn list_members(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<Space>,
+) -> Result<JsonLine<SpaceMembers>, Error> {
+    let accounts = shared.accounts()?;
+    let (mut members, mut after) = (Vec::new(), None);
+    loop {
+        let users = accounts.users(after.as_ref(), PAGE_LEN).await?;
+        after = users.get(PAGE_LEN - 1).map(|last| last.id.clone());
+        let joined = users
+            .into_iter()
+            .filter(|user| user.spaces.contains(&space));
+        members.extend(joined.map(|user| SpaceMember {
+            id: user.id,
+            email: user.email,
+            role: user.role,
+        }));
+        if after.is_none() {
+            return Ok(JsonLine(SpaceMembers { members }));
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Aliases: names for versions of functions. An alias can split its calls between versions, and be rolled back.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use catalog::{Expected, VersionError};
+use config::Revision;
+use gateway_core::{Error, Segments, Shared};
+use http::{HeaderMap, StatusCode};
+use protocol::api::{self, Errors};
+use protocol::{Alias, AliasName, FunctionId, Space};
+
+use super::versions::invalid;
+use super::{JsonLine, gone, read_body, tags};
+
+/// List the aliases of a function.
+#[utoipa::path(
+    get,
+    operation_id = "list_aliases",
+    path = "/v1/spaces/{space}/functions/{id}/aliases",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function")),
+    responses(
+        (status = 200, description = "The aliases, by name", body = api::Aliases),
+        (status = 404, description = "There is no such function", body = Errors),
+    ),
+)]
+pub(super) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+) -> Result<JsonLine<api::Aliases>, Error> {
+    let stored = shared.catalog().aliases(&space, &id).await?;
+    let aliases = stored
+        .into_iter()
+        .map(|stored| Arc::unwrap_or_clone(stored.record));
+    Ok(JsonLine(api::Aliases {
+        aliases: aliases.collect(),
+    }))
+}
+
+/// Read an alias.
+#[utoipa::path(
+    get,
+    operation_id = "read_alias",
+    path = "/v1/spaces/{space}/functions/{id}/aliases/{name}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name")),
+    responses(
+        (status = 200, description = "The alias", body = Alias),
+        (status = 404, description = "There is no such alias", body = Errors),
+    ),
+)]
+pub(super) async fn read(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id, name)): Segments<(String, String, String)>,
+) -> Result<Response, Error> {
+    let catalog = shared.catalog();
+    Ok(tags::record(&catalog.alias(&space, &id, &name).await?))
+}
+
+/// Create an alias, or change the versions that it routes invocations to. Each invocation is routed by the old record or by the new one.
+#[utoipa::path(
+    put,
+    operation_id = "set_alias",
+    path = "/v1/spaces/{space}/functions/{id}/aliases/{name}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    request_body = api::SetAlias,
+    responses(
+        (status = 200, description = "The alias", body = Alias),
+        (status = 201, description = "Created", body = Alias),
+        (status = 404, description = "There is no such function", body = Errors),
+        (status = 409, description = "The function has the maximum number of aliases, or other requests change the alias at the same time", body = Errors),
+        (status = 412, description = "`if-match` names another revision", body = Errors),
+    ),
+)]
+pub(super) async fn set(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id, name)): Segments<(String, String, String)>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (fields, body) = read_body(&shared, request).await?;
+    let alias = parse(&space, &id, &name, &body)?;
+    let expected = match expected_revision(&shared, (&space, &id, &name), &fields).await? {
+        Some(revision) => Expected::At(revision),
+        None => Expected::Any,
+    };
+    let written = shared.catalog().set_alias(alias, expected).await?;
+    let status = match written.is_new {
+        true => StatusCode::CREATED,
+        false => StatusCode::OK,
+    };
+    Ok((status, tags::record(&written.stored)).into_response())
+}
+
+/// Delete an alias; its versions remain.
+#[utoipa::path(
+    delete,
+    operation_id = "delete_alias",
+    path = "/v1/spaces/{space}/functions/{id}/aliases/{name}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    responses(
+        (status = 204, description = "Removed"),
+        (status = 404, description = "There is no such alias", body = Errors),
+        (status = 409, description = "Other requests change the alias at the same time", body = Errors),
+        (status = 412, description = "`if-match` names another revision", body = Errors),
+    ),
+)]
+pub(super) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id, name)): Segments<(String, String, String)>,
+    fields: HeaderMap,
+) -> Result<Response, Error> {
+    let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
+    let catalog = shared.catalog();
+    catalog.delete_alias(&space, &id, &name, expected).await?;
+    Ok(gone())
+}
+
+/// Roll back an alias to the version that all its invocations went to before. Repeat to undo.
+#[utoipa::path(
+    post,
+    operation_id = "roll_back_alias",
+    path = "/v1/spaces/{space}/functions/{id}/aliases/{name}/rollback",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    responses(
+        (status = 200, description = "The alias", body = Alias),
+        (status = 404, description = "There is no such alias", body = Errors),
+        (status = 409, description = "The alias has named only one version, the previous version is deleted, or other requests change the alias at the same time", body = Errors),
+        (status = 412, description = "`if-match` names another revision", body = Errors),
+    ),
+)]
+pub(super) async fn roll_back(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id, name)): Segments<(String, String, String)>,
+    fields: HeaderMap,
+) -> Result<Response, Error> {
+    let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
+    let catalog = shared.catalog();
+    let rolled_back = catalog.roll_back(&space, &id, &name, expected).await?;
+    Ok(tags::record(&rolled_back))
+}
+
+fn parse(space: &str, id: &str, name: &str, body: &[u8]) -> Result<Alias, Error> {
+    let invalid_id = |error: protocol::id::InvalidId| Error::invalid(error.to_string());
+    let space = space.parse().map_err(invalid_id)?;
+    let id = id.parse().map_err(invalid_id)?;
+    let name = name.parse().map_err(invalid_id)?;
+    Alias::parse(space, id, name, body).map_err(|why| invalid(why, body))
+}
+
+async fn expected_revision(
+    shared: &Shared,
+    (space, id, name): (&str, &str, &str),
+    fields: &HeaderMap,
+) -> Result<Option<Revision>, Error> {
+    let current = async {
+        let catalog = shared.catalog();
+        Ok(catalog.alias(space, id, name).await?.revision)
+    };
+    let (function, name) = (id.to_owned(), name.to_owned());
+    let changed = VersionError::AliasChanged { function, name };
+    tags::expected(fields, current, catalog::Error::Version(changed)).await
+}

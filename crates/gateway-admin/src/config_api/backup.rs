@@ -1,0 +1,130 @@
+//! Exports the whole configuration of the cluster as one document, and imports it into an empty cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use accounts::{Caller, UserId};
+use axum::Extension;
+use axum::extract::{Request, State};
+use gateway_core::{Error, Shared};
+use protocol::api::Errors;
+use protocol::{Failure, Space};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::{JsonLine, read_json};
+
+/// The format of the document. A later format that this version cannot read has another number.
+const FORMAT: u32 = 1;
+
+/// The whole configuration of a cluster.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Export {
+    /// The format of this document: 1.
+    format: u32,
+    /// The id of the exported cluster.
+    #[serde(default)]
+    cluster: String,
+    /// The version of Hearth that wrote it.
+    #[serde(default)]
+    version: String,
+    /// All records, by their keys: passwords and API keys as hashes, secrets sealed.
+    records: BTreeMap<String, Value>,
+    /// The zip archives that the records use. Download them with the export, and upload them before an import.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    archives: Vec<ExportedArchive>,
+}
+
+/// A zip archive, at `/v1/spaces/{space}/archives/{sha256}`.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+struct ExportedArchive {
+    /// Its space.
+    space: Space,
+    /// Its SHA-256, in hexadecimal digits.
+    sha256: String,
+}
+
+/// The result of an import.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Imported {
+    /// How many records were written, without those that existed before.
+    imported: usize,
+    /// What the caller has to know or to do, such as logging in again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+/// Export the whole configuration: functions, subscriptions, event types, CORS, schedules, secrets, users, keys and space settings.
+#[utoipa::path(
+    get,
+    path = "/v1/export",
+    operation_id = "export_configuration",
+    tag = "config",
+    responses((status = 200, description = "The configuration", body = Export)),
+)]
+pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Export>, Error> {
+    let records = shared.node.backup().export().await.map_err(Failure::from)?;
+    let mut archives = BTreeSet::new();
+    for (space, used) in records
+        .iter()
+        .filter_map(|(key, value)| packages::archives_of(key, value))
+    {
+        archives.extend(used.iter().map(|archive| ExportedArchive {
+            space: space.clone(),
+            sha256: archive.sha256.to_string(),
+        }));
+    }
+    Ok(JsonLine(Export {
+        format: FORMAT,
+        cluster: shared.node.cluster().cluster,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        records,
+        archives: archives.into_iter().collect(),
+    }))
+}
+
+/// Import a whole configuration into an empty cluster.
+///
+/// Only the caller's own account may exist before; an admin of the document with the same email replaces it. Repeat an interrupted import with the same document.
+#[utoipa::path(
+    post,
+    path = "/v1/import",
+    operation_id = "import_configuration",
+    tag = "config",
+    request_body = Export,
+    responses(
+        (status = 200, description = "The configuration is stored, and reaches every node within moments", body = Imported),
+        (status = 409, description = "The cluster is not empty, or a member in the document has the email of the caller", body = Errors),
+    ),
+)]
+pub(super) async fn import(
+    State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<JsonLine<Imported>, Error> {
+    let expected = r#"{"format": 1, "records": {..}} as GET /v1/export answers"#;
+    let document: Export = read_json(&shared, request, expected).await?;
+    if document.format != FORMAT {
+        let format = document.format;
+        let message =
+            format!("format is {format}, expected {FORMAT}: another version of hearth wrote it");
+        return Err(Error::invalid(message));
+    }
+    let caller_id = caller.user_id().map(UserId::as_str);
+    // A document without the id of a cluster counts as one of this cluster.
+    let own_cluster = shared.node.cluster().cluster;
+    let source_cluster = match document.cluster.is_empty() {
+        true => &own_cluster,
+        false => &document.cluster,
+    };
+    let backup = shared.node.backup();
+    let imported = backup.import(&document.records, source_cluster, caller_id);
+    let imported = imported.await.map_err(Failure::from)?;
+    tracing::info!(records = imported.written, "configuration imported");
+    Ok(JsonLine(Imported {
+        imported: imported.written,
+        warnings: imported.warnings,
+    }))
+}

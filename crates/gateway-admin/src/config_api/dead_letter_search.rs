@@ -1,0 +1,206 @@
+//! The dead letters of all nodes: those of the cluster for admins, those of a space for its members.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use gateway_core::{Error, Query, Segments, Shared};
+use monitor::api::{DeadLetterFilter, DeadLetterSearch, DeadLettersChanged};
+use monitor::dead_letters::{Change, Selection};
+use protocol::{FunctionId, Space};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::dead_letters::{PAGE_LEN, PAGE_LEN_MAX, parse};
+use super::{JsonLine, read_json};
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Search {
+    /// Only this one, with its event.
+    id: Option<String>,
+    /// Only those of this function.
+    function: Option<FunctionId>,
+    /// Only those with this error code.
+    code: Option<String>,
+    /// Only those that were given up at or before this time, in milliseconds since 1970.
+    until: Option<u64>,
+    /// The most dead letters to return; 100 if it is omitted. All are counted.
+    #[param(maximum = 1000)]
+    limit: Option<usize>,
+}
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(search_cluster_dead_letters))
+        .routes(routes!(redrive_cluster_dead_letters))
+        .routes(routes!(delete_cluster_dead_letters))
+        .routes(routes!(search_space_dead_letters))
+        .routes(routes!(redrive_space_dead_letters))
+        .routes(routes!(delete_space_dead_letters))
+}
+
+/// Search the dead letters of the cluster, on all nodes.
+#[utoipa::path(
+    get,
+    path = "/v1/cluster/dead-letters",
+    operation_id = "search_cluster_dead_letters",
+    tag = "config",
+    params(Search),
+    responses((status = 200, description = "The dead letters", body = DeadLetterSearch)),
+)]
+async fn search_cluster_dead_letters(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<Search>,
+) -> Result<JsonLine<DeadLetterSearch>, Error> {
+    search(&shared, None, query).await
+}
+
+/// Redrive the dead letters of the cluster that match a filter.
+#[utoipa::path(
+    post,
+    path = "/v1/cluster/dead-letters/redrive",
+    operation_id = "redrive_cluster_dead_letters",
+    tag = "config",
+    request_body = DeadLetterFilter,
+    responses((status = 200, description = "What was changed", body = DeadLettersChanged)),
+)]
+async fn redrive_cluster_dead_letters(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<JsonLine<DeadLettersChanged>, Error> {
+    change(&shared, None, request, Change::Redrive).await
+}
+
+/// Delete the dead letters of the cluster that match a filter.
+#[utoipa::path(
+    post,
+    path = "/v1/cluster/dead-letters/delete",
+    operation_id = "delete_cluster_dead_letters",
+    tag = "config",
+    request_body = DeadLetterFilter,
+    responses((status = 200, description = "What was changed", body = DeadLettersChanged)),
+)]
+async fn delete_cluster_dead_letters(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<JsonLine<DeadLettersChanged>, Error> {
+    change(&shared, None, request, Change::Delete).await
+}
+
+/// Search the dead letters of a space, on all nodes.
+#[utoipa::path(
+    get,
+    path = "/v1/spaces/{space}/dead-letters",
+    operation_id = "search_space_dead_letters",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), Search),
+    responses((status = 200, description = "The dead letters", body = DeadLetterSearch)),
+)]
+async fn search_space_dead_letters(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<Space>,
+    Query(query): Query<Search>,
+) -> Result<JsonLine<DeadLetterSearch>, Error> {
+    search(&shared, Some(space), query).await
+}
+
+/// Redrive the dead letters of a space that match a filter.
+#[utoipa::path(
+    post,
+    path = "/v1/spaces/{space}/dead-letters/redrive",
+    operation_id = "redrive_space_dead_letters",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    request_body = DeadLetterFilter,
+    responses((status = 200, description = "What was changed", body = DeadLettersChanged)),
+)]
+async fn redrive_space_dead_letters(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<Space>,
+    request: Request,
+) -> Result<JsonLine<DeadLettersChanged>, Error> {
+    change(&shared, Some(space), request, Change::Redrive).await
+}
+
+/// Delete the dead letters of a space that match a filter.
+#[utoipa::path(
+    post,
+    path = "/v1/spaces/{space}/dead-letters/delete",
+    operation_id = "delete_space_dead_letters",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    request_body = DeadLetterFilter,
+    responses((status = 200, description = "What was changed", body = DeadLettersChanged)),
+)]
+async fn delete_space_dead_letters(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<Space>,
+    request: Request,
+) -> Result<JsonLine<DeadLettersChanged>, Error> {
+    change(&shared, Some(space), request, Change::Delete).await
+}
+
+async fn search(
+    shared: &Shared,
+    space: Option<Space>,
+    query: Search,
+) -> Result<JsonLine<DeadLetterSearch>, Error> {
+    let limit = query.limit.unwrap_or(PAGE_LEN);
+    if limit > PAGE_LEN_MAX {
+        let why = format!("limit is {limit}, expected 0 to {PAGE_LEN_MAX}");
+        return Err(Error::invalid(why));
+    }
+    let filter = DeadLetterFilter {
+        ids: query.id.map(|id| vec![id]),
+        function: query.function,
+        code: query.code,
+        until_ms: query.until,
+    };
+    let selection = select(space, filter)?;
+    Ok(JsonLine(
+        shared
+            .monitor()?
+            .search_dead_letters(&selection, limit)
+            .await,
+    ))
+}
+
+async fn change(
+    shared: &Shared,
+    space: Option<Space>,
+    request: Request,
+    change: Change,
+) -> Result<JsonLine<DeadLettersChanged>, Error> {
+    let expected = r#"{"ids" or "untilMs", "function"?, "code"?}"#;
+    let filter: DeadLetterFilter = read_json(shared, request, expected).await?;
+    // An empty body must not delete everything, and a repeated redrive must come to an end.
+    if filter.ids.is_none() && filter.until_ms.is_none() {
+        let why = format!("the body has neither ids nor untilMs, expected {expected}");
+        return Err(Error::invalid(why));
+    }
+    let selection = select(space, filter)?;
+    Ok(JsonLine(
+        shared
+            .monitor()?
+            .change_dead_letters(&selection, change)
+            .await,
+    ))
+}
+
+fn select(space: Option<Space>, filter: DeadLetterFilter) -> Result<Selection, Error> {
+    let ids = filter.ids.as_deref().unwrap_or_default();
+    if ids.len() > PAGE_LEN_MAX {
+        let why = format!(
+            "ids has {} entries, expected at most {PAGE_LEN_MAX}",
+            ids.len()
+        );
+        return Err(Error::invalid(why));
+    }
+    for id in ids {
+        parse(id)?;
+    }
+    Ok(Selection { space, filter })
+}

@@ -1,0 +1,38 @@
+//! Event types in the shape of Event Gateway's last versions.
+
+use std::collections::BTreeMap;
+
+use catalog::{Catalog, Versioned};
+use gateway_core::Error;
+use protocol::EventTypeRecord;
+use protocol::api::EventTypes;
+
+use super::records::{ApiRecord, Names};
+use super::{refused, tags};
+
+impl ApiRecord for EventTypeRecord {
+    const NAMES: Names = Names {
+        path: "eventtypes",
+        operation: "event_type",
+        list: "event_types",
+        one: "an event type",
+        several: "event types",
+        id: "name",
+        is_id_raw: false,
+    };
+    type Shown = Self;
+    type List = EventTypes;
+
+    fn read(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, Error> {
+        let parsed = Self::parse(space, name, body);
+        parsed.map_err(|why| refused(Error::invalid_event_type(&why), body))
+    }
+
+    fn metadata(&self) -> Option<&BTreeMap<String, String>> {
+        self.metadata.as_ref()
+    }
+
+    async fn show(_: &Catalog, stored: Vec<Versioned<Self>>) -> Result<Vec<Self>, Error> {
+        Ok(tags::without_revisions(stored))
+    }
+}

@@ -1,0 +1,196 @@
+//! Executions, which any node can read and cancel. The functions API has the same routes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use events::destinations;
+use events::executions::Filter;
+use gateway_core::{Error, Query, Segments, Shared};
+use protocol::api::{self, Errors, ExecutionDetail, Executions, InvokeError};
+use protocol::execution::Status;
+use protocol::{Execution, ExecutionId, FunctionId, Space};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::JsonLine;
+
+/// The default and the maximum number of executions on a page.
+const PAGE_LEN: usize = 100;
+const PAGE_LEN_MAX: usize = 1_000;
+
+/// An error, in the format of the listener.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+#[schema(as = ExecutionError)]
+#[expect(dead_code, reason = "only describes the errors")]
+enum ErrorBody {
+    Functions(InvokeError),
+    Config(Errors),
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Page {
+    /// Only executions of this function.
+    function: Option<String>,
+    /// Only executions with this status: `queued`, `running`, `succeeded` and so on.
+    status: Option<String>,
+    /// Only executions that were accepted since this time, in milliseconds since 1970.
+    since: Option<u64>,
+    /// Only executions after this one: `next` of the previous page.
+    after: Option<String>,
+    /// The most executions to return; 100 if it is omitted.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+}
+
+/// List the executions of a space, newest first.
+#[utoipa::path(
+    get,
+    operation_id = "list_executions",
+    path = "/v1/spaces/{space}/executions",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), Page),
+    responses((status = 200, description = "A page of executions", body = Executions)),
+)]
+pub(super) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+    Query(page): Query<Page>,
+) -> Result<JsonLine<api::Executions>, Error> {
+    let space = parse_space(&space)?;
+    Ok(JsonLine(page.read(&shared, &space).await?))
+}
+
+impl Page {
+    /// Limits the page to executions of one function.
+    pub(crate) fn of_function(self, id: &FunctionId) -> Self {
+        Self {
+            function: Some(id.to_string()),
+            ..self
+        }
+    }
+
+    /// Reads the page.
+    ///
+    /// # Errors
+    /// When a parameter is invalid, or the store fails.
+    pub(crate) async fn read(
+        self,
+        shared: &Shared,
+        space: &Space,
+    ) -> Result<api::Executions, Error> {
+        let limit = self.limit.unwrap_or(PAGE_LEN);
+        if !(1..=PAGE_LEN_MAX).contains(&limit) {
+            let why = format!("limit is {limit}, expected 1 to {PAGE_LEN_MAX}");
+            return Err(Error::invalid(why));
+        }
+        let function_id = self.function.map(|id| id.parse::<FunctionId>());
+        let function_id = function_id.transpose();
+        let function_id =
+            function_id.map_err(|error| Error::invalid(format!("function: {error}")))?;
+        let filter = Filter {
+            function_id,
+            status: self.status.as_deref().map(parse_status).transpose()?,
+            since_ms: self.since,
+        };
+        let after = self.after.as_deref().map(parse_id).transpose();
+        let after = after.map_err(|why| Error::invalid(format!("after: {why}")))?;
+        let executions = shared.emitter.executions();
+        Ok(executions.list(space, &filter, after, limit).await?)
+    }
+}
+
+/// Read an execution, with its result.
+#[utoipa::path(
+    get,
+    operation_id = "read_execution",
+    path = "/v1/spaces/{space}/executions/{id}",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
+    responses(
+        (status = 200, description = "The execution", body = ExecutionDetail),
+        (status = 404, description = "There is no such execution", body = ErrorBody),
+    ),
+)]
+pub(super) async fn read(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+) -> Result<JsonLine<api::ExecutionDetail>, Error> {
+    let (space, id) = parse_path(&space, &id)?;
+    let (execution, result) = shared.emitter.executions().get(&space, id).await?;
+    let function_id = &execution.function_id;
+    let logs = format!("/v1/spaces/{space}/functions/{function_id}/logs?invocation={id}");
+    Ok(JsonLine(api::ExecutionDetail {
+        execution,
+        result,
+        logs,
+    }))
+}
+
+/// Cancel an execution, whether it waits or runs.
+#[utoipa::path(
+    delete,
+    operation_id = "cancel_execution",
+    path = "/v1/spaces/{space}/executions/{id}",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
+    responses(
+        (status = 200, description = "The execution, which is cancelled now or was before", body = Execution),
+        (status = 404, description = "There is no such execution", body = ErrorBody),
+        (status = 409, description = "The execution has already ended in another way", body = ErrorBody),
+    ),
+)]
+pub(super) async fn cancel(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+) -> Result<JsonLine<Execution>, Error> {
+    let (space, id) = parse_path(&space, &id)?;
+    let (execution, notification) = shared.emitter.executions().cancel(&space, id).await?;
+    let Some(notification) = notification else {
+        return Ok(JsonLine(execution));
+    };
+    let notified = destinations::notify_execution_end(
+        &shared.emitter,
+        notification,
+        None,
+        None,
+        Duration::ZERO,
+    );
+    // The execution is cancelled in any case. If this node cannot notify the destinations, the sweep does.
+    let notified = notified.await.unwrap_or_else(|failure| {
+        tracing::info!(execution = %id, error = %failure, "notification of cancelled execution postponed");
+        Vec::new()
+    });
+    Ok(JsonLine(Execution {
+        told: notified,
+        ..execution
+    }))
+}
+
+fn parse_path(space: &str, id: &str) -> Result<(Space, ExecutionId), Error> {
+    let space = parse_space(space)?;
+    let id = parse_id(id).map_err(Error::invalid)?;
+    Ok((space, id))
+}
+
+fn parse_space(space: &str) -> Result<Space, Error> {
+    let parsed = space.parse::<Space>();
+    parsed.map_err(|error| Error::invalid(format!("space: {error}")))
+}
+
+fn parse_id(id: &str) -> Result<ExecutionId, String> {
+    let parsed = id.parse::<ExecutionId>();
+    parsed.map_err(|error| error.to_string())
+}
+
+fn parse_status(text: &str) -> Result<Status, Error> {
+    let status = Status::ALL
+        .into_iter()
+        .find(|status| status.as_str() == text);
+    status.ok_or_else(|| {
+        let all = Status::ALL.map(Status::as_str).join(", ");
+        Error::invalid(format!("status is \"{text}\", expected one of: {all}"))
+    })
+}

@@ -1,0 +1,251 @@
+//! Function records in Event Gateway's shape, and the logs of functions.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use accounts::Caller;
+use axum::Extension;
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use gateway_core::{Error, Query, Segments, Shared};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use protocol::api::{self, Errors, Functions};
+use protocol::{Function, FunctionId, Space};
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::filter::MetadataFilter;
+use super::{JsonLine, gone, read_body, refused, tags, with_warning};
+
+/// Create a function.
+#[utoipa::path(
+    post,
+    operation_id = "create_function",
+    path = "/v1/spaces/{space}/functions",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    request_body = Function,
+    responses(
+        (status = 201, description = "Registered", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
+        (status = 404, description = "The image does not exist", body = Errors),
+        (status = 409, description = "Other requests change the function at the same time", body = Errors),
+    ),
+)]
+pub(super) async fn create(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (_, body) = read_body(&shared, request).await?;
+    let (function, unknown) = parse(&space, None, &body)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let stored = catalog.create(function).await?;
+    let created = (StatusCode::CREATED, tags::record(&stored)).into_response();
+    Ok(with_warning(created, &unknown))
+}
+
+/// List the functions of a space.
+#[utoipa::path(
+    get,
+    operation_id = "list_functions",
+    path = "/v1/spaces/{space}/functions",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("metadata.KEY" = Option<String>, Query, description = "Only records whose metadata has this key with this value")),
+    responses((status = 200, description = "The functions", body = Functions)),
+)]
+pub(super) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+    filter: MetadataFilter,
+) -> Result<JsonLine<api::Functions>, Error> {
+    let stored = shared.catalog().list::<Function>(&space).await?;
+    let functions = stored
+        .into_iter()
+        .map(|stored| Arc::unwrap_or_clone(stored.record))
+        .filter(|function| filter.accepts(function.metadata.as_ref()));
+    Ok(JsonLine(api::Functions {
+        functions: functions.collect(),
+    }))
+}
+
+/// Read a function.
+#[utoipa::path(
+    get,
+    operation_id = "read_function",
+    path = "/v1/spaces/{space}/functions/{id}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
+    responses(
+        (status = 200, description = "The record", body = Function),
+        (status = 404, description = "There is no such function", body = Errors),
+    ),
+)]
+pub(super) async fn read(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+) -> Result<Response, Error> {
+    Ok(tags::record(
+        &shared.catalog().get::<Function>(&space, &id).await?,
+    ))
+}
+
+/// Replace a function.
+#[utoipa::path(
+    put,
+    operation_id = "replace_function",
+    path = "/v1/spaces/{space}/functions/{id}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    request_body = Function,
+    responses(
+        (status = 200, description = "The record", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
+        (status = 404, description = "There is no such function", body = Errors),
+        (status = 409, description = "Other requests change the function at the same time", body = Errors),
+        (status = 412, description = "`if-match` names another revision", body = Errors),
+    ),
+)]
+pub(super) async fn replace(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (fields, body) = read_body(&shared, request).await?;
+    let (function, unknown) = parse(&space, Some(&id), &body)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let replaced = tags::record(&catalog.update(function, expected).await?);
+    Ok(with_warning(replaced, &unknown))
+}
+
+/// Delete a function.
+#[utoipa::path(
+    delete,
+    operation_id = "delete_function",
+    path = "/v1/spaces/{space}/functions/{id}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    responses(
+        (status = 204, description = "Removed"),
+        (status = 404, description = "There is no such function", body = Errors),
+        (status = 409, description = "Other requests change the function at the same time", body = Errors),
+        (status = 412, description = "`if-match` names another revision", body = Errors),
+    ),
+)]
+pub(super) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+    fields: HeaderMap,
+) -> Result<Response, Error> {
+    let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let catalog = shared.catalog();
+    catalog.delete::<Function>(&space, &id, expected).await?;
+    Ok(gone())
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct LogsQuery {
+    /// Whether the response continues with new lines as they are written.
+    #[serde(default)]
+    follow: bool,
+    /// Only lines that were written while this invocation ran.
+    invocation: Option<String>,
+}
+
+/// The part of a line that lists the invocations it may belong to.
+#[derive(Deserialize)]
+struct LineOf<'a> {
+    #[serde(default, borrow)]
+    invocations: Vec<std::borrow::Cow<'a, str>>,
+}
+
+/// Read the logs of a function, one JSON object per line.
+#[utoipa::path(
+    get,
+    operation_id = "read_function_logs",
+    path = "/v1/spaces/{space}/functions/{id}/logs",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), LogsQuery),
+    responses(
+        (status = 200, description = "The lines", body = String, content_type = "application/x-ndjson"),
+        (status = 404, description = "There is no such function", body = Errors),
+    ),
+)]
+pub(super) async fn logs(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+    Query(query): Query<LogsQuery>,
+) -> Result<Response, Error> {
+    let function = shared.catalog().get::<Function>(&space, &id).await?.record;
+    let lines = shared
+        .node
+        .output(&function.space, &function.function_id, query.follow)
+        .await;
+    let lines = lines.map(move |chunk| {
+        let chunk = chunk?;
+        Ok::<_, std::io::Error>(match &query.invocation {
+            Some(id) => lines_of_invocation(&chunk, id),
+            None => chunk,
+        })
+    });
+    let lines = match query.follow {
+        // The stream never ends by itself, and would delay a drain.
+        true => lines
+            .take_until(shared.closing.clone().cancelled_owned())
+            .left_stream(),
+        false => lines.right_stream(),
+    };
+    let content_type = HeaderValue::from_static("application/x-ndjson");
+    Ok((
+        [(header::CONTENT_TYPE, content_type)],
+        Body::from_stream(lines),
+    )
+        .into_response())
+}
+
+/// Selects the whole lines that were written while this invocation ran.
+fn lines_of_invocation(lines: &[u8], id: &str) -> Bytes {
+    let selected = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| {
+        let line = serde_json::from_slice::<LineOf<'_>>(line);
+        line.is_ok_and(|line| line.invocations.iter().any(|invocation| invocation == id))
+    });
+    selected.collect::<Vec<_>>().concat().into()
+}
+
+/// The function, and the unknown fields that are ignored.
+fn parse(
+    space: &str,
+    id: Option<&str>,
+    body: &[u8],
+) -> Result<(Function, Vec<impl Display>), Error> {
+    let parsed = Function::parse_with_unknown(space, id, body);
+    parsed.map_err(|why| refused(Error::invalid_function(&why), body))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_one_invocation_are_found_among_others() {
+        let lines = [
+            r#"{"text":"one","invocations":["a"]}"#,
+            r#"{"text":"\"a\"","invocations":["b"]}"#,
+            r#"{"text":"both","invocations":["b","a"]}"#,
+            r#"{"text":"of the node"}"#,
+            "broken",
+        ];
+        let all = lines.map(|line| format!("{line}\n")).concat();
+        let expected = format!("{}\n{}\n", lines[0], lines[2]);
+        assert_eq!(
+            lines_of_invocation(all.as_bytes(), "a"),
+            expected.as_bytes()
+        );
+        assert_eq!(lines_of_invocation(all.as_bytes(), "c"), "");
+        assert_eq!(lines_of_invocation(b"", "a"), "");
+    }
+}

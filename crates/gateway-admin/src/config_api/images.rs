@@ -1,0 +1,108 @@
+//! Imports an archive of container images on this node. The body is streamed, since it may have gigabytes.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use futures_util::{StreamExt, stream};
+use gateway_core::{Error, Query, Shared, body};
+use http_body_util::BodyExt;
+use protocol::api::Errors;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use utoipa::{IntoParams, ToSchema};
+
+use super::JsonLine;
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ImportQuery {
+    /// One more name for the archive's only image, as `NAME[:TAG]`.
+    name: Option<String>,
+}
+
+/// The images that an archive added.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ImportedImages {
+    /// The node that has them.
+    node: String,
+    /// One entry for each name.
+    images: Vec<ImportedImage>,
+}
+
+/// An imported image.
+#[derive(Serialize, ToSchema)]
+struct ImportedImage {
+    /// The value for a function's `provider.image`: a tag, or the id of an image without one.
+    name: String,
+    /// The digest that the name resolves to.
+    digest: String,
+}
+
+/// Import an archive of container images on this node.
+///
+/// `docker.image_disk_max` limits its size, and `docker.pull_timeout` the time.
+#[utoipa::path(
+    post,
+    path = "/v1/images",
+    operation_id = "import_images",
+    tag = "config",
+    params(ImportQuery),
+    request_body(description = "An archive of `docker save`, `podman save` or `buildah push`, which may be compressed", content(("application/x-tar"))),
+    responses(
+        (status = 200, description = "The images are stored", body = ImportedImages),
+        (status = 400, description = "The archive or the name is invalid", body = Errors),
+        (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
+        (status = 413, description = "The images exceed `docker.image_disk_max`", body = Errors),
+        (status = 503, description = "The disk is full, or the node runs no containers", body = Errors),
+    ),
+)]
+pub(super) async fn import(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<ImportQuery>,
+    request: Request,
+) -> Result<JsonLine<ImportedImages>, Error> {
+    let mut body = request.into_body();
+    let (sender, mut chunks) = mpsc::channel(1);
+    let archive = stream::poll_fn(move |context| chunks.poll_recv(context)).boxed();
+    let imported = tokio::select! {
+        // A failed upload drops the import before it sees the stream's end.
+        biased;
+        Err(error) = forward(&mut body, sender, shared.limits.body_timeout) => return Err(error),
+        imported = shared.catalog().import_image(archive, query.name.as_deref()) => imported,
+    };
+    if imported.is_err() {
+        // Without the request's `Expect`: the client was told to continue, and may still be sending.
+        body::discard(&http::HeaderMap::new(), &mut body).await;
+    }
+    let images = imported?.into_iter().map(|(name, digest)| {
+        tracing::info!(image = name, digest, "image imported");
+        ImportedImage { name, digest }
+    });
+    Ok(JsonLine(ImportedImages {
+        node: shared.node.name().to_string(),
+        images: images.collect(),
+    }))
+}
+
+/// Passes a body on, until it ends or the receiver is dropped.
+async fn forward(
+    body: &mut Body,
+    sender: mpsc::Sender<io::Result<Bytes>>,
+    pause_max: Duration,
+) -> Result<(), Error> {
+    let slow = |_| Error::body_slow(pause_max);
+    while let Some(frame) = timeout(pause_max, body.frame()).await.map_err(slow)? {
+        let frame = frame.map_err(|error| Error::body_broken(&error))?;
+        if let Ok(chunk) = frame.into_data()
+            && sender.send(Ok(chunk)).await.is_err()
+        {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,290 @@
+//! The routes that several kinds of records share: list, create, read, replace and delete, with their descriptions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use accounts::Caller;
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get};
+use catalog::{Catalog, Rules, Versioned};
+use gateway_core::{Error, Segments, Shared};
+use http::{HeaderMap, StatusCode};
+use protocol::Space;
+use protocol::api::Errors;
+use serde::Serialize;
+use utoipa::openapi::path::{
+    HttpMethod, Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn, Paths,
+};
+use utoipa::openapi::request_body::{RequestBody, RequestBodyBuilder};
+use utoipa::openapi::schema::Schema;
+use utoipa::openapi::{Content, Ref, RefOr, Required, ResponseBuilder};
+use utoipa::{PartialSchema, ToSchema};
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
+
+use super::filter::MetadataFilter;
+use super::named::Named;
+use super::{JsonLine, gone, read_body, tags};
+
+/// A kind of record with routes of its own below each space.
+pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
+    /// How paths and descriptions name it.
+    const NAMES: Names;
+
+    /// A record in responses.
+    type Shown: Serialize + ToSchema + Send;
+
+    /// A list of records in responses.
+    type List: Serialize + ToSchema + From<Vec<Self::Shown>>;
+
+    /// Reads and checks a record. `id` comes from the path of an update.
+    fn read(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Error>;
+
+    /// The metadata that its owner sets.
+    fn metadata(&self) -> Option<&BTreeMap<String, String>>;
+
+    /// Converts records of one space for a response.
+    fn show(
+        catalog: &Catalog,
+        stored: Vec<Versioned<Self>>,
+    ) -> impl Future<Output = Result<Vec<Self::Shown>, Error>> + Send;
+}
+
+/// How paths and descriptions name a kind of record.
+pub(super) struct Names {
+    /// The segment of paths, such as `eventtypes`.
+    pub(super) path: &'static str,
+    /// The end of the ids of operations on one record, such as `event_type`.
+    pub(super) operation: &'static str,
+    /// The end of the id of the operation that lists records.
+    pub(super) list: &'static str,
+    /// One record in texts, with its article.
+    pub(super) one: &'static str,
+    /// Several records in texts.
+    pub(super) several: &'static str,
+    /// The name of the id: `id` or `name`.
+    pub(super) id: &'static str,
+    /// Whether the id is taken from paths without decoding it.
+    pub(super) is_id_raw: bool,
+}
+
+/// The routes of a kind of record.
+pub(super) fn routes<R: ApiRecord>() -> OpenApiRouter<Arc<Shared>> {
+    let all = format!("/v1/spaces/{{space}}/{}", R::NAMES.path);
+    let one = format!("{all}/{{{}}}", R::NAMES.id);
+    OpenApiRouter::new()
+        .routes(described::<R>(
+            &all,
+            [
+                (HttpMethod::Get, describe_list::<R>()),
+                (HttpMethod::Post, describe_create::<R>()),
+            ],
+            get(list::<R>).post(create::<R>),
+        ))
+        .routes(described::<R>(
+            &one,
+            [
+                (HttpMethod::Get, describe_read::<R>()),
+                (HttpMethod::Put, describe_replace::<R>()),
+                (HttpMethod::Delete, describe_delete::<R>()),
+            ],
+            get(read::<R>).put(replace::<R>).delete(delete::<R>),
+        ))
+}
+
+async fn list<R: ApiRecord>(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+    filter: MetadataFilter,
+) -> Result<JsonLine<R::List>, Error> {
+    let mut stored = shared.catalog().list::<R>(&space).await?;
+    stored.retain(|stored| filter.accepts(stored.record.metadata()));
+    let shown = R::show(shared.catalog(), stored).await?;
+    Ok(JsonLine(shown.into()))
+}
+
+async fn create<R: ApiRecord>(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (_, body) = read_body(&shared, request).await?;
+    let record = R::read(&space, None, &body)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let stored = catalog.create(record).await?;
+    Ok((StatusCode::CREATED, answer(&shared, stored).await?).into_response())
+}
+
+async fn read<R: ApiRecord>(
+    State(shared): State<Arc<Shared>>,
+    Named { space, id, .. }: Named<R>,
+) -> Result<Response, Error> {
+    let stored = shared.catalog().get::<R>(&space, &id).await?;
+    answer(&shared, stored).await
+}
+
+async fn replace<R: ApiRecord>(
+    State(shared): State<Arc<Shared>>,
+    Named { space, id, .. }: Named<R>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (fields, body) = read_body(&shared, request).await?;
+    let record = R::read(&space, Some(&id), &body)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
+    let stored = catalog.update(record, expected).await?;
+    answer(&shared, stored).await
+}
+
+async fn delete<R: ApiRecord>(
+    State(shared): State<Arc<Shared>>,
+    Named { space, id, .. }: Named<R>,
+    fields: HeaderMap,
+) -> Result<Response, Error> {
+    let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
+    shared.catalog().delete::<R>(&space, &id, expected).await?;
+    Ok(gone())
+}
+
+async fn answer<R: ApiRecord>(shared: &Shared, stored: Versioned<R>) -> Result<Response, Error> {
+    let revision = stored.revision;
+    let shown = R::show(shared.catalog(), vec![stored]).await?;
+    Ok(tags::tagged(shown.first(), revision))
+}
+
+/// One path with its operations, and the schemas that they name.
+fn described<R: ApiRecord>(
+    path: &str,
+    operations: impl IntoIterator<Item = (HttpMethod, OperationBuilder)>,
+    router: MethodRouter<Arc<Shared>>,
+) -> UtoipaMethodRouter<Arc<Shared>> {
+    let mut schemas = Vec::new();
+    add_schema::<R>(&mut schemas);
+    add_schema::<R::Shown>(&mut schemas);
+    add_schema::<R::List>(&mut schemas);
+    add_schema::<R::Id>(&mut schemas);
+    add_schema::<Space>(&mut schemas);
+    add_schema::<Errors>(&mut schemas);
+    let mut paths = Paths::new();
+    for (method, operation) in operations {
+        let operation: Operation = operation.tag("config").build();
+        paths.add_path_operation(path, vec![method], operation);
+    }
+    (schemas, paths, router)
+}
+
+fn add_schema<T: ToSchema>(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+    schemas.push((T::name().into_owned(), T::schema()));
+    T::schemas(schemas);
+}
+
+fn describe_list<R: ApiRecord>() -> OperationBuilder {
+    let names = R::NAMES;
+    let filter = ParameterBuilder::new()
+        .name("metadata.KEY")
+        .parameter_in(ParameterIn::Query)
+        .required(Required::False)
+        .description(Some(
+            "Only records whose metadata has this key with this value",
+        ))
+        .schema(Some(String::schema()));
+    OperationBuilder::new()
+        .operation_id(Some(format!("list_{}", names.list)))
+        .summary(Some(format!("List the {} of a space.", names.several)))
+        .parameter(space())
+        .parameter(filter)
+        .response("200", response::<R::List>("The records"))
+}
+
+fn describe_create<R: ApiRecord>() -> OperationBuilder {
+    let names = R::NAMES;
+    let exists = format!("There is a record with this {}", names.id);
+    OperationBuilder::new()
+        .operation_id(Some(format!("create_{}", names.operation)))
+        .summary(Some(format!("Create {}.", names.one)))
+        .parameter(space())
+        .request_body(Some(body::<R>()))
+        .response("201", response::<R::Shown>("Created"))
+        .response("409", response::<Errors>(&exists))
+}
+
+fn describe_read<R: ApiRecord>() -> OperationBuilder {
+    describe_one::<R>("read")
+        .summary(Some(format!("Read {}.", R::NAMES.one)))
+        .response("200", response::<R::Shown>("The record"))
+}
+
+fn describe_replace<R: ApiRecord>() -> OperationBuilder {
+    describe_change::<R>("replace")
+        .summary(Some(format!("Replace {}.", R::NAMES.one)))
+        .request_body(Some(body::<R>()))
+        .response("200", response::<R::Shown>("The record"))
+}
+
+fn describe_delete<R: ApiRecord>() -> OperationBuilder {
+    describe_change::<R>("delete")
+        .summary(Some(format!("Delete {}.", R::NAMES.one)))
+        .response("204", ResponseBuilder::new().description("Deleted"))
+}
+
+/// Describes what all operations on one record share.
+fn describe_one<R: ApiRecord>(verb: &str) -> OperationBuilder {
+    let names = R::NAMES;
+    let id = ParameterBuilder::new()
+        .name(names.id)
+        .parameter_in(ParameterIn::Path)
+        .required(Required::True)
+        .description(Some(format!("The {} of the record", names.id)))
+        .schema(Some(reference::<R::Id>()));
+    OperationBuilder::new()
+        .operation_id(Some(format!("{verb}_{}", names.operation)))
+        .parameter(space())
+        .parameter(id)
+        .response("404", response::<Errors>("There is no such record"))
+}
+
+/// Describes what all changes of one record share.
+fn describe_change<R: ApiRecord>(verb: &str) -> OperationBuilder {
+    let if_match = ParameterBuilder::new()
+        .name("if-match")
+        .parameter_in(ParameterIn::Header)
+        .required(Required::False)
+        .description(Some("Only if the record has this `ETag`"))
+        .schema(Some(String::schema()));
+    let conflict = "Other requests change the record at the same time";
+    let mismatch = "`if-match` names another revision";
+    describe_one::<R>(verb)
+        .parameter(if_match)
+        .response("409", response::<Errors>(conflict))
+        .response("412", response::<Errors>(mismatch))
+}
+
+fn space() -> Parameter {
+    ParameterBuilder::new()
+        .name("space")
+        .parameter_in(ParameterIn::Path)
+        .required(Required::True)
+        .description(Some("The space"))
+        .schema(Some(reference::<Space>()))
+        .build()
+}
+
+fn reference<T: ToSchema>() -> Ref {
+    Ref::from_schema_name(T::name())
+}
+
+fn body<T: ToSchema>() -> RequestBody {
+    RequestBodyBuilder::new()
+        .content("application/json", Content::new(Some(reference::<T>())))
+        .required(Some(Required::True))
+        .build()
+}
+
+fn response<T: ToSchema>(description: &str) -> ResponseBuilder {
+    ResponseBuilder::new()
+        .description(description)
+        .content("application/json", Content::new(Some(reference::<T>())))
+}

@@ -1,0 +1,194 @@
+//! Secrets: set, listed without their values, and removed.
+
+use std::sync::Arc;
+
+use accounts::Caller;
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use catalog::Versioned;
+use gateway_core::{Error, Segments, Shared};
+use http::StatusCode;
+use protocol::api::{self, Errors};
+use protocol::event::rfc3339;
+use protocol::{SecretName, SecretRecord, Space};
+use serde_json::{Map, Value};
+use utoipa::ToSchema;
+use vault::Plaintext;
+
+use super::{JsonLine, gone, read_body};
+
+/// The value of a secret, in exactly one of the two fields.
+#[derive(ToSchema)]
+#[schema(as = SecretValue)]
+#[expect(
+    dead_code,
+    reason = "only describes the body, which is read field by field"
+)]
+pub(super) struct Sent {
+    /// The value as text.
+    value: Option<String>,
+    /// The value in base64, for bytes that are no text.
+    base64: Option<String>,
+}
+
+/// Set a secret.
+///
+/// Creates the secret or replaces its value; functions that use it get new instances. No API returns the value.
+#[utoipa::path(
+    put,
+    operation_id = "set_secret",
+    path = "/v1/spaces/{space}/secrets/{name}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name")),
+    request_body = Sent,
+    responses(
+        (status = 200, description = "The value is replaced", body = api::Secret),
+        (status = 201, description = "The secret is created", body = api::Secret),
+        (status = 409, description = "The space has the maximum number of secrets", body = Errors),
+    ),
+)]
+pub(super) async fn set(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, name)): Segments<(String, String)>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (space, name) = (parse_id(&space)?, parse_id(&name)?);
+    let (_, body) = read_body(&shared, request).await?;
+    let value = read(&body).map_err(Error::invalid)?;
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    let written = catalog.set_secret(&space, &name, &value).await?;
+    let status = match written.is_new {
+        true => StatusCode::CREATED,
+        false => StatusCode::OK,
+    };
+    Ok((status, JsonLine(shown(&shared, &written.stored))).into_response())
+}
+
+/// List the secrets of a space, without their values.
+#[utoipa::path(
+    get,
+    operation_id = "list_secrets",
+    path = "/v1/spaces/{space}/secrets",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    responses((status = 200, description = "The secrets", body = api::Secrets)),
+)]
+pub(super) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+) -> Result<JsonLine<api::Secrets>, Error> {
+    let stored = shared.catalog().list::<SecretRecord>(&space).await?;
+    let secrets = stored.iter().map(|stored| shown(&shared, stored)).collect();
+    Ok(JsonLine(api::Secrets { secrets }))
+}
+
+/// Delete a secret that no function uses.
+#[utoipa::path(
+    delete,
+    operation_id = "delete_secret",
+    path = "/v1/spaces/{space}/secrets/{name}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name")),
+    responses(
+        (status = 204, description = "Removed"),
+        (status = 404, description = "There is no such secret", body = Errors),
+        (status = 409, description = "Functions use the secret", body = Errors),
+    ),
+)]
+pub(super) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, name)): Segments<(String, String)>,
+) -> Result<Response, Error> {
+    shared
+        .catalog()
+        .delete::<SecretRecord>(&space, &name, None)
+        .await?;
+    Ok(gone())
+}
+
+fn parse_id<T: std::str::FromStr<Err = protocol::id::InvalidId>>(text: &str) -> Result<T, Error> {
+    text.parse()
+        .map_err(|error: protocol::id::InvalidId| Error::invalid(error.to_string()))
+}
+
+/// Parses the value. Errors quote nothing of the body, which may be the secret.
+fn read(body: &[u8]) -> Result<Plaintext, String> {
+    const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
+    let mut fields: Map<String, Value> = serde_json::from_slice(body).map_err(|error| {
+        let (line, column) = (error.line(), error.column());
+        format!("the body is not a JSON object, {EXPECTED} (line {line}, column {column})")
+    })?;
+    let mut take = |field: &str| match fields.remove(field) {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::String(text)) => Ok(Some(text)),
+        Some(_) => Err(format!("{field} is not a string, {EXPECTED}")),
+    };
+    let (value, base64) = (take("value")?, take("base64")?);
+    if !fields.is_empty() {
+        return Err(format!("the body has unknown fields, {EXPECTED}"));
+    }
+    match (value, base64) {
+        (Some(text), None) => Ok(text.into_bytes().into()),
+        (None, Some(text)) => {
+            let bytes = STANDARD.decode(Plaintext::from(text.into_bytes()).expose());
+            let bytes = bytes.map_err(|_| format!("base64 is not padded base64, {EXPECTED}"));
+            bytes.map(Plaintext::from)
+        }
+        _ => Err(format!(
+            "the body has both or none of value and base64, {EXPECTED}"
+        )),
+    }
+}
+
+/// A secret without its value, with the functions that use it as far as this node knows.
+fn shown(shared: &Shared, stored: &Versioned<SecretRecord>) -> api::Secret {
+    let secret = &stored.record;
+    api::Secret {
+        name: secret.name.clone(),
+        version: secret.version.clone(),
+        created_at: rfc3339(secret.created_at_ms),
+        updated_at: rfc3339(secret.updated_at_ms),
+        functions: shared.catalog().functions_with_secret(secret),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_value_is_text_or_base64() {
+        for (body, expected) in [
+            (r#"{"value":"a\nb"}"#, &b"a\nb"[..]),
+            (r#"{"base64":"AP8="}"#, &[0, 255]),
+            (r#"{"base64":"AP8=","value":null}"#, &[0, 255]),
+            (r#"{"value":""}"#, b""),
+        ] {
+            assert_eq!(read(body.as_bytes()).unwrap().expose(), expected, "{body}");
+        }
+    }
+
+    #[test]
+    fn refusal_does_not_reveal_secret_body() {
+        for (body, expected) in [
+            ("hunter2", "the body is not a JSON object"),
+            (r#""hunter2""#, "the body is not a JSON object"),
+            (r#"{"value":["hunter2"]}"#, "value is not a string"),
+            (r#"{"hunter2":"hunter2"}"#, "unknown fields"),
+            (
+                r#"{"value":"hunter2","base64":"aHVudGVyMg=="}"#,
+                "both or none",
+            ),
+            ("{}", "both or none"),
+            (r#"{"base64":"hunter2!"}"#, "not padded base64"),
+        ] {
+            let refused = read(body.as_bytes()).unwrap_err();
+            assert!(refused.contains(expected), "{body}: {refused}");
+            assert!(!refused.contains("hunter2"), "{body}: {refused}");
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Subscriptions in Event Gateway's shape.
+
+use std::collections::BTreeMap;
+
+use catalog::{Catalog, Versioned};
+use gateway_core::Error;
+use protocol::api::Subscriptions;
+use protocol::{Subscription, SubscriptionId};
+
+use super::records::{ApiRecord, Names};
+use super::{refused, tags};
+
+impl ApiRecord for Subscription {
+    const NAMES: Names = Names {
+        path: "subscriptions",
+        operation: "subscription",
+        list: "subscriptions",
+        one: "a subscription",
+        several: "subscriptions",
+        id: "id",
+        is_id_raw: true,
+    };
+    type Shown = Self;
+    type List = Subscriptions;
+
+    fn read(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Error> {
+        let parsed = Self::parse(space, body);
+        let mut subscription =
+            parsed.map_err(|why| refused(Error::invalid_subscription(&why), body))?;
+        if let Some(id) = id {
+            subscription.subscription_id = SubscriptionId::from_url(id);
+        }
+        Ok(subscription)
+    }
+
+    fn metadata(&self) -> Option<&BTreeMap<String, String>> {
+        self.metadata.as_ref()
+    }
+
+    async fn show(_: &Catalog, stored: Vec<Versioned<Self>>) -> Result<Vec<Self>, Error> {
+        Ok(tags::without_revisions(stored))
+    }
+}

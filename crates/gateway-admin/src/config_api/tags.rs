@@ -1,0 +1,72 @@
+//! The revisions of records as `ETag`, and the revision that `If-Match` expects.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use axum::response::{IntoResponse, Response};
+use catalog::{Rules, Versioned};
+use config::Revision;
+use gateway_core::{Error, Shared, headers};
+use http::{HeaderMap, header};
+use protocol::Record;
+use serde::Serialize;
+
+use super::JsonLine;
+
+/// A record with its revision as `ETag`.
+pub(super) fn tagged(record: impl Serialize, revision: Revision) -> Response {
+    let tag = headers::text(&format!("\"{}\"", revision.0));
+    ([(header::ETAG, tag)], JsonLine(record)).into_response()
+}
+
+/// A record as the store has it, with its revision as `ETag`.
+pub(super) fn record<R: Record>(stored: &Versioned<R>) -> Response {
+    tagged(&*stored.record, stored.revision)
+}
+
+/// The records without their revisions.
+pub(super) fn without_revisions<R: Record>(stored: Vec<Versioned<R>>) -> Vec<R> {
+    let records = stored.into_iter().map(|stored| stored.record);
+    records.map(Arc::unwrap_or_clone).collect()
+}
+
+/// The revision of a record that `If-Match` expects.
+pub(super) async fn expected_revision<R: Rules>(
+    shared: &Shared,
+    space: &str,
+    id: &str,
+    fields: &HeaderMap,
+) -> Result<Option<Revision>, Error> {
+    let current = async { Ok(shared.catalog().get::<R>(space, id).await?.revision) };
+    expected(fields, current, catalog::Error::changed::<R>(id)).await
+}
+
+/// The revision that `If-Match` expects. A list of several must contain the record's present revision, which `current` reads. A tag
+/// that is no revision matches no record, which is the error `changed`.
+pub(super) async fn expected(
+    fields: &HeaderMap,
+    current: impl Future<Output = Result<Revision, catalog::Error>>,
+    changed: catalog::Error,
+) -> Result<Option<Revision>, Error> {
+    let mut tags = Vec::new();
+    for value in fields.get_all(header::IF_MATCH) {
+        tags.extend(value.to_str().unwrap_or("").split(',').map(str::trim));
+    }
+    if tags.is_empty() || tags == ["*"] {
+        return Ok(None);
+    }
+    let revisions: Vec<Revision> = tags.into_iter().filter_map(revision).collect();
+    if let [revision] = revisions[..] {
+        return Ok(Some(revision));
+    }
+    let current = current.await?;
+    match revisions.contains(&current) {
+        true => Ok(Some(current)),
+        false => Err(changed.into()),
+    }
+}
+
+fn revision(tag: &str) -> Option<Revision> {
+    let digits = tag.strip_prefix('"')?.strip_suffix('"')?;
+    digits.parse().ok().map(Revision)
+}

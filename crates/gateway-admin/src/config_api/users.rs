@@ -1,0 +1,249 @@
+//! `/v1/users` of the config API, with which admins manage the accounts of others.
+
+use std::sync::Arc;
+
+use accounts::{Caller, Role, User, UserId};
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use config::settings::Secret;
+use gateway_core::{Error, Query, Segments, Shared};
+use http::StatusCode;
+use protocol::api::Errors;
+use protocol::{Space, UserLimits};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{JsonLine, gone, read_json};
+use crate::deletion::begin_delete;
+
+/// The default number of users on a page.
+const PAGE_LEN: usize = 100;
+
+/// The most users on a page.
+const PAGE_LEN_MAX: usize = 1000;
+
+/// A user that an admin creates.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = NewUser)]
+struct New {
+    /// The user's email.
+    email: String,
+    /// The user's password: 8 characters or more.
+    #[schema(value_type = String)]
+    password: Secret,
+    /// The user's role; `member` if it is omitted.
+    role: Option<Role>,
+}
+
+/// The changes to a user.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = UserChange)]
+struct Change {
+    /// The new role.
+    role: Option<Role>,
+    /// The new password, which ends the user's sessions.
+    #[schema(value_type = Option<String>)]
+    password: Option<Secret>,
+    /// The new limits, which replace all earlier ones. A limit that is omitted has its default from the node's settings.
+    limits: Option<UserLimits>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Page {
+    /// The most users to return; 100 if it is omitted.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+    /// Only users after this one: `next` of the previous page.
+    after: Option<UserId>,
+}
+
+/// A page of users.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Users {
+    /// The users, by id.
+    users: Vec<User>,
+    /// The `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<UserId>,
+}
+
+/// List the users.
+#[utoipa::path(
+    get,
+    path = "/v1/users",
+    operation_id = "list_users",
+    tag = "config",
+    params(Page),
+    responses((status = 200, description = "A page of users", body = Users)),
+)]
+pub(super) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Query(page): Query<Page>,
+) -> Result<JsonLine<Users>, Error> {
+    let limit = page.limit.unwrap_or(PAGE_LEN);
+    if !(1..=PAGE_LEN_MAX).contains(&limit) {
+        let message = format!("limit is {limit}, expected 1 to {PAGE_LEN_MAX}");
+        return Err(Error::invalid(message));
+    }
+    let accounts = shared.accounts()?;
+    let users = accounts.users(page.after.as_ref(), limit).await?;
+    let next = match users.len() == limit {
+        true => users.last().map(|user| user.id.clone()),
+        false => None,
+    };
+    Ok(JsonLine(Users { users, next }))
+}
+
+/// Create a user.
+#[utoipa::path(
+    post,
+    path = "/v1/users",
+    operation_id = "create_user",
+    tag = "config",
+    request_body = New,
+    responses(
+        (status = 201, description = "The user is created", body = User),
+        (status = 409, description = "There is an account with this email", body = Errors),
+    ),
+)]
+pub(super) async fn create(
+    State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let expected = r#"{"email","password","role"?}"#;
+    let new: New = read_json(&shared, request, expected).await?;
+    let accounts = shared.accounts()?;
+    let created = accounts.sign_up(Some(&caller), &new.email, &new.password);
+    let mut user = created.await?;
+    if let Some(role) = new.role.filter(|role| *role != user.role) {
+        user = accounts.set_role(&user.id, role).await?;
+    }
+    Ok((StatusCode::CREATED, JsonLine(user)).into_response())
+}
+
+/// Read a user.
+#[utoipa::path(
+    get,
+    path = "/v1/users/{id}",
+    operation_id = "read_user",
+    tag = "config",
+    params(("id" = UserId, Path, description = "The user's id")),
+    responses(
+        (status = 200, description = "The user", body = User),
+        (status = 404, description = "There is no such user", body = Errors),
+    ),
+)]
+pub(super) async fn read(
+    State(shared): State<Arc<Shared>>,
+    Segments(id): Segments<UserId>,
+) -> Result<JsonLine<User>, Error> {
+    Ok(JsonLine(shared.accounts()?.user(&id).await?))
+}
+
+/// Change the role or the limits of a user, or give it a new password.
+///
+/// A new password ends the user's sessions.
+#[utoipa::path(
+    patch,
+    path = "/v1/users/{id}",
+    operation_id = "change_user",
+    tag = "config",
+    params(("id" = UserId, Path, description = "The user's id")),
+    request_body = Change,
+    responses(
+        (status = 200, description = "The user", body = User),
+        (status = 404, description = "There is no such user", body = Errors),
+        (status = 409, description = "The user is being deleted", body = Errors),
+    ),
+)]
+pub(super) async fn change(
+    State(shared): State<Arc<Shared>>,
+    Segments(id): Segments<UserId>,
+    request: Request,
+) -> Result<JsonLine<User>, Error> {
+    let expected =
+        r#"{"role"?,"password"?,"limits"?:{"rate"?:{"perSecond","burst"?},"concurrent"?}}"#;
+    let change: Change = read_json(&shared, request, expected).await?;
+    if let Some(limits) = &change.limits {
+        limits.check().map_err(Error::invalid)?;
+    }
+    let accounts = shared.accounts()?;
+    if let Some(password) = &change.password {
+        accounts.set_password(&id, password).await?;
+    }
+    if let Some(limits) = change.limits {
+        accounts.set_limits(&id, limits).await?;
+    }
+    let user = match change.role {
+        Some(role) => accounts.set_role(&id, role).await?,
+        None => accounts.user(&id).await?,
+    };
+    Ok(JsonLine(user))
+}
+
+/// Delete a user and everything that it owns.
+#[utoipa::path(
+    delete,
+    path = "/v1/users/{id}",
+    operation_id = "delete_user",
+    tag = "config",
+    params(("id" = UserId, Path, description = "The user's id")),
+    responses(
+        (status = 204, description = "The user's tokens and keys are refused; the functions are removed"),
+        (status = 404, description = "There is no such user", body = Errors),
+    ),
+)]
+pub(super) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments(id): Segments<UserId>,
+) -> Result<Response, Error> {
+    begin_delete(&shared, &id).await?;
+    Ok(gone())
+}
+
+/// Add a user to a space.
+#[utoipa::path(
+    put,
+    path = "/v1/spaces/{space}/members/{id}",
+    operation_id = "join_space",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = UserId, Path, description = "The user's id")),
+    responses(
+        (status = 200, description = "The user", body = User),
+        (status = 404, description = "There is no such user", body = Errors),
+        (status = 409, description = "The user is being deleted", body = Errors),
+    ),
+)]
+pub(super) async fn join(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(Space, UserId)>,
+) -> Result<JsonLine<User>, Error> {
+    Ok(JsonLine(shared.accounts()?.join_space(&id, &space).await?))
+}
+
+/// Remove a user from a space.
+#[utoipa::path(
+    delete,
+    path = "/v1/spaces/{space}/members/{id}",
+    operation_id = "leave_space",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = UserId, Path, description = "The user's id")),
+    responses(
+        (status = 204, description = "The user is not a member of the space"),
+        (status = 404, description = "There is no such user", body = Errors),
+        (status = 409, description = "The user is being deleted", body = Errors),
+    ),
+)]
+pub(super) async fn leave(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(Space, UserId)>,
+) -> Result<Response, Error> {
+    shared.accounts()?.leave_space(&id, &space).await?;
+    Ok(gone())
+}

@@ -1,0 +1,129 @@
+//! Removes the records of deleted users. Their credentials are removed before; any node finishes what another one began.
+
+use std::borrow::Borrow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accounts::{Accounts, UserId};
+use catalog::{Catalog, Rules};
+use gateway_core::{Error, Node, Shared};
+use protocol::{
+    CorsRecord, EventSourceMapping, EventTypeRecord, Function, ScheduleRecord, SecretRecord,
+    Subscription,
+};
+use support::failure_log::{FailureLog, FailureSummary};
+use tokio::time::Instant;
+
+/// Why a deletion is not finished.
+#[derive(Debug, thiserror::Error)]
+enum Unfinished {
+    #[error(transparent)]
+    Catalog(#[from] catalog::Error),
+    #[error(transparent)]
+    Accounts(#[from] accounts::Error),
+}
+
+/// Removes records of deleted users until dropped. Sends no request to the store while there are none.
+pub async fn sweep(node: &dyn Node, accounts: &Accounts, interval: Duration) {
+    let mut failing = FailureLog::default();
+    loop {
+        // Two nodes may remove the same records at once: a missing record counts as removed.
+        tokio::time::sleep(interval).await;
+        let mut has_failed = false;
+        let mut log_failure = |user, result: Result<(), Unfinished>| {
+            let Err(error) = result else { return };
+            has_failed = true;
+            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
+                tracing::warn!(%user, %error, times, seconds, "cannot delete the records of a deleted user, retrying");
+            }
+        };
+        for user in accounts.users_being_deleted() {
+            let result = try_remove(node, accounts, &user).await;
+            log_failure(user, result);
+        }
+        let spaces = node.catalog().spaces();
+        let mut deleted_users = accounts.recently_deleted_users();
+        deleted_users.retain(|user| spaces.contains(&user.own_space()));
+        for user in deleted_users {
+            let result = remove_late(node, accounts, &user).await;
+            log_failure(user, result);
+        }
+        if !has_failed {
+            failing.reset(Instant::now());
+        }
+    }
+}
+
+/// Removes the records of a user whose deletion has begun. The sweep retries what fails, and logs it.
+async fn remove(node: &dyn Node, accounts: &Accounts, user: &UserId) {
+    if let Err(error) = try_remove(node, accounts, user).await {
+        tracing::debug!(%user, %error, "records of deleted user not removed yet");
+    }
+}
+
+async fn try_remove(node: &dyn Node, accounts: &Accounts, user: &UserId) -> Result<(), Unfinished> {
+    let space = user.own_space();
+    // The second pass finds records of a call that was admitted before the deletion.
+    for _ in 0..2 {
+        empty(node, space.as_str()).await?;
+    }
+    accounts
+        .set_space(&space, accounts::SpaceSettings::default())
+        .await?;
+    accounts.finish_delete(user).await?;
+    tracing::info!(%user, "user and its records deleted");
+    Ok(())
+}
+
+/// Removes records that a slow call created after the deletion, having been admitted before it.
+async fn remove_late(
+    node: &dyn Node,
+    accounts: &Accounts,
+    user: &UserId,
+) -> Result<(), Unfinished> {
+    match accounts.user(user).await {
+        // The store decides whether the user is deleted: a backup that was imported since may have restored it.
+        Err(accounts::Error::NoUser { .. }) => {
+            empty(node, user.own_space().as_str()).await?;
+            tracing::info!(%user, "late records of deleted user removed");
+            Ok(())
+        }
+        result => result.map(drop).map_err(Unfinished::from),
+    }
+}
+
+/// Deletes all records of a space, and those that refer to others before these.
+async fn empty(node: &dyn Node, space: &str) -> Result<(), catalog::Error> {
+    let catalog = node.catalog();
+    delete_all::<Subscription>(catalog, space).await?;
+    delete_all::<ScheduleRecord>(catalog, space).await?;
+    delete_all::<EventSourceMapping>(catalog, space).await?;
+    delete_all::<EventTypeRecord>(catalog, space).await?;
+    delete_all::<CorsRecord>(catalog, space).await?;
+    delete_all::<Function>(catalog, space).await?;
+    catalog.delete_layers(space).await?;
+    delete_all::<SecretRecord>(catalog, space).await
+}
+
+async fn delete_all<R: Rules>(catalog: &Catalog, space: &str) -> Result<(), catalog::Error> {
+    for stored in catalog.list::<R>(space).await? {
+        let id = stored.record.id();
+        match catalog.delete::<R>(space, id.borrow(), None).await {
+            // Another node has deleted it meanwhile.
+            Ok(()) | Err(catalog::Error::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Revokes all access of a user, and starts to remove its records. Returns its email.
+pub(crate) async fn begin_delete(shared: &Arc<Shared>, id: &UserId) -> Result<String, Error> {
+    let accounts = shared.accounts()?.clone();
+    let user = accounts.begin_delete(id).await?;
+    let shared = Arc::clone(shared);
+    let tasks = shared.tasks.clone();
+    // In a task, so that it continues when the client disconnects. The sweep does what it does not finish.
+    tasks.spawn(async move { remove(&*shared.node, &accounts, &user.id).await });
+    Ok(user.email)
+}

@@ -1,0 +1,5 @@
+//! The config API and the users' API. Their handlers get only requests that the crate `gateway` has admitted.
+
+pub mod config_api;
+pub mod deletion;
+pub mod users_api;

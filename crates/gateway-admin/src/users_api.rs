@@ -1,0 +1,53 @@
+//! The users' API on port 3000: accounts, their keys, their functions and the executions of these.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use gateway_core::Shared;
+use serde_json::{Value, json};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::config_api;
+
+mod first_admin;
+mod keys;
+mod owned;
+mod ran;
+mod run;
+mod sent;
+mod users;
+
+/// The routes, and their description.
+pub fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(about))
+        .routes(routes!(first_admin::init))
+        .routes(routes!(first_admin::recover))
+        .merge(users::routes())
+        .merge(keys::routes())
+        .merge(owned::routes())
+        .merge(config_api::executions())
+}
+
+/// Show the name and version of this server, and its main paths.
+#[utoipa::path(
+    get,
+    path = "/",
+    operation_id = "about",
+    tag = "functions",
+    responses((status = 200, description = "The server, its version and its main paths", body = Value)),
+)]
+async fn about(State(shared): State<Arc<Shared>>) -> Json<Value> {
+    Json(json!({
+        "service": "hearth functions API",
+        "version": env!("CARGO_PKG_VERSION"),
+        "node": shared.node.name().as_ref(),
+        "invoke": r#"POST /invoke {"function_name": "...", "payload": any JSON, "space": "default"}"#,
+        "executions": "GET /v1/spaces/{space}/executions",
+        "docs": "GET /docs",
+        "users": r#"POST /api/v1/users {"email", "password"}, POST /api/v1/users/login"#,
+        "functions": r#"POST /api/v1/functions {"image": "..."}, POST /api/v1/functions/{id}"#,
+    }))
+}

@@ -1,0 +1,129 @@
+//! Creates the first admin, or recovers one, for a caller that has a one-time token from a node's log or data directory.
+
+use std::sync::Arc;
+
+use accounts::Recovery;
+use axum::Json;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use config::settings::Secret;
+use gateway_core::{Error, Shared};
+use http::StatusCode;
+use protocol::api::InvokeError;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::config_api::read_json;
+
+/// The first admin to create.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = FirstAdmin)]
+struct Init {
+    /// The one-time token from the node's log.
+    #[schema(value_type = String)]
+    token: Secret,
+    /// The admin's email.
+    email: String,
+    /// The admin's password: 8 characters or more.
+    #[schema(value_type = String)]
+    password: Secret,
+}
+
+/// The first admin, who was created.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[schema(as = FirstAdminMade)]
+struct Made {
+    /// `Admin created successfully.`
+    message: &'static str,
+    /// The admin's id.
+    user_id: String,
+}
+
+/// Create the first admin with the one-time token from a node's log.
+#[utoipa::path(
+    post,
+    path = "/api/v1/admin/init",
+    operation_id = "init_admin",
+    tag = "users",
+    security(()),
+    request_body = Init,
+    responses(
+        (status = 201, description = "The admin is created", body = Made),
+        (status = 409, description = "There is an account with this email", body = InvokeError),
+    ),
+)]
+pub(super) async fn init(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Error> {
+    let init: Init = read_json(&shared, request, r#"{"token","email","password"}"#).await?;
+    let accounts = shared.accounts()?;
+    let admin = accounts.init_admin(&init.token, &init.email, &init.password);
+    let admin = admin.await?;
+    let answer = Made {
+        message: "Admin created successfully.",
+        user_id: admin.id.to_string(),
+    };
+    Ok((StatusCode::CREATED, Json(answer)).into_response())
+}
+
+/// The admin to recover.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct AdminRecovery {
+    /// The content of the file `recovery-token` in the node's data directory: 32 bytes or more, written in the last 10 minutes.
+    #[schema(value_type = String)]
+    token: Secret,
+    /// The admin's email.
+    email: String,
+    /// The admin's new password: 8 characters or more.
+    #[schema(value_type = String)]
+    password: Secret,
+}
+
+/// The recovered admin.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RecoveredAdmin {
+    /// What was done.
+    #[schema(value_type = String)]
+    message: &'static str,
+    /// The admin's id.
+    user_id: String,
+}
+
+/// Create an admin, or make an account one and set its password, with a one-time token in the node's data directory.
+#[utoipa::path(
+    post,
+    path = "/api/v1/admin/recover",
+    operation_id = "recover_admin",
+    tag = "users",
+    security(()),
+    request_body = AdminRecovery,
+    responses((status = 200, description = "The admin can log in", body = RecoveredAdmin)),
+)]
+pub(super) async fn recover(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<Json<RecoveredAdmin>, Error> {
+    let sent: AdminRecovery =
+        read_json(&shared, request, r#"{"token","email","password"}"#).await?;
+    let accounts = shared.accounts()?;
+    let recovered = accounts.recover_admin(&sent.token, &sent.email, &sent.password);
+    let (admin, recovery) = recovered.await?;
+    let message = match recovery {
+        Recovery::Created => "Admin created.",
+        Recovery::Promoted => {
+            "The member is now an admin with the new password. Its sessions and keys have ended."
+        }
+        Recovery::Reset => {
+            "The admin has the new password. Its sessions have ended; its keys stay valid."
+        }
+    };
+    Ok(Json(RecoveredAdmin {
+        message,
+        user_id: admin.id.to_string(),
+    }))
+}

@@ -1,0 +1,34 @@
+//! Checks of access for handlers that learn the space of a call from its body or its headers.
+
+use accounts::{Caller, Scope};
+use http::HeaderMap;
+use protocol::Space;
+
+use crate::error::Error;
+use crate::headers;
+
+/// Checks that a caller has access with this scope to a space.
+///
+/// # Errors
+/// When it has not, naming scope and space.
+pub fn may(caller: &Caller, space: &Space, scope: Scope) -> Result<(), Error> {
+    match caller.can_access(space, scope) {
+        true => Ok(()),
+        false => Err(Error::not_allowed(space, scope)),
+    }
+}
+
+/// The space that a header names.
+///
+/// # Errors
+/// When the name is invalid.
+pub fn named_space(fields: &HeaderMap) -> Result<Option<Space>, Error> {
+    let Some(value) = fields.get(headers::SPACE).filter(|value| !value.is_empty()) else {
+        return Ok(None);
+    };
+    let name = String::from_utf8_lossy(value.as_bytes());
+    let space = name.parse::<Space>();
+    space
+        .map(Some)
+        .map_err(|error| Error::invalid(format!("Space header: {error}")))
+}

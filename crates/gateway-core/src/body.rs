@@ -1,0 +1,135 @@
+//! Reads the bodies of requests whole, with a limit and a timeout.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, header};
+use http_body::Body;
+use http_body_util::BodyExt;
+use http1::server::Incoming;
+use tokio::time;
+
+use crate::error::Error;
+
+mod coding;
+mod limits;
+
+pub use self::coding::{coding, decompress, plain};
+pub use self::limits::EdgeLimits;
+use self::limits::{NoRoom, Room};
+
+/// Bytes of an unwanted body that are read and discarded, so that its sender can read the answer. The connection of a larger one
+/// breaks.
+const DISCARD_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// How long an unwanted body is read.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a body was not read to its end.
+enum ReadError {
+    TooLarge,
+    NoRoom,
+    Incomplete(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// Reads a request's body whole. A body that arrives in one piece is not copied.
+///
+/// # Errors
+/// When it is larger than `limits.body_max`, takes longer than `limits.body_timeout` or ends early, or when `limits.bodies_max`
+/// is exhausted.
+pub async fn read<B>(headers: &HeaderMap, body: &mut B, limits: &EdgeLimits) -> Result<Bytes, Error>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    let bytes_max = limits.body_max.as_u64();
+    if body.size_hint().lower() > bytes_max {
+        discard(headers, body).await;
+        return Err(Error::body_too_large(bytes_max));
+    }
+    let len_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+    let collected = collect(body, len_max, limits.room());
+    match time::timeout(limits.body_timeout, collected).await {
+        Ok(Ok(collected)) => Ok(collected),
+        Ok(Err(ReadError::TooLarge)) => {
+            discard(headers, body).await;
+            Err(Error::body_too_large(bytes_max))
+        }
+        Ok(Err(ReadError::NoRoom)) => {
+            discard(headers, body).await;
+            Err(Error::no_room_for_bodies(limits.bodies_max.as_u64()))
+        }
+        Ok(Err(ReadError::Incomplete(error))) => Err(Error::body_broken(error.as_ref())),
+        Err(_) => Err(Error::body_slow(limits.body_timeout)),
+    }
+}
+
+/// Reads a body as [`read`] does. A small one that arrived with its head needs neither a timer nor a reservation.
+pub async fn read_incoming(
+    headers: &HeaderMap,
+    body: &mut Incoming,
+    limits: &EdgeLimits,
+) -> Result<Bytes, Error> {
+    match body.take_whole(limits.unreserved_bytes_max()) {
+        Some(whole) => Ok(whole),
+        None => Box::pin(read(headers, body, limits)).await,
+    }
+}
+
+/// Reserves memory for what has arrived, so that a client which announces much and sends little uses little.
+async fn collect<B>(body: &mut B, bytes_max: usize, mut room: Room) -> Result<Bytes, ReadError>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    let (mut first, mut whole) = (Bytes::new(), BytesMut::new());
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| ReadError::Incomplete(error.into()))?;
+        let Ok(piece) = frame.into_data() else {
+            continue;
+        };
+        let bytes = first.len() + whole.len() + piece.len();
+        if bytes > bytes_max {
+            return Err(ReadError::TooLarge);
+        }
+        room.grow_to(bytes).map_err(|NoRoom| ReadError::NoRoom)?;
+        if bytes == piece.len() {
+            first = piece;
+            continue;
+        }
+        if whole.is_empty() {
+            // The buffer is at most twice as large as what has arrived: an announced rest may never come.
+            whole.reserve(bytes.saturating_mul(2).min(bytes_max));
+            whole.extend_from_slice(&std::mem::take(&mut first));
+        }
+        whole.extend_from_slice(&piece);
+    }
+    let body = match whole.is_empty() {
+        true => first,
+        false => whole.freeze(),
+    };
+    Ok(room.hold(body))
+}
+
+/// Reads and discards a body for a while, before an answer that does not need it: closing a connection with unread bytes resets
+/// it, and the client would not see the answer. A client that waits for `100 Continue` has sent nothing.
+pub async fn discard<B>(headers: &HeaderMap, body: &mut B)
+where
+    B: Body<Data = Bytes> + Unpin,
+{
+    if headers.contains_key(header::EXPECT) {
+        return;
+    }
+    let mut bytes_left = DISCARD_BYTES_MAX;
+    let reading = async {
+        while let Some(Ok(frame)) = body.frame().await {
+            let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
+            match bytes_left.checked_sub(bytes) {
+                Some(rest) => bytes_left = rest,
+                None => break,
+            }
+        }
+    };
+    // The answer is sent next in any case.
+    let _ = Box::pin(time::timeout(DISCARD_TIMEOUT, reading)).await;
+}

@@ -1,0 +1,36 @@
+//! The client of a request, which the listener has put into its extensions.
+
+use std::net::IpAddr;
+
+use axum::extract::FromRequestParts;
+use http::request::Parts;
+
+use crate::error::Error;
+
+/// The prefix of headers that only proxies write.
+pub const FORWARDED_PREFIX: &str = "x-forwarded-";
+
+/// The client of a request, as named by trusted sources.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Client {
+    /// Its address.
+    pub address: IpAddr,
+    /// Whether it speaks TLS, to this node or to the proxy.
+    pub is_https: bool,
+    /// The requested host, with the port if the client named one.
+    pub host: Option<String>,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Client {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        let client = parts.extensions.get::<Self>().cloned();
+        client.ok_or_else(Error::lost)
+    }
+}
+
+/// Whether a header names the client. A client cannot have such a header dropped by listing it in `Connection`.
+pub fn names_client(name: &str) -> bool {
+    name == "forwarded" || name == "x-real-ip" || name.starts_with(FORWARDED_PREFIX)
+}

@@ -1,0 +1,593 @@
+//! The errors that clients see. Only this module knows their status codes, bodies and headers.
+
+use std::time::Duration;
+
+use actors::invoker::Failed;
+use axum::response::IntoResponse;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use limits::{Exceeded, RateLimitStatus};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, api};
+
+use crate::answer_body::AnswerBody;
+use crate::headers;
+
+mod access;
+mod aws;
+mod lambda_proxy;
+mod records;
+#[cfg(test)]
+mod tests;
+
+pub use aws::Kind as AwsKind;
+
+/// Event Gateway's message for a failed call.
+const CALL_FAILED: &str = "Function call failed. Please check logs.";
+
+/// Event Gateway's messages for credentials that AWS refuses, by the code of AWS's error.
+const CALL_FAILED_WITH: [(&str, &str); 3] = [
+    (
+        "AccessDeniedException",
+        "Function call failed with AccessDeniedException. The credentials of the function are not allowed to call it.",
+    ),
+    (
+        "UnrecognizedClientException",
+        "Function call failed with UnrecognizedClientException. The credentials of the function are not valid.",
+    ),
+    (
+        "ExpiredTokenException",
+        "Function call failed with ExpiredTokenException. The session token of the function has expired.",
+    ),
+];
+
+/// The format of an API's error bodies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shape {
+    /// `{"error","code","component","node","invocation"}`.
+    Functions,
+    /// `{"errors":[{"message"}]}` and a newline, as Event Gateway.
+    EventGateway,
+    /// As AWS Lambda, with an error type that its clients know.
+    Aws,
+}
+
+/// The format of this one error's body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum BodyFormat {
+    /// The API's own.
+    Api,
+    /// Plain text, as from Event Gateway's router.
+    Plain(&'static str),
+    /// As `{"ready":false,"why"}`.
+    NotReady,
+    /// As `{"error"}` and a newline, for routes without a space.
+    Spaceless,
+    /// As an error of AWS Lambda.
+    Aws(aws::Kind),
+}
+
+/// An error on its way to a client.
+#[derive(Debug, Clone)]
+pub struct Error {
+    status: StatusCode,
+    failure: Failure,
+    body_format: BodyFormat,
+    /// Additional headers of the answer, such as `allow`.
+    fields: Option<Box<HeaderMap>>,
+    /// The body was not JSON.
+    is_undecodable: bool,
+}
+
+impl Error {
+    fn new(status: StatusCode, failure: Failure) -> Self {
+        Self {
+            status,
+            failure,
+            body_format: BodyFormat::Api,
+            fields: None,
+            is_undecodable: false,
+        }
+    }
+
+    fn refused(status: StatusCode, code: ErrorCode, message: impl Into<String>) -> Self {
+        Self::new(
+            status,
+            Failure::new(code, Component::Gateway, Effect::Refused, message),
+        )
+    }
+
+    /// The request is invalid.
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::refused(StatusCode::BAD_REQUEST, ErrorCode::InvalidRequest, message)
+    }
+
+    /// A function record is refused.
+    pub fn invalid_function(tail: &protocol::function::Invalid) -> Self {
+        Self::invalid(format!(
+            "Function doesn't validate. Validation error: {tail}"
+        ))
+    }
+
+    /// A subscription is refused.
+    pub fn invalid_subscription(why: &protocol::subscription::Invalid) -> Self {
+        match why {
+            protocol::subscription::Invalid::Validation(tail) => Self::invalid(format!(
+                "Subscription doesn't validate. Validation error: {tail}"
+            )),
+            protocol::subscription::Invalid::UnknownFunction(id) => {
+                catalog::Error::UnknownFunction(id.clone()).into()
+            }
+            protocol::subscription::Invalid::UnknownAuthorizer(id) => {
+                catalog::Error::UnknownSubscriptionAuthorizer(id.clone()).into()
+            }
+        }
+    }
+
+    /// An event type is refused.
+    pub fn invalid_event_type(why: &protocol::event_type::Invalid) -> Self {
+        match why {
+            protocol::event_type::Invalid::Validation(tail) => Self::invalid(format!(
+                "Event Type doesn't validate. Validation error: {tail}"
+            )),
+            protocol::event_type::Invalid::UnknownAuthorizer => {
+                catalog::Error::UnknownAuthorizer.into()
+            }
+        }
+    }
+
+    /// Marks the body of a record as not being JSON.
+    pub fn undecodable(self) -> Self {
+        Self {
+            is_undecodable: true,
+            ..self
+        }
+    }
+
+    /// Whether the body of a record was not JSON.
+    pub fn is_undecodable(&self) -> bool {
+        self.is_undecodable
+    }
+
+    /// The same error in the format of the routes without a space.
+    pub fn spaceless(self) -> Self {
+        match self.body_format {
+            BodyFormat::Api => Self {
+                body_format: BodyFormat::Spaceless,
+                ..self
+            },
+            _ => self,
+        }
+    }
+
+    /// The body is over the limit.
+    pub(crate) fn body_too_large(bytes_max: u64) -> Self {
+        let message =
+            format!("the request's body is larger than {bytes_max} bytes (limits.body_max)");
+        Self::refused(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            ErrorCode::PayloadTooLarge,
+            message,
+        )
+    }
+
+    /// The body took too long.
+    pub fn body_slow(timeout: Duration) -> Self {
+        let message =
+            format!("the request's body took longer than {timeout:?} (limits.body_timeout)");
+        Self::refused(
+            StatusCode::REQUEST_TIMEOUT,
+            ErrorCode::DeadlineExceeded,
+            message,
+        )
+    }
+
+    /// The connection failed before the end of the body.
+    pub fn body_broken(why: &dyn std::error::Error) -> Self {
+        Self::invalid(format!("the request's body cannot be read: {why}"))
+    }
+
+    /// The listener uses TLS, and the request came without.
+    pub fn plain_http() -> Self {
+        Self::invalid("this listener speaks HTTPS: begin the URL with https://")
+    }
+
+    /// The functions API has no such path.
+    pub fn no_such_path(path: &str) -> Self {
+        let message = format!("there is nothing at {path}; functions are run with POST /invoke");
+        Self::refused(StatusCode::NOT_FOUND, ErrorCode::NotFound, message)
+    }
+
+    /// A file of the page that describes the APIs cannot be created.
+    pub fn page(why: &dyn std::error::Error) -> Self {
+        let message = format!("the page cannot be shown: {why}");
+        Self::refused(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            ErrorCode::Internal,
+            message,
+        )
+    }
+
+    /// The path does not support the method.
+    pub fn method_not_allowed(allow: &'static str) -> Self {
+        let message = format!("this path only accepts {allow}");
+        let mut fields = HeaderMap::new();
+        fields.insert(header::ALLOW, HeaderValue::from_static(allow));
+        Self::refused(
+            StatusCode::METHOD_NOT_ALLOWED,
+            ErrorCode::MethodNotAllowed,
+            message,
+        )
+        .with_fields(fields)
+    }
+
+    /// The config API has no such path. The text is that of Event Gateway's router.
+    pub fn plain_not_found() -> Self {
+        let error = Self::refused(StatusCode::NOT_FOUND, ErrorCode::NotFound, "no such path");
+        Self {
+            body_format: BodyFormat::Plain("404 page not found\n"),
+            ..error
+        }
+    }
+
+    /// The path does not support the method. The router adds the `allow` header.
+    pub fn method_not_taken(method: &Method) -> Self {
+        let message = format!("this path does not accept {method}");
+        Self::refused(
+            StatusCode::METHOD_NOT_ALLOWED,
+            ErrorCode::MethodNotAllowed,
+            message,
+        )
+    }
+
+    /// The user has a function of that name.
+    pub fn taken(name: &str) -> Self {
+        let message = format!("name is \"{name}\", and there is a function of that name");
+        Self::refused(StatusCode::CONFLICT, ErrorCode::Conflict, message)
+    }
+
+    /// The task that handled a request was lost.
+    pub fn lost() -> Self {
+        let failure = Failure::new(
+            ErrorCode::Internal,
+            Component::Gateway,
+            Effect::Interrupted,
+            "the invocation was lost; the log of the node says why",
+        );
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, failure)
+    }
+
+    /// A path of the config API does not support the method. The text is that of Event Gateway's router.
+    pub fn plain_method_not_allowed() -> Self {
+        let error = Self::refused(
+            StatusCode::METHOD_NOT_ALLOWED,
+            ErrorCode::MethodNotAllowed,
+            "no such method",
+        );
+        Self {
+            body_format: BodyFormat::Plain("Method Not Allowed\n"),
+            ..error
+        }
+    }
+
+    /// Something other than a function does not exist.
+    pub fn not_found(message: impl Into<String>) -> Self {
+        Self::refused(StatusCode::NOT_FOUND, ErrorCode::NotFound, message)
+    }
+
+    /// A function that is not registered, as the config API words it.
+    pub fn function_not_found(id: &str) -> Self {
+        catalog::Error::not_found::<Function>(id).into()
+    }
+
+    /// `limits.in_flight_max` is reached.
+    pub fn in_flight(in_flight_max: usize) -> Self {
+        let message = format!(
+            "{in_flight_max} invocations are in flight on this node (limits.in_flight_max)"
+        );
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Overloaded,
+            message,
+        )
+    }
+
+    /// A user or a space has as many of these as one may have.
+    pub(crate) fn share_used(holder: &str, what: &str) -> Self {
+        let message = format!("{holder} has its whole share of this node's {what}");
+        Self::refused(
+            StatusCode::TOO_MANY_REQUESTS,
+            ErrorCode::RateLimited,
+            message,
+        )
+    }
+
+    /// Callers that are no admins have as many of these as they may have together.
+    pub(crate) fn rest_is_for_admins(what: &str) -> Self {
+        let message = format!("this node keeps the rest of its {what} for admins");
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Overloaded,
+            message,
+        )
+    }
+
+    /// The node has as many live streams as it serves.
+    pub fn too_many_streams(streams_max: usize) -> Self {
+        let message = format!("{streams_max} live streams are open on this node");
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Overloaded,
+            message,
+        )
+    }
+
+    /// `limits.bodies_max` is exhausted.
+    pub(crate) fn no_room_for_bodies(bytes_max: u64) -> Self {
+        let message = format!(
+            "the bodies of requests in flight on this node take {bytes_max} bytes (limits.bodies_max)"
+        );
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Overloaded,
+            message,
+        )
+    }
+
+    /// The node should not get requests now.
+    pub fn not_ready(code: ErrorCode, why: &str) -> Self {
+        let error = Self::refused(StatusCode::SERVICE_UNAVAILABLE, code, why);
+        Self {
+            body_format: BodyFormat::NotReady,
+            ..error
+        }
+    }
+
+    /// The node is draining and accepts no more requests.
+    pub fn draining() -> Self {
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Draining,
+            "Service Unavailable",
+        )
+    }
+
+    /// The node has not loaded functions and subscriptions yet.
+    pub fn not_loaded() -> Self {
+        let message = "this node has not loaded the subscriptions yet: neither the store nor a snapshot was read";
+        Failure::new(
+            ErrorCode::StoreUnavailable,
+            Component::Store,
+            Effect::Refused,
+            message,
+        )
+        .into()
+    }
+
+    /// The failure, without how it is answered.
+    pub(crate) fn into_failure(self) -> Failure {
+        self.failure
+    }
+
+    /// The authorizer of an event type or subscription refused an event. The reason is logged, and not sent to the client.
+    pub fn not_authorized(event_type: &str) -> Self {
+        let message =
+            format!("Authorization of event type {event_type:?} failed. Please check logs.");
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// The caller exceeded a limit.
+    pub fn exceeded(exceeded: &Exceeded) -> Self {
+        Self::from(Failure::from(exceeded)).rate_limit_status(exceeded.rate_limit_status.as_ref())
+    }
+
+    /// Adds the headers of a rate limit's status.
+    pub fn rate_limit_status(self, rate_limit_status: Option<&RateLimitStatus>) -> Self {
+        let Some(rate_limit_status) = rate_limit_status else {
+            return self;
+        };
+        let mut fields = HeaderMap::new();
+        headers::rate_limit(&mut fields, rate_limit_status);
+        self.with_fields(fields)
+    }
+
+    /// A function did not answer an event. The reason is logged, and not sent to the client.
+    pub fn function_call(failed: Failed) -> Self {
+        let mut failure = failed.failure;
+        let is_refused = failure.effect == Effect::Refused;
+        let status = match failure.code {
+            ErrorCode::PayloadTooLarge if is_refused => StatusCode::PAYLOAD_TOO_LARGE,
+            ErrorCode::FunctionBusy | ErrorCode::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+            ErrorCode::Overloaded | ErrorCode::Draining | ErrorCode::EngineUnavailable => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        if status != StatusCode::PAYLOAD_TOO_LARGE {
+            failure.message = call_failed(&failure).to_owned();
+        }
+        let mut fields = HeaderMap::new();
+        fields.insert(headers::ROUTE, headers::route(failed.is_forwarded));
+        if let Some(timing) = headers::server_timing(&failed.phases) {
+            fields.insert(headers::SERVER_TIMING, timing);
+        }
+        let rate_limit_status = failed.rate_limit_status;
+        Self::new(status, failure)
+            .with_fields(fields)
+            .rate_limit_status(rate_limit_status.as_ref())
+    }
+
+    /// A function's answer to an event has the wrong form.
+    pub fn malformed_answer(why: &dyn std::error::Error, node: &str) -> Self {
+        let failure = Failure::new(
+            ErrorCode::MalformedAnswer,
+            Component::Function,
+            Effect::Finished,
+            why.to_string(),
+        );
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, failure.at_node(node))
+    }
+
+    /// Adds headers to the answer.
+    pub fn with_fields(mut self, fields: HeaderMap) -> Self {
+        self.fields.get_or_insert_default().extend(fields);
+        self
+    }
+
+    /// The code of the error.
+    pub fn code(&self) -> ErrorCode {
+        self.failure.code
+    }
+
+    /// Builds the answer.
+    pub fn answer(
+        &self,
+        shape: Shape,
+        invocation: &InvocationId,
+        node_name: &str,
+    ) -> Response<AnswerBody> {
+        let code = self.failure.code;
+        let node = self.failure.node.as_deref().unwrap_or(node_name);
+        let content_type = match self.body_format {
+            BodyFormat::Plain(_) => HeaderValue::from_static("text/plain; charset=utf-8"),
+            BodyFormat::Api | BodyFormat::NotReady | BodyFormat::Spaceless | BodyFormat::Aws(_) => {
+                headers::JSON
+            }
+        };
+        let mut response = Response::new(AnswerBody::full(self.body(shape, invocation, node)));
+        *response.status_mut() = self.status;
+        let fields = response.headers_mut();
+        if let Some(more) = &self.fields {
+            fields.extend((**more).clone());
+        }
+        fields.insert(header::CONTENT_TYPE, content_type);
+        fields.insert(headers::NODE, headers::text(node));
+        fields.insert(
+            headers::ERROR,
+            headers::text(&format!("{code};{}", self.failure.component)),
+        );
+        if self.status == StatusCode::UNAUTHORIZED {
+            fields.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        if let Some(seconds) = self.retry_after_seconds() {
+            fields.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if shape == Shape::Aws {
+            self.set_aws_error_headers(&mut response);
+        }
+        response
+    }
+
+    /// The value of `retry-after`. 429 and 503 always have one; other errors if the failure has one.
+    fn retry_after_seconds(&self) -> Option<u64> {
+        let is_shed = matches!(
+            self.status,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+        );
+        match self.failure.retry_after_ms {
+            Some(milliseconds) => Some(milliseconds.div_ceil(1000).max(1)),
+            None => is_shed.then_some(1),
+        }
+    }
+
+    fn body(&self, shape: Shape, invocation: &InvocationId, node: &str) -> Vec<u8> {
+        let encoded = match (self.body_format, shape) {
+            (_, Shape::Aws) => serde_json::to_vec(&self.aws_body()),
+            (BodyFormat::Plain(text), _) => return text.into(),
+            (BodyFormat::NotReady, _) => serde_json::to_vec(
+                &serde_json::json!({ "ready": false, "why": self.failure.message }),
+            ),
+            (BodyFormat::Spaceless, _) => {
+                serde_json::to_vec(&serde_json::json!({ "error": self.failure.message }))
+            }
+            (BodyFormat::Api | BodyFormat::Aws(_), Shape::Functions) => {
+                serde_json::to_vec(&api::InvokeError {
+                    error: self.functions_message(),
+                    code: self.failure.code.to_string(),
+                    component: self.failure.component.to_string(),
+                    node: node.to_owned(),
+                    invocation: invocation.to_string(),
+                })
+            }
+            (BodyFormat::Api | BodyFormat::Aws(_), Shape::EventGateway) => {
+                serde_json::to_vec(&api::Errors::one(&self.failure.message))
+            }
+        };
+        let mut body = encoded.expect("strings and lists of strings can be written as JSON");
+        if shape == Shape::EventGateway {
+            body.push(b'\n');
+        }
+        body
+    }
+
+    /// The message in the functions API, which has a fixed text for an unknown function and says if the function may have run.
+    fn functions_message(&self) -> String {
+        let message = &self.failure.message;
+        match (self.failure.code, self.failure.effect) {
+            (ErrorCode::FunctionNotFound, _) => "Function not found".to_owned(),
+            (_, Effect::Interrupted) if !message.contains("may have run") => {
+                format!("{message}; the function may have run")
+            }
+            _ => message.clone(),
+        }
+    }
+}
+
+/// Event Gateway's message for this failure.
+fn call_failed(failure: &Failure) -> &'static str {
+    let answer = failure.answered.as_ref().map(|answered| &answered.said);
+    let code = answer.and_then(|answer| answer.split(':').next());
+    // A temporary error is not recorded as the function's answer, so its code is only in the message.
+    let is_code = |known: &str| match code {
+        Some(code) => code == known,
+        None => failure.message.split(": ").any(|part| part == known),
+    };
+    let is_refusal = failure.effect == Effect::Refused && failure.component == Component::Provider;
+    let known = CALL_FAILED_WITH
+        .iter()
+        .find(|(known, _)| is_refusal && is_code(known));
+    known.map_or(CALL_FAILED, |(_, message)| message)
+}
+
+/// The status of a failed invocation.
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        let status = match failure.code {
+            ErrorCode::InvalidRequest | ErrorCode::Vetoed => StatusCode::BAD_REQUEST,
+            ErrorCode::Unauthorized => StatusCode::UNAUTHORIZED,
+            ErrorCode::Forbidden => StatusCode::FORBIDDEN,
+            ErrorCode::FunctionNotFound | ErrorCode::NotFound => StatusCode::NOT_FOUND,
+            ErrorCode::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
+            ErrorCode::Conflict => StatusCode::CONFLICT,
+            // An answer over the limit is the function's fault, a payload over it the caller's.
+            ErrorCode::PayloadTooLarge if failure.effect != Effect::Refused => {
+                StatusCode::BAD_GATEWAY
+            }
+            ErrorCode::PayloadTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            ErrorCode::FunctionBusy | ErrorCode::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+            ErrorCode::Overloaded
+            | ErrorCode::Draining
+            | ErrorCode::EngineUnavailable
+            | ErrorCode::StoreUnavailable => StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::DeadlineExceeded | ErrorCode::Expired => StatusCode::GATEWAY_TIMEOUT,
+            ErrorCode::FunctionFailed
+            | ErrorCode::MalformedAnswer
+            | ErrorCode::StartFailed
+            | ErrorCode::ImageNotFound
+            | ErrorCode::Unreachable
+            | ErrorCode::Interrupted
+            | ErrorCode::Cancelled
+            | ErrorCode::PeerProtocol => StatusCode::BAD_GATEWAY,
+            ErrorCode::Internal | ErrorCode::PluginFailed => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, failure)
+    }
+}
+
+/// Passes a handler's error on as an extension: only the surface knows the body's format and the request's id.
+impl IntoResponse for Error {
+    fn into_response(self) -> axum::response::Response {
+        let mut response = axum::response::Response::default();
+        *response.status_mut() = self.status;
+        response.extensions_mut().insert(self);
+        response
+    }
+}

@@ -1,0 +1,114 @@
+//! Errors for callers that are not authenticated, or not authorized for a call.
+
+use accounts::Scope;
+use http::StatusCode;
+use protocol::{ErrorCode, Failure, Space};
+
+use super::Error;
+
+impl Error {
+    /// The Host header does not name this machine.
+    pub fn host(host: &str) -> Self {
+        let message = format!(
+            "host {host:?} is not a loopback name; without auth only localhost, 127.0.0.1 and [::1] are served"
+        );
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// The request comes from a web page whose origin is not listed.
+    pub fn origin(origin: &str) -> Self {
+        let message = format!("origin {origin:?} is not listed in auth.origins");
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// The request asks for an unsupported protocol, such as `websocket`.
+    pub fn upgrade(protocol: &str) -> Self {
+        let message = format!(
+            "upgrade: {protocol} is not supported, expected a plain HTTP request; server-sent events are supported"
+        );
+        Self::refused(
+            StatusCode::NOT_IMPLEMENTED,
+            ErrorCode::InvalidRequest,
+            message,
+        )
+    }
+
+    /// The origin of a webhook's handshake is not listed.
+    pub fn webhook_origin(origin: &str) -> Self {
+        let message = format!("webhook-request-origin {origin:?} is not in listen.webhook_origins");
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// Clients use all the files that are not reserved.
+    pub fn few_files() -> Self {
+        let message =
+            "this node has as many connections as its limit of open files allows (ulimit -n)";
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Overloaded,
+            message,
+        )
+    }
+
+    /// The request has no credential.
+    pub fn unauthorized() -> Self {
+        let message = "a token or an API key is needed: send it as Authorization: Bearer TOKEN";
+        Self::refused(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, message)
+    }
+
+    /// Only administrators may make this call.
+    pub fn admin_needed() -> Self {
+        let message = "this needs the role admin and, with a key, the scope admin";
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// The call is about a user's own account, and the caller is not a user, or sent a key where that is not enough.
+    pub fn no_account() -> Self {
+        let message = "this needs the token of a user: log in with POST /api/v1/users/login";
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// The key lacks a scope.
+    pub fn scope_needed(scope: Scope) -> Self {
+        let message = format!(
+            "this needs the scope {}, which the key does not have",
+            scope.as_str()
+        );
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// The caller has no access to the space.
+    pub(crate) fn not_allowed(space: &Space, scope: Scope) -> Self {
+        let message = format!(
+            "the caller may not do this in space {space}: it must be a member and, with a key, have the scope {}",
+            scope.as_str()
+        );
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// The request has no token of a running instance.
+    pub fn unknown_instance() -> Self {
+        let message = "only instances of this node's functions may call here: send HEARTH_TOKEN as Authorization: Bearer TOKEN";
+        Self::refused(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, message)
+    }
+
+    /// The token belongs to an instance at another address.
+    pub fn wrong_instance_address() -> Self {
+        let message = "this token was made for an instance at another address";
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
+    /// A function calls into a space that is not its own.
+    pub fn other_space(requested: &str, caller_space: &Space) -> Self {
+        let message = format!(
+            "space {requested} is not the caller's space {caller_space}, and with auth a function may only call its own"
+        );
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+}
+
+impl From<accounts::Error> for Error {
+    fn from(error: accounts::Error) -> Self {
+        Failure::from(&error).into()
+    }
+}

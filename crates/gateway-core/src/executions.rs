@@ -1,0 +1,295 @@
+//! Asynchronous invocations: reads their options from a request, queues them, and answers that they are accepted.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use actors::invoker;
+use events::executions::{self, Options, Start};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use protocol::execution::Status;
+use protocol::{ExecutionId, Qualifier, Space, api, destination};
+use serde::Deserialize;
+use tracing::Instrument;
+
+use crate::answer_body::AnswerBody;
+use crate::error::{Error, Shape};
+use crate::headers;
+use crate::shared::Shared;
+use crate::spans::open_span;
+
+const PREFER: HeaderName = HeaderName::from_static("prefer");
+const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// The preference of RFC 7240 for an asynchronous response.
+const RESPOND_ASYNC: &str = "respond-async";
+
+/// The longest idempotency key, in characters.
+const KEY_LEN_MAX: usize = 255;
+
+/// The options of an asynchronous invocation.
+#[derive(Debug, Default, PartialEq)]
+pub struct Wanted {
+    /// Whether the header `Prefer` asked for it, which the response confirms.
+    is_preferred: bool,
+    options: Options,
+}
+
+/// The fields of a request's body that only asynchronous invocations use.
+#[derive(Deserialize)]
+struct Fields {
+    #[serde(default)]
+    delay_seconds: Option<f64>,
+    #[serde(default)]
+    not_before_ms: Option<u64>,
+    #[serde(default)]
+    callback: Option<String>,
+}
+
+impl Wanted {
+    /// Reads the options of an asynchronous invocation; `None` for a synchronous one. `is_async` is the body's field `async`.
+    ///
+    /// # Errors
+    /// When an option is invalid.
+    pub(crate) fn read(
+        fields: &HeaderMap,
+        body: &[u8],
+        is_async: bool,
+    ) -> Result<Option<Self>, Error> {
+        let is_preferred = prefers(fields);
+        if !is_async && !is_preferred {
+            return Ok(None);
+        }
+        let Fields {
+            delay_seconds,
+            not_before_ms,
+            callback,
+        } = serde_json::from_slice(body).map_err(|error| Error::invalid(error.to_string()))?;
+        let start = match (delay_seconds, not_before_ms) {
+            (None, None) => Start::Now,
+            (Some(seconds), None) => match Duration::try_from_secs_f64(seconds) {
+                Ok(delay) => Start::After(delay),
+                Err(_) => {
+                    let why = format!(
+                        "delay_seconds is {seconds}, expected a number of seconds, 0 or more"
+                    );
+                    return Err(Error::invalid(why));
+                }
+            },
+            (None, Some(millis)) => match UNIX_EPOCH.checked_add(Duration::from_millis(millis)) {
+                Some(moment) => Start::At(moment),
+                None => {
+                    let why =
+                        format!("not_before_ms is {millis}, expected milliseconds since 1970");
+                    return Err(Error::invalid(why));
+                }
+            },
+            (Some(_), Some(_)) => {
+                let why = "delay_seconds and not_before_ms are both set, expected one of them";
+                return Err(Error::invalid(why));
+            }
+        };
+        if let Some(url) = &callback {
+            destination::check_url("callback", url).map_err(Error::invalid)?;
+        }
+        let key = idempotency_key(fields)?;
+        Ok(Some(Self {
+            is_preferred,
+            options: Options {
+                start,
+                key,
+                callback,
+            },
+        }))
+    }
+}
+
+/// Queues an asynchronous invocation and answers that it is accepted. The caller has resolved the qualifier, so that an unknown
+/// version or alias is refused now; the version that runs is chosen at delivery.
+pub(crate) async fn answer(
+    shared: &Shared,
+    (request, qualifier): (invoker::Request, Option<Qualifier>),
+    wanted: &Wanted,
+    fields: &HeaderMap,
+) -> Response<AnswerBody> {
+    let id = request.id.clone();
+    let space = request.space.clone();
+    match submit(shared, (request, qualifier), wanted, fields).await {
+        Ok((execution, status)) => accepted(&space, execution, status, wanted.is_preferred),
+        Err(error) => error.answer(Shape::Functions, &id, shared.node.name()),
+    }
+}
+
+/// Queues an asynchronous invocation. Returns its execution, with the status if that is known.
+///
+/// # Errors
+/// When it is refused.
+pub async fn submit(
+    shared: &Shared,
+    (mut request, qualifier): (invoker::Request, Option<Qualifier>),
+    wanted: &Wanted,
+    fields: &HeaderMap,
+) -> Result<(ExecutionId, Option<Status>), Error> {
+    let span = open_span(shared, &mut request, fields);
+    if shared.closing.is_cancelled() {
+        return Err(Error::draining());
+    }
+    let (emitter, age_max) = (&shared.emitter, shared.queued_age_max);
+    let submitted = executions::submit(emitter, (request, qualifier), &wanted.options, age_max);
+    Ok(submitted.instrument(span).await?)
+}
+
+fn accepted(
+    space: &Space,
+    execution: ExecutionId,
+    status: Option<Status>,
+    is_preferred: bool,
+) -> Response<AnswerBody> {
+    let body = api::Accepted { execution, status };
+    let body = serde_json::to_vec(&body).expect("an id and a status have a JSON form");
+    let mut response = Response::new(AnswerBody::full(body));
+    *response.status_mut() = StatusCode::ACCEPTED;
+    let fields = response.headers_mut();
+    fields.insert(header::CONTENT_TYPE, headers::JSON);
+    let location = format!("/v1/spaces/{space}/executions/{execution}");
+    fields.insert(header::LOCATION, headers::text(&location));
+    if is_preferred {
+        fields.insert(PREFERENCE_APPLIED, HeaderValue::from_static(RESPOND_ASYNC));
+    }
+    response
+}
+
+/// Whether `Prefer` asks for an asynchronous response. Other preferences are ignored, as RFC 7240 requires.
+fn prefers(fields: &HeaderMap) -> bool {
+    let preferences = fields.get_all(PREFER).into_iter().flat_map(|value| {
+        let text = value.to_str().unwrap_or_default();
+        text.split(',')
+    });
+    preferences
+        .map(|preference| {
+            preference
+                .split([';', '='])
+                .next()
+                .unwrap_or_default()
+                .trim()
+        })
+        .any(|name| name.eq_ignore_ascii_case(RESPOND_ASYNC))
+}
+
+/// The idempotency key, as a structured string (in quotes) or without quotes.
+fn idempotency_key(fields: &HeaderMap) -> Result<Option<String>, Error> {
+    let mut values = fields.get_all(IDEMPOTENCY_KEY).into_iter();
+    let (first, second) = (values.next(), values.next());
+    let Some(value) = first else {
+        return Ok(None);
+    };
+    let text = value.to_str().unwrap_or_default().trim();
+    let inner = text
+        .strip_prefix('"')
+        .and_then(|text| text.strip_suffix('"'));
+    let key = inner.unwrap_or(text);
+    if second.is_some() || key.is_empty() || key.len() > KEY_LEN_MAX {
+        let why = format!(
+            "Idempotency-Key is not one text of 1 to {KEY_LEN_MAX} visible ASCII characters, got {value:?}"
+        );
+        return Err(Error::invalid(why));
+    }
+    Ok(Some(key.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(given: &[(&'static str, &str)], body: &str) -> Result<Option<Wanted>, Error> {
+        let pairs = given.iter().map(|(name, value)| {
+            let name = HeaderName::from_static(name);
+            (name, value.parse().unwrap())
+        });
+        Wanted::read(&pairs.collect(), body.as_bytes(), false)
+    }
+
+    fn check_preference(value: &str, expected: bool) {
+        let wanted = read(&[("prefer", value)], "{}").unwrap();
+        assert_eq!(wanted.is_some(), expected, "{value}");
+    }
+
+    #[test]
+    fn respond_async_is_found_among_preferences() {
+        check_preference("respond-async", true);
+        check_preference("Respond-Async", true);
+        check_preference("return=minimal, respond-async, wait=10", true);
+        check_preference("respond-async; a=b", true);
+        check_preference("respond-asynchronously", false);
+        check_preference("handling=\"respond-async\"", false);
+        check_preference("", false);
+        assert!(read(&[], "{}").unwrap().is_none());
+    }
+
+    #[test]
+    fn a_callback_is_a_url() {
+        let callback = |body: &str| {
+            let wanted = read(&[("prefer", RESPOND_ASYNC)], body)?.unwrap();
+            Ok::<_, Error>(wanted.options.callback)
+        };
+        let url = "https://h:1/x?y=z";
+        let accepted = callback(&format!(r#"{{"callback":"{url}"}}"#)).unwrap();
+        assert_eq!(accepted.as_deref(), Some(url));
+        assert_eq!(callback(r#"{"callback":null}"#).unwrap(), None);
+        for (body, expected) in [
+            (r#"{"callback":"/x"}"#, "callback is \\\"/x\\\", expected"),
+            (
+                r#"{"callback":"ftp://h/"}"#,
+                "absolute URL of http or https",
+            ),
+            (r#"{"callback":{"url":"http://h/"}}"#, "invalid type: map"),
+        ] {
+            let refused = format!("{:?}", callback(body).unwrap_err());
+            assert!(refused.contains(expected), "{body}: {refused}");
+        }
+    }
+
+    fn check_key(value: &str, expected: Option<&str>) {
+        let read = read(
+            &[("prefer", RESPOND_ASYNC), ("idempotency-key", value)],
+            "{}",
+        );
+        let key = read.map(|wanted| wanted.unwrap().options.key);
+        assert_eq!(key.ok().flatten().as_deref(), expected, "{value:?}");
+    }
+
+    #[test]
+    fn idempotency_key_is_read_with_and_without_quotes() {
+        check_key("\"8e03978e\"", Some("8e03978e"));
+        check_key("8e03978e", Some("8e03978e"));
+        check_key("a \"b\" c", Some("a \"b\" c"));
+        check_key("\"\"", None);
+        check_key("", None);
+        check_key(&"x".repeat(255), Some(&"x".repeat(255)));
+        check_key(&"x".repeat(256), None);
+    }
+
+    #[test]
+    fn start_is_read_from_one_field() {
+        let start = |body: &str| {
+            let wanted = read(&[("prefer", RESPOND_ASYNC)], body)?.unwrap();
+            Ok::<_, Error>(wanted.options.start)
+        };
+        let after = |seconds| Start::After(Duration::from_secs(seconds));
+        assert_eq!(start("{}").unwrap(), Start::Now);
+        assert_eq!(start(r#"{"delay_seconds":60}"#).unwrap(), after(60));
+        let moment = UNIX_EPOCH + Duration::from_millis(5);
+        assert_eq!(start(r#"{"not_before_ms":5}"#).unwrap(), Start::At(moment));
+        for (body, expected) in [
+            (r#"{"delay_seconds":-1}"#, "delay_seconds is -1"),
+            (r#"{"delay_seconds":"1"}"#, "invalid type: string"),
+            (r#"{"delay_seconds":1e300}"#, "delay_seconds is 1"),
+            (
+                r#"{"delay_seconds":1,"not_before_ms":1}"#,
+                "expected one of them",
+            ),
+        ] {
+            let refused = format!("{:?}", start(body).unwrap_err());
+            assert!(refused.contains(expected), "{body}: {refused}");
+        }
+    }
+}

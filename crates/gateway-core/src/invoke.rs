@@ -1,0 +1,456 @@
+//! `POST /invoke`, the warm path: no router, no layer, no spawned task, and bodies that are not copied.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use accounts::{Caller, Scope};
+use actors::invoker::{self, Completed, Failed};
+use base64::Engine;
+use bytes::Bytes;
+use http::{HeaderMap, Response, header};
+use http1::server::Incoming;
+use protocol::api::InvokeRequest;
+use protocol::event::is_json;
+use protocol::invocation::{Chain, TraceContext};
+use protocol::{Component, Effect, ErrorCode, Failure, InvocationId, Qualifier, Space};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::error::Category;
+use serde_json::value::RawValue;
+use tracing::{Instrument, Span};
+
+use crate::answer_body::AnswerBody;
+use crate::error::{Error, Shape};
+use crate::executions::{self, Wanted};
+use crate::shared::Shared;
+use crate::spans::{note_failure, open_span};
+use crate::{access, body, headers, qualified};
+
+/// The HTTP path of the warm path.
+pub const PATH: &str = "/invoke";
+
+/// The start of every successful response's body; the function's result follows.
+const ANSWER_START: &[u8] = br#"{"message":"Function invoked successfully","result":"#;
+
+/// Results up to this size are copied into one buffer: one short write costs less than three pieces.
+const COPY_BYTES_MAX: usize = 8 * 1024;
+
+/// The caller of an invocation.
+#[derive(Debug)]
+pub enum CallerIdentity {
+    /// A client; `None` if its access was not checked.
+    Client(Option<Caller>),
+    /// A function of this space, and what led to its call.
+    Function(Space, Option<Arc<Chain>>),
+}
+
+/// The parsed body of `POST /invoke`.
+#[derive(Debug)]
+struct ParsedInvokeRequest {
+    request: invoker::Request,
+    /// The version or alias that the function's name includes, if any.
+    qualifier: Option<Qualifier>,
+    is_async: bool,
+}
+
+/// Answers `POST /invoke`.
+pub async fn answer(
+    shared: &Shared,
+    id: &InvocationId,
+    fields: &HeaderMap,
+    body: &mut Incoming,
+    caller: CallerIdentity,
+) -> Response<AnswerBody> {
+    let fail = |error: &Error| error.answer(Shape::Functions, id, shared.node.name());
+    // Taken before the body is read, so that an overloaded node does not buffer requests that it cannot run.
+    let Ok(_permit) = shared.in_flight.try_acquire() else {
+        body::discard(fields, body).await;
+        return fail(&Error::in_flight(shared.limits.in_flight_max));
+    };
+    let read = body::read_incoming(fields, body, &shared.limits).await;
+    let mut parsed = match read.and_then(|body| prepare(shared, id, fields, body, &caller)) {
+        Ok((parsed, None)) => parsed,
+        // Boxed, to keep the future of a synchronous call small.
+        Ok((parsed, Some(wanted))) => {
+            let request = (parsed.request, parsed.qualifier);
+            return Box::pin(executions::answer(shared, request, &wanted, fields)).await;
+        }
+        Err(error) => return fail(&error),
+    };
+    let version = parsed.request.version;
+    let span = open_span(shared, &mut parsed.request, fields);
+    let outcome = match span.is_none() {
+        true => shared.node.invoke(parsed.request).await,
+        false => {
+            shared
+                .node
+                .invoke(parsed.request)
+                .instrument(span.clone())
+                .await
+        }
+    };
+    let mut response = respond(shared, id, &outcome, &span);
+    if parsed.qualifier.is_some() {
+        qualified::set_version_header(response.headers_mut(), version);
+    }
+    response
+}
+
+/// Reads a request, checks its caller, and resolves its qualifier. Also returns the options of an asynchronous one.
+fn prepare(
+    shared: &Shared,
+    id: &InvocationId,
+    fields: &HeaderMap,
+    body: Bytes,
+    caller: &CallerIdentity,
+) -> Result<(ParsedInvokeRequest, Option<Box<Wanted>>), Error> {
+    let body = body::plain(fields, body, &shared.limits)?;
+    let mut parsed = read_request(id, &body, caller.function_space())?;
+    let request = &mut parsed.request;
+    caller.check(shared, &request.space)?;
+    if let CallerIdentity::Function(_, chain) = caller {
+        request.trace.chain.clone_from(chain);
+    }
+    let wanted = Wanted::read(fields, &body, parsed.is_async)?;
+    if let Some(qualifier) = &parsed.qualifier {
+        let (space, id) = (&request.space, &request.function_id);
+        request.version =
+            qualified::resolve(&shared.node.registry(), space, id, qualifier, fields)?;
+    }
+    Ok((parsed, wanted.map(Box::new)))
+}
+
+impl CallerIdentity {
+    /// The space of the calling function, to which its calls go unless they name another.
+    fn function_space(&self) -> Option<&Space> {
+        match self {
+            Self::Client(_) => None,
+            Self::Function(function_space, _) => Some(function_space),
+        }
+    }
+
+    /// Checks that the caller may call functions of a space.
+    fn check(&self, shared: &Shared, space: &Space) -> Result<(), Error> {
+        match self {
+            Self::Client(Some(caller)) => access::may(caller, space, Scope::Invoke),
+            Self::Function(function_space, _)
+                if shared.requires_token && space != function_space =>
+            {
+                Err(Error::other_space(space.as_str(), function_space))
+            }
+            Self::Client(None) | Self::Function(..) => Ok(()),
+        }
+    }
+}
+
+/// Counts an invocation, and makes its response.
+fn respond(
+    shared: &Shared,
+    id: &InvocationId,
+    outcome: &Result<Completed, Box<Failed>>,
+    span: &Span,
+) -> Response<AnswerBody> {
+    shared.invocations.record(outcome);
+    let completed = match outcome {
+        Ok(completed) => completed,
+        Err(failed) => return fail(shared, id, failed, span),
+    };
+    match answer_body(completed) {
+        Ok(body) => {
+            let mut response = Response::new(body);
+            let mut lines = shared.description(response.headers_mut(), completed);
+            lines.push(&header::CONTENT_TYPE, &headers::JSON);
+            response.extensions_mut().insert(lines);
+            response
+        }
+        Err(failure) => {
+            let failed = Failed {
+                failure,
+                is_forwarded: completed.is_forwarded,
+                phases: completed.phases,
+                rate_limit_status: completed.rate_limit_status,
+            };
+            let mut response = fail(shared, id, &failed, span);
+            response
+                .headers_mut()
+                .insert(headers::START, headers::start(completed.start));
+            response
+        }
+    }
+}
+
+/// Reads the body of the request. The payload shares the body's memory.
+fn read_request(
+    id: &InvocationId,
+    body: &Bytes,
+    function_space: Option<&Space>,
+) -> Result<ParsedInvokeRequest, Error> {
+    // Without this check an array of the fields' values would pass for an object.
+    let is_object = body
+        .trim_ascii_start()
+        .first()
+        .is_none_or(|first| *first == b'{');
+    // Checking all of it as text at once costs less than checking each of its strings.
+    let parsed = std::str::from_utf8(body)
+        .map_or_else(|_| serde_json::from_slice(body), serde_json::from_str);
+    let request: InvokeRequest<'_> = match parsed {
+        Ok(request) if is_object => request,
+        _ => return Err(explain(body)),
+    };
+    let (function_id, qualifier) = Qualifier::split(&request.function_name)
+        .map_err(|error| Error::invalid(format!("function_name: {error}")))?;
+    let payload = match request.payload {
+        Some(payload) => body.slice_ref(payload.get().as_bytes()),
+        None => Bytes::from_static(b"null"),
+    };
+    let is_async = request.is_async;
+    let request = invoker::Request {
+        id: id.clone(),
+        space: request
+            .space
+            .or_else(|| function_space.cloned())
+            .unwrap_or_else(Space::default_space),
+        function_id,
+        version: None,
+        payload,
+        content_type: "application/json".to_owned(),
+        call: None,
+        trace: TraceContext::default(),
+        begun: None,
+    };
+    Ok(ParsedInvokeRequest {
+        request,
+        qualifier,
+        is_async,
+    })
+}
+
+/// Parses a refused body again, more slowly, to say which field is wrong and what was expected.
+fn explain(body: &[u8]) -> Error {
+    #[derive(Deserialize)]
+    #[expect(dead_code, reason = "deserialized only for the errors")]
+    struct Shape<'a> {
+        function_name: Cow<'a, str>,
+        #[serde(default)]
+        space: Option<Space>,
+        #[serde(default)]
+        payload: Option<IgnoredAny>,
+        #[serde(default, rename = "async")]
+        is_async: bool,
+    }
+    let syntax_error =
+        |error: serde_json::Error| Error::invalid(format!("the body is not valid JSON: {error}"));
+    if let Err(error) = serde_json::from_slice::<&RawValue>(body) {
+        return syntax_error(error);
+    }
+    let is_object = body.trim_ascii_start().first() == Some(&b'{');
+    let mut deserializer = serde_json::Deserializer::from_slice(body);
+    match serde_path_to_error::deserialize::<_, Shape<'_>>(&mut deserializer) {
+        Err(error) if is_object => {
+            let path = error.path().to_string();
+            let field = if matches!(path.as_str(), "." | "?") {
+                String::new()
+            } else {
+                format!("{path}: ")
+            };
+            match error.into_inner() {
+                error if error.classify() == Category::Data => {
+                    Error::invalid(format!("{field}{error}"))
+                }
+                error => syntax_error(error),
+            }
+        }
+        _ => Error::invalid(
+            r#"the body is not an object, expected {"function_name": "...", "payload": ...}"#,
+        ),
+    }
+}
+
+fn fail(shared: &Shared, id: &InvocationId, failed: &Failed, span: &Span) -> Response<AnswerBody> {
+    let Failure {
+        code,
+        component,
+        message,
+        ..
+    } = &failed.failure;
+    note_failure(span, *code);
+    if *code == ErrorCode::Internal {
+        tracing::error!(invocation = %id, %component, message, "invocation failed");
+    } else {
+        tracing::debug!(invocation = %id, %code, %component, message, "invocation failed");
+    }
+    let error = Error::from(failed.failure.clone());
+    let mut response = error.answer(Shape::Functions, id, shared.node.name());
+    let fields = response.headers_mut();
+    // A call that was refused before it was routed, such as one of an unknown function, has no route.
+    if failed.is_forwarded || failed.phases.route.is_some() {
+        fields.insert(headers::ROUTE, headers::route(failed.is_forwarded));
+    }
+    if let Some(timing) = headers::server_timing(&failed.phases) {
+        fields.insert(headers::SERVER_TIMING, timing);
+    }
+    if let Some(rate_limit_status) = &failed.rate_limit_status {
+        headers::rate_limit(fields, rate_limit_status);
+    }
+    response
+}
+
+/// The function's result as the member `result`: JSON as it is, other text as a string, other bytes as base64 with the
+/// member `encoding`, an empty body as null.
+fn answer_body(completed: &Completed) -> Result<AnswerBody, Failure> {
+    let body = completed.reply.body.expect_whole();
+    if body.is_empty() {
+        return Ok(wrap(Bytes::from_static(b"null")));
+    }
+    if completed.reply.content_type.as_deref().is_some_and(is_json) {
+        let json: &RawValue = serde_json::from_slice(body).map_err(|error| {
+            let message = format!("the function answered with invalid JSON: {error}");
+            Failure::new(
+                ErrorCode::MalformedAnswer,
+                Component::Function,
+                Effect::Finished,
+                message,
+            )
+            .at_node(&completed.node)
+        })?;
+        return Ok(wrap(body.slice_ref(json.get().as_bytes())));
+    }
+    match std::str::from_utf8(body) {
+        Ok(text) => {
+            let mut answer =
+                Vec::with_capacity(ANSWER_START.len() + text.len() + text.len() / 8 + 16);
+            answer.extend_from_slice(ANSWER_START);
+            serde_json::to_writer(&mut answer, text).expect("a text can be written as JSON");
+            answer.push(b'}');
+            Ok(AnswerBody::full(answer))
+        }
+        Err(_) => {
+            let text = base64::engine::general_purpose::STANDARD.encode(body);
+            let mut answer = ANSWER_START.to_vec();
+            answer.extend_from_slice(format!(r#""{text}","encoding":"base64"}}"#).as_bytes());
+            Ok(AnswerBody::full(answer))
+        }
+    }
+}
+
+fn wrap(result: Bytes) -> AnswerBody {
+    if result.len() > COPY_BYTES_MAX {
+        return AnswerBody::Pieces([
+            Bytes::from_static(ANSWER_START),
+            result,
+            Bytes::from_static(b"}"),
+        ]);
+    }
+    let mut answer = Vec::with_capacity(ANSWER_START.len() + result.len() + 1);
+    answer.extend_from_slice(ANSWER_START);
+    answer.extend_from_slice(&result);
+    answer.push(b'}');
+    AnswerBody::full(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refuses(body: &str, expected: &str) {
+        let id = InvocationId::random();
+        let error =
+            read_request(&id, &Bytes::copy_from_slice(body.as_bytes()), None).expect_err(body);
+        assert!(
+            format!("{error:?}").contains(expected),
+            "{body}\n got {error:?}\nnot {expected}"
+        );
+    }
+
+    #[test]
+    fn refusal_names_field_value_and_expectation() {
+        refuses("", "not valid JSON: EOF");
+        refuses("{", "not valid JSON: EOF");
+        refuses(r#"{"function_name":"\ud800"}"#, "not valid JSON: ");
+        refuses("{}x", "not valid JSON: trailing characters");
+        refuses("{}", "missing field `function_name`");
+        refuses(r#"["f"]"#, "the body is not an object");
+        refuses("null", "the body is not an object");
+        refuses(
+            r#"{"function_name":5}"#,
+            "function_name: invalid type: integer `5`, expected",
+        );
+        refuses(
+            r#"{"function_name":null}"#,
+            "function_name: invalid type: null, expected",
+        );
+        refuses(
+            r#"{"function_name":"a b"}"#,
+            "function_name: a function id has only",
+        );
+        refuses(
+            r#"{"function_name":""}"#,
+            "function_name: a function id is required",
+        );
+        refuses(
+            r#"{"function_name":"f:"}"#,
+            "function_name: a qualifier is $LATEST, the number of a version or the name",
+        );
+        refuses(
+            r#"{"function_name":"f:0"}"#,
+            "function_name: a version is a whole number",
+        );
+        refuses(
+            r#"{"function_name":"f","space":7}"#,
+            "space: invalid type: integer `7`, expected",
+        );
+        refuses(
+            r#"{"function_name":"f","space":"ab"}"#,
+            "space: a space has at least 3 characters",
+        );
+        refuses(
+            r#"{"function_name":"f","async":"yes"}"#,
+            "async: invalid type: string",
+        );
+        refuses(
+            r#"{"function_name":"f","function_name":"g"}"#,
+            "duplicate field `function_name`",
+        );
+    }
+
+    fn payload(body: &str) -> String {
+        let id = InvocationId::random();
+        let request =
+            read_request(&id, &Bytes::copy_from_slice(body.as_bytes()), None).expect(body);
+        String::from_utf8(request.request.payload.into()).unwrap()
+    }
+
+    #[test]
+    fn payload_is_forwarded_byte_for_byte() {
+        assert_eq!(
+            payload(r#"{"function_name":"f","payload": {"b" : 1.00, "a":1e400 } }"#),
+            r#"{"b" : 1.00, "a":1e400 }"#
+        );
+        assert_eq!(
+            payload(r#" {"payload":"\u0041","function_name":"\u0066","more":[1]}"#),
+            r#""\u0041""#
+        );
+        assert_eq!(payload(r#"{"function_name":"f"}"#), "null");
+        assert_eq!(payload(r#"{"function_name":"f","payload":null}"#), "null");
+        let deep = "[".repeat(5_000) + &"]".repeat(5_000);
+        assert_eq!(
+            payload(&format!(r#"{{"function_name":"f","payload":{deep}}}"#)),
+            deep
+        );
+    }
+
+    #[test]
+    fn json_is_recognized_by_media_type() {
+        for (content_type, expected) in [
+            ("application/json", true),
+            ("Application/JSON; charset=utf-8", true),
+            ("application/problem+json", true),
+            ("text/plain", false),
+            ("application/jsonx", false),
+            ("", false),
+            ("é+jso", false),
+        ] {
+            assert_eq!(is_json(content_type), expected, "{content_type:?}");
+        }
+    }
+}

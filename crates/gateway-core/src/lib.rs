@@ -1,0 +1,27 @@
+//! What the APIs of a node share: state, errors, bodies and extractors; and `POST /invoke`.
+//!
+//! Invariants: only `error.rs` knows which status an error has; every body is read under a limit and a timeout; nothing here or
+//! in the APIs names a provider, a store or a peer: all go through [`Node`].
+
+pub mod access;
+mod answer_body;
+mod archives;
+pub mod body;
+pub mod client;
+mod error;
+pub mod executions;
+mod extract;
+pub mod headers;
+pub mod invoke;
+pub mod meters;
+mod node;
+pub mod qualified;
+mod shared;
+pub mod shares;
+pub mod spans;
+
+pub use answer_body::AnswerBody;
+pub use error::{AwsKind, Error, Shape};
+pub use extract::{Query, Segments};
+pub use node::Node;
+pub use shared::{InFlight, Propagate, RenderMetrics, Shared};

@@ -1,0 +1,172 @@
+//! The state that all APIs of a node share.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use accounts::Accounts;
+use actors::invoker::Completed;
+use catalog::Catalog;
+use config::settings::LambdaSettings;
+use events::Emitter;
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue, header};
+use http1::server::FieldLines;
+use monitor::Monitor;
+use protocol::invocation::TraceContext;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::Span;
+
+use crate::body::EdgeLimits;
+use crate::error::Error;
+use crate::headers;
+use crate::meters::{EventMeters, InvocationMeters};
+use crate::node::Node;
+use crate::shares::{Holder, SharePermit, Shares};
+
+/// Renders the metrics in the format of Prometheus.
+pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// Makes a span the child of the trace that a request names, and returns the trace context to forward.
+pub type Propagate = Arc<dyn Fn(&HeaderMap, &Span) -> TraceContext + Send + Sync>;
+
+/// The state that the three APIs of a node share.
+pub struct Shared {
+    pub node: Arc<dyn Node>,
+    /// Schemes and ports of the functions, events and config API.
+    pub places: [(&'static str, u16); 3],
+    /// The node's name as a header's value.
+    pub node_name: HeaderValue,
+    /// Whether callers need a token. If so, the `Authorization` header is for the node only, and is forwarded to no function.
+    pub requires_token: bool,
+    /// Users and their keys.
+    pub accounts: Option<Accounts>,
+    pub limits: EdgeLimits,
+    /// Bounds the requests of each user and space.
+    pub shares: Shares,
+    /// Senders of events whose webhook handshake is accepted.
+    pub webhook_origins: Vec<String>,
+    /// Settings of AWS Lambda's API.
+    pub lambda: LambdaSettings,
+    /// One permit for each client invocation that may be in flight.
+    pub in_flight: Semaphore,
+    pub propagate: Option<Propagate>,
+    pub render_metrics: RenderMetrics,
+    pub invocations: InvocationMeters,
+    pub events: EventMeters,
+    /// Queues events for their subscribers.
+    pub emitter: Arc<Emitter>,
+    /// Reports what the cluster is doing.
+    pub monitor: OnceLock<Arc<Monitor>>,
+    /// Checks the queues of event source mappings.
+    pub sqs: OnceLock<Arc<dyn events::sources::SqsApi>>,
+    /// How long work may wait in the queue, unless its function says otherwise.
+    pub queued_age_max: Duration,
+    /// How long an instance may take to become ready.
+    pub start_timeout: Duration,
+    /// Tasks that may outlive their client. A node that shuts down waits for them as for connections.
+    pub tasks: TaskTracker,
+    /// Cancelled when the node stops accepting clients, which ends responses that would go on for ever.
+    pub closing: CancellationToken,
+}
+
+impl Shared {
+    /// The monitor, unless the edge was built without one.
+    pub fn monitor(&self) -> Result<&Arc<Monitor>, Error> {
+        self.monitor.get().ok_or_else(Error::plain_not_found)
+    }
+
+    /// Reads and changes records.
+    pub fn catalog(&self) -> &Catalog {
+        self.node.catalog()
+    }
+
+    /// The accounts of the cluster, unless the node has none.
+    pub fn accounts(&self) -> Result<&Accounts, Error> {
+        self.accounts.as_ref().ok_or_else(Error::unauthorized)
+    }
+
+    /// Takes a permit of `limits.in_flight_max`. Call it before the body is read, so that an overloaded node does not buffer
+    /// requests that it cannot run.
+    pub fn enter_in_flight(&self) -> Result<SemaphorePermit<'_>, Error> {
+        let permit = self.in_flight.try_acquire();
+        permit.map_err(|_| Error::in_flight(self.limits.in_flight_max))
+    }
+
+    /// Counts a call if the node is busy. Without auth, everybody is an admin.
+    ///
+    /// # Errors
+    /// When the holder has its part, or all holders have theirs.
+    pub fn enter_call(
+        &self,
+        holder: impl FnOnce() -> Option<Holder>,
+    ) -> Result<SharePermit, Error> {
+        let is_busy = || self.in_flight.available_permits() <= self.limits.in_flight_max / 2;
+        if self.requires_token && is_busy() {
+            self.shares.calls.enter(holder())
+        } else {
+            Ok(SharePermit::default())
+        }
+    }
+
+    /// The origins of this node's APIs, with the host name that the client used.
+    pub fn origins(&self, fields: &HeaderMap) -> [String; 3] {
+        let host = fields.get(header::HOST).and_then(|host| host.to_str().ok());
+        let host = host.and_then(|host| host.parse::<Authority>().ok());
+        let host = host.as_ref().map_or("127.0.0.1", Authority::host);
+        self.places
+            .map(|(scheme, port)| format!("{scheme}://{host}:{port}"))
+    }
+
+    /// Adds the headers that say where and how an invocation ran.
+    pub fn describe(&self, fields: &mut HeaderMap, completed: &Completed) {
+        self.description(fields, completed).insert_into(fields);
+    }
+
+    /// Does the same for a response whose headers nothing reads any more: the returned lines go into its extensions.
+    pub fn description(&self, fields: &mut HeaderMap, completed: &Completed) -> FieldLines {
+        let mut lines = FieldLines::default();
+        match completed.node != *self.node.name() {
+            true => lines.push(&headers::NODE, &headers::text(&completed.node)),
+            false => lines.push(&headers::NODE, &self.node_name),
+        }
+        lines.push(&headers::START, &headers::start(completed.start));
+        lines.push(&headers::ROUTE, &headers::route(completed.is_forwarded));
+        if completed.phases.named().next().is_some() {
+            lines.push_with(&headers::SERVER_TIMING, |value| {
+                headers::write_phases(value, &completed.phases);
+            });
+        }
+        // In the map, where the status of a stricter limit may replace it.
+        if let Some(rate_limit_status) = &completed.rate_limit_status {
+            headers::rate_limit(fields, rate_limit_status);
+        }
+        lines
+    }
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared").finish_non_exhaustive()
+    }
+}
+
+/// A permit of `limits.in_flight_max` that borrows nothing, given back when it is dropped.
+#[derive(Debug)]
+pub struct InFlight(Arc<Shared>);
+
+impl InFlight {
+    /// Takes over a permit of [`Shared::enter_in_flight`].
+    pub fn new(shared: &Arc<Shared>, permit: SemaphorePermit<'_>) -> Self {
+        permit.forget();
+        Self(Arc::clone(shared))
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.0.in_flight.add_permits(1);
+    }
+}

@@ -1,0 +1,190 @@
+//! Bounds the part that one user or space has of the requests in progress, and keeps a part for admins, who are not counted.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use accounts::Caller;
+use config::settings::LimitsSettings;
+use http_body_util::BodyExt;
+
+use crate::answer_body::AnswerBody;
+use crate::error::Error;
+
+/// What users and spaces share at the edge.
+#[derive(Debug)]
+pub struct Shares {
+    /// Requests to the config API, each of which may hold a connection.
+    pub config: Arc<SharedLimit>,
+    /// The monitor's live streams.
+    pub live: Arc<SharedLimit>,
+    /// Calls that began while over half of `limits.in_flight_max` was in use. Others cost no count.
+    pub(crate) calls: Arc<SharedLimit>,
+}
+
+/// A limit for each holder, and one for all of them.
+#[derive(Debug)]
+pub struct SharedLimit {
+    what: &'static str,
+    holder_max: usize,
+    total_max: usize,
+    counts: Mutex<Counts>,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    holders: HashMap<Holder, usize>,
+    total: usize,
+}
+
+/// Whom a request counts for.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Holder {
+    User(String),
+    /// The instances of a space, and its visitors without a credential.
+    Space(String),
+}
+
+/// Counts a request until it is dropped. The default counts nothing.
+#[derive(Debug, Default)]
+pub struct SharePermit(Option<Box<(Arc<SharedLimit>, Holder)>>);
+
+impl Shares {
+    pub fn new(limits: &LimitsSettings) -> Self {
+        // An admin may have the same address as all others.
+        let connections = limits
+            .connections_max
+            .min(limits.connections_per_address_max);
+        let (calls, streams) = (limits.in_flight_max, monitor::STREAMS_MAX);
+        Self {
+            config: SharedLimit::new(
+                "requests to the config API (limits.config_requests_per_user_max, limits.connections_per_address_max)",
+                limits.config_requests_per_user_max,
+                connections / 4 * 3,
+            ),
+            live: SharedLimit::new("live streams", streams / 8, streams / 4 * 3),
+            calls: SharedLimit::new(
+                "calls in flight (limits.in_flight_max)",
+                calls / 4,
+                calls / 8 * 3,
+            ),
+        }
+    }
+}
+
+impl Holder {
+    /// `None` for an admin.
+    pub fn of(caller: &Caller) -> Option<Self> {
+        (!caller.is_admin()).then(|| match caller.user_id() {
+            Some(user) => Self::User(user.to_string()),
+            None => Self::Space(caller.home_space().to_string()),
+        })
+    }
+}
+
+impl SharedLimit {
+    fn new(what: &'static str, holder_max: usize, total_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            what,
+            holder_max: holder_max.max(1),
+            total_max: total_max.max(1),
+            counts: Mutex::default(),
+        })
+    }
+
+    /// Counts a request, unless it has no holder.
+    ///
+    /// # Errors
+    /// When the holder has its part, or all holders have theirs.
+    pub fn enter(self: &Arc<Self>, holder: Option<Holder>) -> Result<SharePermit, Error> {
+        let Some(holder) = holder else {
+            return Ok(SharePermit::default());
+        };
+        let mut counts = self.counts();
+        if counts
+            .holders
+            .get(&holder)
+            .is_some_and(|count| *count >= self.holder_max)
+        {
+            let (kind, name) = match &holder {
+                Holder::User(id) => ("user", id),
+                Holder::Space(name) => ("space", name),
+            };
+            return Err(Error::share_used(&format!("{kind} {name}"), self.what));
+        }
+        if counts.total >= self.total_max {
+            return Err(Error::rest_is_for_admins(self.what));
+        }
+        counts.total += 1;
+        *counts.holders.entry(holder.clone()).or_default() += 1;
+        Ok(SharePermit(Some(Box::new((Arc::clone(self), holder)))))
+    }
+
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SharePermit {
+    pub fn is_counted(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Keeps counting until a response that is not complete yet has ended.
+    pub fn hold(self, body: AnswerBody) -> AnswerBody {
+        if !self.is_counted() {
+            return body;
+        }
+        match body {
+            AnswerBody::Pieces(_) => body,
+            AnswerBody::Stream(stream) => AnswerBody::Stream(stream.on_end(move |_| drop(self))),
+            AnswerBody::Routed(body) => AnswerBody::Routed(self.hold_routed(body)),
+            AnswerBody::Counted(body, admitted) => {
+                AnswerBody::Counted(Box::new(self.hold(*body)), admitted)
+            }
+        }
+    }
+
+    /// The same for the response of a router's handler.
+    pub fn hold_routed(self, body: axum::body::Body) -> axum::body::Body {
+        // Unlike a map of the frames, this keeps the length of the body known.
+        axum::body::Body::new(body.map_err(move |error| {
+            let _held = &self;
+            error
+        }))
+    }
+}
+
+impl Drop for SharePermit {
+    fn drop(&mut self) {
+        let Some((limit, holder)) = self.0.as_deref() else {
+            return;
+        };
+        let mut counts = limit.counts();
+        counts.total -= 1;
+        match counts.holders.get_mut(holder) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(counts.holders.remove(holder)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::ErrorCode;
+
+    use super::*;
+
+    #[test]
+    fn users_leave_live_streams_for_others_and_for_admins() {
+        let live = Shares::new(&LimitsSettings::default()).live;
+        let enter = |user: usize| live.enter(Some(Holder::User(user.to_string())));
+        let mut held: Vec<_> = (0..32).map(|_| enter(0).unwrap()).collect();
+        assert_eq!(enter(0).unwrap_err().code(), ErrorCode::RateLimited);
+        held.extend((1..).map_while(|user| enter(user).ok()));
+        assert_eq!(held.len(), 192);
+        assert_eq!(enter(1).unwrap_err().code(), ErrorCode::Overloaded);
+        assert!(live.enter(Holder::of(&Caller::operator())).is_ok());
+        drop(held);
+        assert!(live.counts().holders.is_empty() && live.counts().total == 0);
+    }
+}

@@ -1,0 +1,136 @@
+//! A request whose body was read, and the events that are made from it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use gateway_core::{Error, Shared, body, headers};
+use http::header;
+use http::request::Parts;
+use protocol::event::cloudevents::{self, Mode};
+use protocol::event::{self, DEFAULT_DATA_TYPE, Encoded, HttpData, Payload};
+use protocol::invocation::{Call, Chain};
+use protocol::{Event, Function, InvocationId};
+
+use crate::request_headers::{event_headers, passed_headers};
+use crate::target::{self, Target};
+
+mod compressed;
+
+pub(crate) use compressed::Compressed;
+
+/// A request whose body was read.
+#[derive(Clone)]
+pub(crate) struct Arrival {
+    pub(crate) parts: Parts,
+    pub(crate) target: Target,
+    /// The body as it was sent.
+    pub(crate) body: Bytes,
+    pub(crate) compressed: Option<Compressed>,
+    pub(crate) received_at_ms: u64,
+    /// Whether the caller may run functions; a preflight comes without credentials.
+    pub(crate) is_trusted: bool,
+}
+
+/// Parameters by name, not decoded.
+pub(crate) type Params = Option<Vec<(String, String)>>;
+
+impl Arrival {
+    /// What led to the request, if a function sent it.
+    pub(crate) fn chain(&self) -> Option<Arc<Chain>> {
+        self.parts.extensions.get().cloned()
+    }
+
+    /// The media type of the body, if the client named one.
+    pub(crate) fn content_type(&self) -> Option<&str> {
+        let value = self.parts.headers.get(header::CONTENT_TYPE)?;
+        value.to_str().ok().filter(|value| !value.is_empty())
+    }
+
+    /// Reads an event in either binary mode.
+    pub(crate) fn read_binary(&self, mode: Mode) -> Result<Event, cloudevents::Invalid> {
+        let fields = self.parts.headers.iter();
+        let fields = fields.map(|(name, value)| (name.as_str(), value.as_bytes()));
+        // A body that cannot be decompressed is not parsed.
+        let body = self.plain_body().cloned().unwrap_or_default();
+        let (content_type, now) = (self.content_type(), self.received_at_ms);
+        let event = match mode {
+            Mode::BinaryVersion01 => {
+                cloudevents::read_binary_version_01(fields, content_type, body, now)
+            }
+            _ => cloudevents::read_binary(fields, content_type, body, now),
+        };
+        event.map(|event| self.with_sent_data(event))
+    }
+
+    /// The event as functions and subscribers of system events get it.
+    pub(crate) fn http_event(
+        &self,
+        shared: &Shared,
+        id: &InvocationId,
+        body: Payload,
+        params: Params,
+    ) -> Event {
+        let data = HttpData {
+            headers: self.joined_headers(shared),
+            query: target::query(&self.parts.uri),
+            body,
+            host: &self.target.host,
+            path: &self.target.path,
+            method: self.parts.method.as_str(),
+            params,
+        };
+        Event {
+            id: id.as_str().to_owned(),
+            event_type: event::HTTP.to_owned(),
+            received_at_ms: self.received_at_ms,
+            data: data.to_payload(),
+            data_type: self.data_type(),
+            attributes: event::Attributes {
+                source: self.target.escaped_path.clone(),
+                is_transformed: true,
+                chain: self.chain(),
+                ..event::Attributes::default()
+            },
+        }
+    }
+
+    /// Notifies the subscribers of received events.
+    pub(crate) fn notify_received(&self, shared: &Shared, event: &Event) {
+        let headers = || event_headers(&self.parts.headers, shared);
+        let path = self.target.event_path();
+        shared.emitter.received(&path, event, headers);
+    }
+
+    /// The unchanged request, for a function with the format `raw`. A function that gets no headers gets the body decompressed.
+    pub(crate) fn as_sent(&self, shared: &Shared, function: &Function) -> Result<Encoded, Error> {
+        let fields = &self.parts.headers;
+        let payload = match function.takes_compressed_data() {
+            true => self.body.clone(),
+            false => body::plain(fields, self.body.clone(), &shared.limits)?,
+        };
+        let target = self.parts.uri.path_and_query();
+        let target = target.map_or("/", |target| target.as_str());
+        Ok(Encoded {
+            payload,
+            content_type: self.content_type().unwrap_or_default().to_owned(),
+            call: Call {
+                method: self.parts.method.as_str().to_owned(),
+                target: match target.starts_with('/') {
+                    true => target.to_owned(),
+                    false => format!("/{target}"),
+                },
+                headers: passed_headers(fields, &self.target.host, shared),
+                ..Call::default()
+            },
+        })
+    }
+
+    /// The media type of the data in the envelope.
+    pub(crate) fn data_type(&self) -> String {
+        let content_type = self.parts.headers.get(header::CONTENT_TYPE);
+        match content_type.filter(|value| !value.is_empty()) {
+            Some(value) => headers::lossy(value).into_owned(),
+            None => DEFAULT_DATA_TYPE.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Requests with a compressed body. Functions that learn its coding get the body as it was sent; where JSON or text is needed, it
+//! is decompressed.
+
+use bytes::Bytes;
+use events::emit;
+use gateway_core::body::{self, EdgeLimits};
+use gateway_core::{Error, Shared};
+use http::HeaderMap;
+use protocol::event::{Compression, ContentCoding, Encoded, Payload, is_json};
+use protocol::{Event, Function};
+
+use super::Arrival;
+use crate::dispatch::Kind;
+use crate::request_headers::{Joined, joined_headers, with_canonical_names};
+
+/// A compressed body that an event contains as JSON or text.
+#[derive(Clone)]
+pub(crate) struct Compressed {
+    coding: ContentCoding,
+    /// The body decompressed, or why that is not possible.
+    plain: Result<Bytes, Error>,
+}
+
+impl Compressed {
+    /// Decompresses the body of a request if its event contains it as JSON or text. An `http` event of another media type
+    /// contains the compressed bytes, beside the headers that name their coding.
+    pub(crate) fn read(
+        kind: &Kind,
+        fields: &HeaderMap,
+        body: &Bytes,
+        limits: &EdgeLimits,
+    ) -> Option<Self> {
+        let coding = body::coding(fields)?;
+        let content_type = fields.get(http::header::CONTENT_TYPE);
+        let content_type = content_type.and_then(|value| value.to_str().ok());
+        if *kind == Kind::Http && !content_type.is_some_and(is_text_payload) {
+            return None;
+        }
+        let plain = body::decompress(&coding, body, limits);
+        Some(Self { coding, plain })
+    }
+
+    /// Whether it could be decompressed.
+    pub(crate) fn is_readable(&self) -> bool {
+        self.plain.is_ok()
+    }
+}
+
+/// Whether events contain a body of this media type as JSON or, for typed subscriptions, as text.
+fn is_text_payload(content_type: &str) -> bool {
+    let empty = Payload::Bytes(Bytes::new());
+    is_json(content_type) || empty.form_text(content_type).is_some()
+}
+
+impl Arrival {
+    /// The body as JSON or text.
+    ///
+    /// # Errors
+    /// When it cannot be decompressed.
+    pub(crate) fn plain_body(&self) -> Result<&Bytes, Error> {
+        match &self.compressed {
+            None => Ok(&self.body),
+            Some(compressed) => compressed.plain.as_ref().map_err(Error::clone),
+        }
+    }
+
+    /// Why the body is not available as JSON or text.
+    pub(crate) fn unreadable(&self) -> Option<&Error> {
+        self.compressed.as_ref()?.plain.as_ref().err()
+    }
+
+    /// The error for the client when its events are not accepted.
+    pub(crate) fn not_emitted(&self, error: emit::Error) -> Error {
+        match (error, self.unreadable()) {
+            (emit::Error::Failed(failure), _) => failure.into(),
+            (emit::Error::Unreadable, Some(why)) => why.clone(),
+            (error @ emit::Error::Unreadable, None) => Error::invalid(error.to_string()),
+        }
+    }
+
+    /// The body as the data of an event. What cannot be decompressed stays as bytes.
+    ///
+    /// # Errors
+    /// When the media type is JSON, but the body is not.
+    pub(crate) fn payload(&self) -> Result<Payload, Error> {
+        let Ok(body) = self.plain_body() else {
+            return Ok(Payload::Bytes(self.body.clone()));
+        };
+        let payload = Payload::parse(self.content_type(), body.clone());
+        payload.map_err(|error| Error::invalid(error.to_string()))
+    }
+
+    /// The headers in the data of an event. If the body was decompressed, they have no coding, and the new length.
+    pub(crate) fn joined_headers(&self, shared: &Shared) -> Joined<'_> {
+        let mut headers = joined_headers(&self.parts.headers, shared);
+        if let Some(Compressed {
+            plain: Ok(plain), ..
+        }) = &self.compressed
+        {
+            headers.retain(|(name, _)| *name != "content-encoding");
+            let length = headers
+                .iter_mut()
+                .find(|(name, _)| *name == "content-length");
+            if let Some((_, length)) = length {
+                *length = plain.len().to_string().into();
+            }
+        }
+        headers
+    }
+
+    /// The same by canonical name.
+    pub(crate) fn event_headers(&self, shared: &Shared) -> Vec<(String, String)> {
+        with_canonical_names(self.joined_headers(shared))
+    }
+
+    /// The event with the body as it was sent, if that is compressed.
+    pub(crate) fn with_sent_data(&self, mut event: Event) -> Event {
+        if let Some(Compressed { coding, plain }) = &self.compressed {
+            event.data = Payload::Bytes(self.body.clone());
+            event.attributes.compression = Some(Compression {
+                coding: coding.clone(),
+                plain_bytes: plain.as_ref().ok().map(|plain| plain.len() as u64),
+            });
+        }
+        event
+    }
+
+    /// Encodes an event of this request for a function.
+    ///
+    /// # Errors
+    /// When the function needs the body decompressed, and that is not possible.
+    pub(crate) fn encode(
+        &self,
+        shared: &Shared,
+        event: &Event,
+        function: &Function,
+        is_typed: bool,
+    ) -> Result<Encoded, Error> {
+        let encoded = event.encode_for(function, is_typed, shared.emitter.aws_account());
+        encoded.map_err(|why| match self.unreadable() {
+            Some(error) => error.clone(),
+            None => Error::invalid(why.to_string()),
+        })
+    }
+}

@@ -1,0 +1,102 @@
+//! Runs a function for an event whose client waits for the result.
+
+use std::sync::Arc;
+
+use actors::invoker::{self, Completed, Failed};
+use gateway_core::{Error, Shared, spans};
+use http::HeaderMap;
+use protocol::event::Encoded;
+use protocol::invocation::{Body, TraceContext};
+use protocol::{Event, Failure, FunctionId, InvocationId, Phases, Space, Version};
+use tokio::time::Instant;
+use tracing::Instrument;
+
+pub(crate) mod streamed;
+
+/// One call of a function for an event.
+pub(crate) struct FunctionCall<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) id: &'a InvocationId,
+    /// The headers of the client's request, for its trace context.
+    pub(crate) fields: &'a HeaderMap,
+    pub(crate) event: &'a Event,
+    pub(crate) space: &'a Space,
+    pub(crate) function_id: &'a FunctionId,
+    /// The version to run, if one was named.
+    pub(crate) version: Option<Version>,
+    /// When the client's request began, if an authorizer was called for it.
+    pub(crate) begun: Option<Instant>,
+}
+
+impl FunctionCall<'_> {
+    /// The error for the client when a plugin refused the call. Notifies the subscribers of failed calls as well.
+    pub(crate) fn refused(&self, failure: Failure) -> Error {
+        self.failed(Failed {
+            failure,
+            is_forwarded: false,
+            phases: Phases::default(),
+            rate_limit_status: None,
+        })
+    }
+
+    /// Calls the function, and notifies the subscribers of its calls; for a streamed response, when the stream ends.
+    ///
+    /// # Errors
+    /// The error for the client; the cause is in the log.
+    pub(crate) async fn run(&self, encoded: Encoded) -> Result<Completed, Error> {
+        let emitter = &self.shared.emitter;
+        emitter.invoking(self.space, self.function_id, self.event);
+        let outcome = self.invoke(encoded).await;
+        match outcome.as_ref().map(|completed| &completed.reply.body) {
+            Ok(Body::Stream(_)) => {}
+            Ok(Body::Whole(result)) => {
+                self.shared.invocations.record(&outcome);
+                emitter.invoked(self.space, self.function_id, self.event, result);
+            }
+            Err(_) => self.shared.invocations.record(&outcome),
+        }
+        outcome.map_err(|failed| self.failed(*failed))
+    }
+
+    fn failed(&self, failed: Failed) -> Error {
+        let failure = &failed.failure;
+        let emitter = &self.shared.emitter;
+        emitter.invocation_failed(self.space, self.function_id, self.event, failure);
+        let (space, function, invocation) = (self.space, self.function_id, self.id);
+        let (code, component) = (failure.code, failure.component);
+        tracing::info!(%space, %function, %invocation, %code, %component, error = %failure, "function call failed");
+        Error::function_call(failed)
+    }
+
+    /// Calls the function without notifying anybody.
+    pub(crate) async fn invoke(&self, encoded: Encoded) -> Result<Completed, Box<Failed>> {
+        let begun = Instant::now();
+        let mut request = invoker::Request {
+            id: self.id.clone(),
+            space: self.space.clone(),
+            function_id: self.function_id.clone(),
+            version: self.version,
+            payload: encoded.payload,
+            content_type: encoded.content_type,
+            call: Some(Arc::new(encoded.call)),
+            trace: TraceContext {
+                chain: self.event.attributes.chain.clone(),
+                ..TraceContext::default()
+            },
+            begun: self.begun,
+        };
+        let span = spans::open_span(self.shared, &mut request, self.fields);
+        let mut outcome = match span.is_none() {
+            true => self.shared.node.invoke(request).await,
+            false => {
+                let invoking = self.shared.node.invoke(request);
+                invoking.instrument(span.clone()).await
+            }
+        };
+        match &mut outcome {
+            Ok(completed) => streamed::report_stream_end(completed, self, begun, &span),
+            Err(failed) => spans::note_failure(&span, failed.failure.code),
+        }
+        outcome
+    }
+}

@@ -1,0 +1,143 @@
+//! Streamed responses: keeps their permit until they end, and then reports their outcome.
+
+use std::sync::Arc;
+
+use actors::invoker::Completed;
+use events::Emitter;
+use gateway_core::{AnswerBody, InFlight, Shared, spans};
+use metrics::Histogram;
+use protocol::invocation::{Body, BodyStream};
+use protocol::{
+    Component, Deadline, Effect, ErrorCode, Event, Failure, FunctionId, InvocationId, Space,
+};
+use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
+use tracing::Span;
+
+use super::FunctionCall;
+
+/// Lets a streamed response keep its permit for an invocation in flight until it ends.
+pub(crate) fn hold(
+    body: AnswerBody,
+    shared: &Arc<Shared>,
+    permit: SemaphorePermit<'_>,
+) -> AnswerBody {
+    let AnswerBody::Stream(stream) = body else {
+        return body;
+    };
+    let in_flight = InFlight::new(shared, permit);
+    AnswerBody::Stream(stream.on_end(move |_| drop(in_flight)))
+}
+
+/// Reports the outcome of a streamed response when it ends. That of other responses is reported when they arrive.
+pub(super) fn report_stream_end(
+    completed: &mut Completed,
+    call: &FunctionCall<'_>,
+    begun: Instant,
+    span: &Span,
+) {
+    let body = std::mem::take(&mut completed.reply.body);
+    completed.reply.body = match body {
+        Body::Whole(_) => body,
+        Body::Stream(stream) => {
+            let ending = Ending::new(&stream, completed, call, begun, span);
+            Body::Stream(stream.on_end(move |ended| match ended {
+                Ok(()) => ending.finished(),
+                Err(failure) => ending.cut(failure),
+            }))
+        }
+    };
+}
+
+/// All that is needed to report how a response ended.
+struct Ending {
+    emitter: Arc<Emitter>,
+    event: Event,
+    id: InvocationId,
+    space: Space,
+    function_id: FunctionId,
+    node: Arc<str>,
+    begun: Instant,
+    deadline: Deadline,
+    answered: Histogram,
+    failed: Histogram,
+    span: Span,
+    is_reported: bool,
+}
+
+impl Ending {
+    fn new(
+        stream: &BodyStream,
+        completed: &Completed,
+        call: &FunctionCall<'_>,
+        begun: Instant,
+        span: &Span,
+    ) -> Self {
+        let meters = &call.shared.invocations;
+        Self {
+            emitter: Arc::clone(&call.shared.emitter),
+            event: call.event.clone(),
+            id: call.id.clone(),
+            space: call.space.clone(),
+            function_id: call.function_id.clone(),
+            node: Arc::clone(&completed.node),
+            begun,
+            deadline: stream.deadline(),
+            answered: meters.duration(Some(completed.start)).clone(),
+            failed: meters.duration(None).clone(),
+            span: span.clone(),
+            is_reported: false,
+        }
+    }
+
+    fn finished(mut self) {
+        self.is_reported = true;
+        count("finished");
+        self.answered.record(self.begun.elapsed());
+        // The body was passed on and not kept.
+        let result = bytes::Bytes::new();
+        self.emitter
+            .invoked(&self.space, &self.function_id, &self.event, &result);
+    }
+
+    fn cut(mut self, failure: &Failure) {
+        self.report_cut(failure);
+    }
+
+    fn report_cut(&mut self, failure: &Failure) {
+        self.is_reported = true;
+        count("cut");
+        self.failed.record(self.begun.elapsed());
+        spans::note_failure(&self.span, failure.code);
+        let (space, function, invocation) = (&self.space, &self.function_id, &self.id);
+        let (code, component) = (failure.code, failure.component);
+        let node = failure.node.as_deref().unwrap_or(&self.node);
+        tracing::info!(%space, %function, %invocation, %node, %code, %component, error = %failure, "function response was cut short, client connection closed");
+        self.emitter
+            .invocation_failed(space, function, &self.event, failure);
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        if self.is_reported {
+            return;
+        }
+        // While a client reads too slowly, the stream does not notice its deadline by itself.
+        if self.deadline.remaining(Instant::now().into_std()).is_zero() {
+            let failure = Failure::new(
+                ErrorCode::DeadlineExceeded,
+                Component::Function,
+                Effect::Interrupted,
+                "the client had not read the whole response when the function's time limit ended",
+            );
+            self.report_cut(&failure);
+        } else {
+            count("left");
+        }
+    }
+}
+
+fn count(outcome: &'static str) {
+    metrics::counter!("hearth_streams_total", "outcome" => outcome).increment(1);
+}

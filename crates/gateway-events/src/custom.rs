@@ -1,0 +1,150 @@
+//! Custom events: emitted by name, or as CloudEvents, and queued for each subscriber.
+
+use events::emit::Emission;
+use gateway_core::access::named_space;
+use gateway_core::{AnswerBody, Error, Shared};
+use http::{Method, Response, StatusCode};
+use protocol::event::cloudevents::{self, Mode};
+use protocol::event::{self, Event};
+use protocol::{InvocationId, Space};
+
+use crate::arrival::Arrival;
+use crate::typed::TypedRequest;
+use crate::{invoke, response};
+
+/// Answers an event that the `Event` header names.
+pub(crate) async fn answer(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &Arrival,
+    name: String,
+) -> Result<Response<AnswerBody>, Error> {
+    let data = arrival.payload()?;
+    let event = Event {
+        id: id.as_str().to_owned(),
+        event_type: name,
+        received_at_ms: arrival.received_at_ms,
+        data,
+        data_type: arrival.data_type(),
+        attributes: event::Attributes {
+            source: arrival.target.escaped_path.clone(),
+            is_transformed: true,
+            ..event::Attributes::default()
+        },
+    };
+    take(shared, id, arrival, arrival.with_sent_data(event)).await
+}
+
+/// Answers a request that carries CloudEvents.
+pub(crate) async fn answer_cloud_events(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &Arrival,
+    mode: Mode,
+) -> Result<Response<AnswerBody>, Error> {
+    let invalid = |error: cloudevents::Invalid| Error::invalid(error.to_string());
+    let now = arrival.received_at_ms;
+    match mode {
+        Mode::Binary | Mode::BinaryVersion01 => {
+            let event = arrival.read_binary(mode).map_err(invalid)?;
+            take(shared, id, arrival, event).await
+        }
+        Mode::Structured => {
+            let body = arrival.plain_body()?;
+            let event = cloudevents::read_structured(body, now).map_err(invalid)?;
+            take(shared, id, arrival, event).await
+        }
+        Mode::Batch => {
+            let body = arrival.plain_body()?;
+            let mut events = cloudevents::read_batch(body, now).map_err(invalid)?;
+            let space = named_space(&arrival.parts.headers)?;
+            answer_batch(shared, id, arrival, &mut events, space.as_ref()).await
+        }
+    }
+}
+
+async fn answer_batch(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &Arrival,
+    events: &mut [Event],
+    space: Option<&Space>,
+) -> Result<Response<AnswerBody>, Error> {
+    let registry = shared.node.registry();
+    let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, space);
+    for event in &mut *events {
+        event.attributes.chain = arrival.chain();
+        if event.event_type == event::INVOKE || typed_request.is_answered(event) {
+            let name = &event.event_type;
+            let why = format!(
+                "an event of the type {name} is answered by its function and cannot come in a batch"
+            );
+            return Err(Error::invalid(why));
+        }
+        check_name(event)?;
+    }
+    arrival.run_received_plugins(shared, events).await?;
+    let mut emissions = Vec::with_capacity(events.len());
+    for event in &*events {
+        arrival.notify_received(shared, event);
+        emissions.push(Emission {
+            event,
+            typed: typed_request.queued(event).await,
+            is_custom: true,
+            is_unreadable: false,
+        });
+    }
+    let path = arrival.target.event_path();
+    let emitted = shared.emitter.emit(&emissions, space, &path).await;
+    emitted.map_err(|error| arrival.not_emitted(error))?;
+    Ok(response::empty(StatusCode::ACCEPTED))
+}
+
+/// Refuses methods other than POST.
+pub(crate) fn check_method(method: &Method) -> Result<(), Error> {
+    match method == Method::POST {
+        true => Ok(()),
+        false => Err(Error::invalid(
+            "custom event can be emitted only with POST method",
+        )),
+    }
+}
+
+/// Answers an emitted event.
+pub(crate) async fn take(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &Arrival,
+    mut event: Event,
+) -> Result<Response<AnswerBody>, Error> {
+    check_name(&event)?;
+    event.attributes.chain = arrival.chain();
+    arrival
+        .run_received_plugins(shared, std::slice::from_mut(&mut event))
+        .await?;
+    arrival.notify_received(shared, &event);
+    if event.event_type == event::INVOKE {
+        return invoke::answer(shared, id, arrival, event).await;
+    }
+    let space = named_space(&arrival.parts.headers)?;
+    let registry = shared.node.registry();
+    let typed_request = TypedRequest::new(shared, id, arrival, &registry, space.as_ref());
+    let answered = typed_request.emitted(&event).await?;
+    // Only the gateway itself may emit system events, so one from a client reaches no subscriber.
+    Ok(match event.is_system() {
+        true => response::empty(StatusCode::OK),
+        false => answered,
+    })
+}
+
+/// Refuses system events by the names of Event Gateway's last versions, as these versions did.
+fn check_name(event: &Event) -> Result<(), Error> {
+    match event.is_typed_system() {
+        true => Err(Error::invalid(format!(
+            "the event type is {}, expected another: {}… is for events of the gateway itself",
+            event.event_type,
+            event::TYPED_SYSTEM_PREFIX
+        ))),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,203 @@
+//! Calls the function of a URL, and makes the response from its complete or streamed answer.
+
+use actors::invoker::Completed;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use gateway_core::{AnswerBody, Error, Shared, qualified};
+use http::{HeaderMap, Method, Response, header};
+use protocol::event::lambda_proxy::{Answer, Format, HeadReader, IamCaller};
+use protocol::event::{DEFAULT_DATA_TYPE, Encoded, Payload};
+use protocol::function::Contract;
+use protocol::function_url::InvokeMode;
+use protocol::invocation::{AnswerRule, Body, BodyStream, Call};
+use protocol::{Component, Effect, ErrorCode, Failure, FunctionUrl, InvocationId, Qualifier};
+
+use crate::arrival::Arrival;
+use crate::call::FunctionCall;
+use crate::{plugins, response};
+
+/// Runs the function for a request. Plugins and subscribers of system events see it as an `http` event.
+pub(super) async fn run(
+    shared: &Shared,
+    id: &InvocationId,
+    url: &FunctionUrl,
+    mut arrival: Arrival,
+    caller: Option<&IamCaller>,
+) -> Result<Response<AnswerBody>, Error> {
+    // The function decides about malformed JSON.
+    let mut payload = arrival
+        .payload()
+        .unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
+    plugins::run_received_plugins(shared, id, &mut arrival, &mut payload).await?;
+    let event = arrival.http_event(shared, id, payload, None);
+    if shared.emitter.has_received_subscribers() {
+        arrival.notify_received(shared, &event);
+    }
+    let (space, function_id) = (&url.space, &url.function_id);
+    let invoking =
+        plugins::run_invoking_plugins(shared, &arrival, &event, space, function_id).await;
+    let changed = invoking.changed.as_ref();
+    let (arrival, event) = changed.map_or((&arrival, &event), |changed| (&changed.0, &changed.1));
+    let (registry, fields) = (shared.node.registry(), &arrival.parts.headers);
+    let registered = registry
+        .function(space, function_id)
+        .ok_or_else(Error::url_forbidden)?;
+    let qualifier = url
+        .alias
+        .clone()
+        .map_or(Qualifier::Latest, Qualifier::Alias);
+    let version = qualified::resolve(&registry, space, function_id, &qualifier, fields)?;
+    let call = FunctionCall {
+        shared,
+        id,
+        fields,
+        event,
+        space,
+        function_id,
+        version,
+        begun: None,
+    };
+    invoking.outcome.map_err(|failure| call.refused(failure))?;
+    let encoded = Encoded {
+        payload: encode(shared, id, arrival, caller)?,
+        content_type: "application/json".to_owned(),
+        call: match registered.function.contract() {
+            Some(Contract::Lambda) => lambda_call(shared, url, &arrival.parts.method),
+            _ => Call::default(),
+        },
+    };
+    let mut completed = call.run(encoded).await?;
+    let mut response = respond(&call, &mut completed).await?;
+    shared.describe(response.headers_mut(), &completed);
+    qualified::set_version_header(response.headers_mut(), version);
+    Ok(response)
+}
+
+fn encode(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &Arrival,
+    caller: Option<&IamCaller>,
+) -> Result<Bytes, Error> {
+    let mut request = arrival.as_lambda_request(shared, id.as_str());
+    request.caller = caller;
+    // A credential for the node was removed when it was checked, so this one is the application's own.
+    let name = header::AUTHORIZATION;
+    request.headers.retain(|(known, _)| known != name.as_str());
+    for value in arrival.parts.headers.get_all(&name) {
+        let value = Bytes::copy_from_slice(value.as_bytes());
+        request.headers.push((name.to_string(), value));
+    }
+    let payload = Format::ApigatewayV2.encode(&request);
+    let bytes_max = shared.lambda.payload_max.as_u64();
+    match payload.len() as u64 <= bytes_max {
+        true => Ok(payload),
+        false => Err(Error::url_event_too_large(payload.len(), bytes_max)),
+    }
+}
+
+/// How a function with the contract `lambda` is called.
+fn lambda_call(shared: &Shared, url: &FunctionUrl, method: &Method) -> Call {
+    let mut call = Call::default();
+    if url.invoke_mode == InvokeMode::ResponseStream && method != Method::HEAD {
+        call.answer = AnswerRule::Whole;
+        call.may_stream = true;
+    }
+    if let Some(alias) = &url.alias {
+        let resource = format!("function:{}:{alias}", url.function_id);
+        let arn = shared.emitter.aws_account().arn("lambda", &resource);
+        let name = "lambda-runtime-invoked-function-arn";
+        call.headers.push((name.to_owned(), arn.into()));
+    }
+    call
+}
+
+async fn respond(
+    call: &FunctionCall<'_>,
+    completed: &mut Completed,
+) -> Result<Response<AnswerBody>, Error> {
+    let reply = std::mem::take(&mut completed.reply);
+    let (node, content_type) = (&*completed.node, reply.content_type.as_deref());
+    let body = match reply.body {
+        Body::Whole(body) => body,
+        Body::Stream(chunks) => return respond_with_stream(chunks, content_type, node).await,
+    };
+    let failed = |why: String| {
+        let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
+        call.refused(Failure::new(code, component, Effect::Finished, why).at_node(node))
+    };
+    // A call that may stream gets the runtime's error as its answer, whose stack trace is not for the client.
+    if reply.status >= 300 {
+        return Err(failed(format!("{:.512}", String::from_utf8_lossy(&body))));
+    }
+    let (bytes, bytes_max) = (body.len() as u64, call.shared.lambda.answer_max.as_u64());
+    if bytes > bytes_max {
+        return Err(failed(format!(
+            "the answer has {bytes} bytes, expected at most {bytes_max} (lambda.answer_max)"
+        )));
+    }
+    let answer = Format::ApigatewayV2.decode(&body, content_type);
+    to_response(
+        answer.map_err(|why| Error::malformed_answer(&why, node))?,
+        node,
+    )
+}
+
+/// The stream ends at the function's time limit, which bounds each wait here.
+async fn respond_with_stream(
+    mut chunks: BodyStream,
+    content_type: Option<&str>,
+    node: &str,
+) -> Result<Response<AnswerBody>, Error> {
+    let (mut head, content_type) = match HeadReader::for_type(content_type) {
+        Some(reader) => (read_head(reader, &mut chunks, node).await?, None),
+        None => {
+            // Waits for the first chunk, so that a function that fails before it gets the status of an error.
+            let first = chunks.try_next().await.map_err(Error::stream_failed)?;
+            let (headers, body) = (Vec::new(), first.unwrap_or_default());
+            (
+                Answer {
+                    status: 200,
+                    headers,
+                    body,
+                },
+                content_type,
+            )
+        }
+    };
+    if matches!(head.status, 204 | 205 | 304) {
+        // These have no body, but dropping the stream before its end would stop the instance.
+        while let Some(Ok(_)) = chunks.next().await {}
+        return to_response(head, node);
+    }
+    if !head.has_header("content-type") {
+        let content_type = content_type.unwrap_or(DEFAULT_DATA_TYPE).to_owned();
+        head.headers.push(("content-type".to_owned(), content_type));
+    }
+    let first = Some(std::mem::take(&mut head.body)).filter(|first| !first.is_empty());
+    let body = BodyStream::new(
+        None,
+        chunks.deadline(),
+        stream::iter(first.map(Ok)).chain(chunks),
+    );
+    Ok(to_response(head, node)?.map(|_| AnswerBody::Stream(body)))
+}
+
+async fn read_head(
+    mut reader: HeadReader,
+    chunks: &mut BodyStream,
+    node: &str,
+) -> Result<Answer, Error> {
+    while let Some(chunk) = chunks.try_next().await.map_err(Error::stream_failed)? {
+        let head = reader.push(&chunk);
+        if let Some(head) = head.map_err(|why| Error::malformed_answer(&why, node))? {
+            return Ok(head);
+        }
+    }
+    Err(Error::malformed_answer(&reader.incomplete(), node))
+}
+
+fn to_response(answer: Answer, node: &str) -> Result<Response<AnswerBody>, Error> {
+    let response = response::from_answer(answer, HeaderMap::new());
+    response.map_err(|why| Error::malformed_answer(&why, node))
+}

@@ -1,0 +1,196 @@
+//! `http` events: a request is routed by method and path to one function, whose response the client gets.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use catalog::Registry;
+use gateway_core::access::named_space;
+use gateway_core::{AnswerBody, Error, Shared};
+use http::{HeaderMap, Response, StatusCode};
+use protocol::{InvocationId, Space, Subscription};
+
+use crate::arrival::{Arrival, Params};
+use crate::cors::{self, Rules};
+use crate::target::Target;
+use crate::typed::TypedRequest;
+use crate::{plugins, response};
+
+/// Answers an `http` event.
+pub(crate) async fn answer(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &mut Arrival,
+) -> Result<Response<AnswerBody>, Error> {
+    shared.events.received_http.increment(1);
+    let mut payload = arrival.payload()?;
+    if arrival.is_trusted {
+        plugins::run_received_plugins(shared, id, arrival, &mut payload).await?;
+        if shared.emitter.has_received_subscribers() {
+            let event = arrival.http_event(shared, id, payload.clone(), None);
+            arrival.notify_received(shared, &event);
+        }
+    }
+    let arrival = &*arrival;
+    let Arrival { parts, target, .. } = arrival;
+    let registry = shared.node.registry();
+    if !registry.is_loaded {
+        return Err(Error::not_loaded());
+    }
+    let requested_method = cors::preflight_method(&parts.method, &parts.headers);
+    let method = match requested_method {
+        Some(requested) => requested
+            .to_str()
+            .unwrap_or_default()
+            .to_ascii_uppercase()
+            .into(),
+        None => Cow::Borrowed(parts.method.as_str()),
+    };
+    let space = named_space(&parts.headers)?;
+    let route_path = target.route_path();
+    let paths = Paths {
+        with_label: &route_path,
+        as_sent: &target.escaped_path,
+    };
+    let default_space = shared.requires_token.then(Space::default_space);
+    let matched = find(
+        &registry,
+        &method,
+        target,
+        space.as_ref(),
+        default_space.as_ref(),
+        &paths,
+    );
+    let scope = space.as_ref().or(default_space.as_ref());
+    let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, scope);
+    let queued = match requested_method {
+        None => typed_request.request_subscribers(),
+        Some(_) => Vec::new(),
+    };
+    let is_queued = !queued.is_empty();
+    if let Some((subscription, _)) = matched.as_ref().filter(|_| requested_method.is_none()) {
+        typed_request.limit(subscription);
+    }
+    if is_queued {
+        Box::pin(typed_request.queue_request(queued, &payload)).await?;
+    }
+    let rules = found_rules(&registry, matched.as_ref(), scope, &method, &route_path);
+    if requested_method.is_some() {
+        let answered = answer_preflight(shared, arrival, matched.as_ref(), rules.as_ref())?;
+        if let Some(answer) = answered {
+            return Ok(answer);
+        }
+    }
+    let fields = rules.map_or_else(HeaderMap::new, |rules| {
+        rules.actual(&parts.method, &parts.headers)
+    });
+    match matched {
+        Some((subscription, params)) => {
+            let answered = typed_request
+                .answer_request(&subscription, params, payload, fields)
+                .await;
+            shared.events.processed_http(&subscription.space);
+            answered
+        }
+        None if is_queued => {
+            let mut response = response::empty(StatusCode::ACCEPTED);
+            response.headers_mut().extend(fields);
+            Ok(response)
+        }
+        None => Err(Error::not_found("resource not found").with_fields(fields)),
+    }
+}
+
+/// Answers a preflight, unless the function gets it like any other request.
+fn answer_preflight(
+    shared: &Shared,
+    arrival: &Arrival,
+    matched: Option<&(Arc<Subscription>, Params)>,
+    rules: Option<&Rules<'_, String>>,
+) -> Result<Option<Response<AnswerBody>>, Error> {
+    if let Some(rules) = rules {
+        let space = matched.map(|matched| matched.0.space.as_str());
+        shared.events.processed(space.unwrap_or_default(), "http");
+        return Ok(Some(response::preflight(
+            rules.preflight(&arrival.parts.headers),
+        )));
+    }
+    match matched {
+        // Without rules no page is allowed anything. A typed subscription is for another method than that of a preflight, and an
+        // authorizer could not decide, since a preflight has no credentials.
+        Some((subscription, _))
+            if subscription.is_typed() || subscription.authorizer_id.is_some() =>
+        {
+            Ok(Some(response::empty(StatusCode::ACCEPTED)))
+        }
+        Some(_) if !arrival.is_trusted => Err(Error::unauthorized()),
+        _ => Ok(None),
+    }
+}
+
+/// The rules for pages of other origins: those of the subscription, else those of the CORS configuration for the method and path.
+fn found_rules<'a>(
+    registry: &'a Registry,
+    matched: Option<&'a (Arc<Subscription>, Params)>,
+    scope: Option<&Space>,
+    method: &str,
+    route_path: &'a str,
+) -> Option<Rules<'a, String>> {
+    let subscription = matched.map(|(subscription, _)| &**subscription);
+    match subscription.and_then(|subscription| subscription.cors.as_ref()) {
+        Some(cors) => Some(cors.into()),
+        None if registry.cors.is_empty() => None,
+        None => {
+            let space = subscription.map(|subscription| &subscription.space);
+            let record = registry.cors.find(space.or(scope), method, route_path);
+            record.map(|cors| Rules::from(&**cors))
+        }
+    }
+}
+
+/// The paths a request may be routed by.
+struct Paths<'a> {
+    /// With the label of a hosted domain before it.
+    with_label: &'a str,
+    as_sent: &'a str,
+}
+
+/// Finds the subscription of a request in the space that the request or its host names. Without either, that is `default_space`,
+/// or the space that subscribed first.
+fn find(
+    registry: &Registry,
+    method: &str,
+    target: &Target,
+    named: Option<&Space>,
+    default_space: Option<&Space>,
+    paths: &Paths<'_>,
+) -> Option<(Arc<Subscription>, Params)> {
+    let find_in = |space: Option<&Space>, path: &str| {
+        let matched = registry.subscriptions.http_route(space, method, path)?;
+        let subscription = Arc::clone(matched.subscription);
+        // A subscription may be loaded before its function, and removed after it. Without the function it is ignored.
+        registry.function(&subscription.space, &subscription.function_id)?;
+        // The route `/` has no parameters.
+        let params = (subscription.path != "/").then(|| {
+            let params = matched.params.iter();
+            params
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect()
+        });
+        Some((subscription, params))
+    };
+    if named.is_some() {
+        return find_in(named, paths.with_label);
+    }
+    // The label of a hosted domain is always the first segment of the path, and names the space if there is one of that name.
+    let Some(label) = &target.label else {
+        return find_in(default_space, paths.with_label);
+    };
+    let labelled: Option<Space> = label.parse().ok();
+    let first = match default_space {
+        Some(_) => labelled
+            .as_ref()
+            .and_then(|space| find_in(Some(space), paths.with_label)),
+        None => find_in(None, paths.with_label),
+    };
+    first.or_else(|| find_in(Some(labelled.as_ref()?), paths.as_sent))
+}

@@ -1,0 +1,95 @@
+//! `invoke` events: runs one function, and responds with the body of its result alone.
+
+use gateway_core::{AnswerBody, Error, Shared, headers, qualified};
+use http::{HeaderMap, Response};
+use protocol::{Event, InvocationId, Qualifier, Space};
+
+use crate::arrival::Arrival;
+use crate::call::FunctionCall;
+use crate::{dispatch, response};
+
+/// Answers an `invoke` event. The function must have a subscription for it, on exactly this path.
+pub(crate) async fn answer(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &Arrival,
+    event: Event,
+) -> Result<Response<AnswerBody>, Error> {
+    let fields = &arrival.parts.headers;
+    let registry = shared.node.registry();
+    if !registry.is_loaded {
+        return Err(Error::not_loaded());
+    }
+    let not_found = || Error::not_found("function or subscription not found");
+    let parse_space = |text: &str| text.parse::<Space>().map_err(|_| not_found());
+    let space = match text(fields, &headers::SPACE) {
+        "" => Space::default_space(),
+        name => parse_space(name).inspect_err(|_| shared.events.received("", "invoke"))?,
+    };
+    // Clients must not choose the labels of metrics.
+    let known = match registry.functions.has_space(&space) {
+        true => space.as_str(),
+        false => "",
+    };
+    shared.events.received(known, "invoke");
+    let answered = run(shared, id, arrival, event, &space).await;
+    shared.events.processed(known, "invoke");
+    answered
+}
+
+async fn run(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &Arrival,
+    mut event: Event,
+    space: &Space,
+) -> Result<Response<AnswerBody>, Error> {
+    let not_found = || Error::not_found("function or subscription not found");
+    let registry = shared.node.registry();
+    let fields = &arrival.parts.headers;
+    let (function_id, qualifier) =
+        Qualifier::split(text(fields, &dispatch::FUNCTION_ID)).map_err(|_| not_found())?;
+    let path = arrival.target.event_path();
+    if !registry.subscriptions.invokable(space, &function_id, &path) {
+        return Err(not_found());
+    }
+    let version = match &qualifier {
+        Some(qualifier) => qualified::resolve(&registry, space, &function_id, qualifier, fields)?,
+        None => None,
+    };
+    let registered = registry.at(space, &function_id, version);
+    let registered = registered.ok_or_else(not_found)?;
+    let plugin_result = shared
+        .emitter
+        .run_invoking_plugins(space, &function_id, &mut event);
+    let plugin_result = plugin_result.await;
+    let call = FunctionCall {
+        shared,
+        id,
+        fields,
+        event: &event,
+        space,
+        function_id: &function_id,
+        version,
+        begun: None,
+    };
+    plugin_result.map_err(|failure| call.refused(failure))?;
+    let encoded = arrival.encode(shared, &event, &registered.function, false)?;
+    let completed = call.run(encoded).await?;
+    let mut response = response::bare(
+        completed.reply.body.expect_whole().clone(),
+        HeaderMap::new(),
+    );
+    shared.describe(response.headers_mut(), &completed);
+    if qualifier.is_some() {
+        qualified::set_version_header(response.headers_mut(), version);
+    }
+    Ok(response)
+}
+
+fn text<'a>(fields: &'a HeaderMap, name: &http::HeaderName) -> &'a str {
+    let value = fields.get(name);
+    value
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+}

@@ -1,0 +1,147 @@
+//! Reads a request to the events API, and passes it to the handler of its kind of event.
+
+use std::sync::Arc;
+
+use gateway_core::access::named_space;
+use gateway_core::{AnswerBody, Error, Shape, Shared, body};
+use http::request::Parts;
+use http::{HeaderMap, Method, Response};
+use http1::server::Incoming;
+use protocol::InvocationId;
+use protocol::event::cloudevents::Mode;
+use support::clock::now_ms;
+
+use crate::arrival::{Arrival, Compressed};
+use crate::call::streamed;
+use crate::dispatch::{self, Kind};
+use crate::target::Target;
+use crate::typed::{self, TypedRequest};
+use crate::{cors, custom, http_event, response};
+
+/// Answers a request. `is_trusted` says whether its credential was checked, which is not so for a preflight.
+pub async fn answer(
+    shared: &Arc<Shared>,
+    id: &InvocationId,
+    parts: Parts,
+    mut body: Incoming,
+    is_trusted: bool,
+) -> Response<AnswerBody> {
+    // Only a preflight is answered without a credential, since it runs no function.
+    if !is_trusted && cors::preflight_method(&parts.method, &parts.headers).is_none() {
+        body::discard(&parts.headers, &mut body).await;
+        return Error::unauthorized().answer(Shape::EventGateway, id, shared.node.name());
+    }
+    let kind = dispatch::decide(&parts.method, &parts.headers);
+    // The page that emitted a custom event may read the response, whatever the outcome.
+    let fields = match &kind {
+        Ok(Kind::CustomPreflight) => {
+            body::discard(&parts.headers, &mut body).await;
+            let fields = cors::of_custom_preflight(&*shared.node, &parts);
+            return response::preflight(fields);
+        }
+        Ok(Kind::Http | Kind::HttpOrTyped(_)) => HeaderMap::new(),
+        Ok(Kind::Custom(_) | Kind::CloudEvents(_)) | Err(_) => {
+            cors::of_custom(&*shared.node, &parts)
+        }
+    };
+    let answered = match kind {
+        Ok(kind) => read_and_answer(shared, id, parts, body, kind, is_trusted).await,
+        Err(error) => {
+            body::discard(&parts.headers, &mut body).await;
+            Err(Error::invalid(error.to_string()))
+        }
+    };
+    let mut response =
+        answered.unwrap_or_else(|error| error.answer(Shape::EventGateway, id, shared.node.name()));
+    if !fields.is_empty() {
+        response.headers_mut().extend(fields);
+    }
+    response
+}
+
+/// Whether the headers of a request declare an event, even an invalid one.
+pub fn is_named(method: &Method, fields: &HeaderMap) -> bool {
+    !matches!(dispatch::decide(method, fields), Ok(Kind::Http))
+}
+
+/// The path that finds the subscription of an `http` event, with the label of a hosted domain; `None` if it cannot be decoded.
+pub fn route_path(parts: &Parts) -> Option<String> {
+    let target = Target::of(&parts.uri, &parts.headers).ok()?;
+    Some(target.route_path().into_owned())
+}
+
+async fn read_and_answer(
+    shared: &Arc<Shared>,
+    id: &InvocationId,
+    parts: Parts,
+    mut body: Incoming,
+    kind: Kind,
+    is_trusted: bool,
+) -> Result<Response<AnswerBody>, Error> {
+    let admission =
+        check_head(&parts, &kind).and_then(|target| Ok((target, shared.enter_in_flight()?)));
+    let (target, permit) = match admission {
+        Ok(admitted) => admitted,
+        Err(error) => {
+            body::discard(&parts.headers, &mut body).await;
+            return Err(error);
+        }
+    };
+    let body = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
+    let received_at_ms = now_ms();
+    let compressed = Compressed::read(&kind, &parts.headers, &body, &shared.limits);
+    let mut arrival = Arrival {
+        parts,
+        target,
+        body,
+        compressed,
+        received_at_ms,
+        is_trusted,
+    };
+    let answered = match kind {
+        Kind::Custom(name) => Box::pin(custom::answer(shared, id, &arrival, name)).await,
+        Kind::CloudEvents(mode) => {
+            Box::pin(custom::answer_cloud_events(shared, id, &arrival, mode)).await
+        }
+        Kind::HttpOrTyped(mode) => Box::pin(answer_typed(shared, id, arrival, mode)).await,
+        Kind::CustomPreflight | Kind::Http => http_event::answer(shared, id, &mut arrival).await,
+    };
+    match answered {
+        Ok(answer) if matches!(answer.body(), AnswerBody::Stream(_)) => {
+            Ok(answer.map(|body| streamed::hold(body, shared, permit)))
+        }
+        answered => answered,
+    }
+}
+
+/// Answers a request with an event whose method only typed subscriptions accept. Without such a subscription it is a plain request.
+async fn answer_typed(
+    shared: &Shared,
+    id: &InvocationId,
+    mut arrival: Arrival,
+    mode: Mode,
+) -> Result<Response<AnswerBody>, Error> {
+    let space = named_space(&arrival.parts.headers)?;
+    let registry = shared.node.registry();
+    let typed_request = TypedRequest::new(shared, id, &arrival, &registry, space.as_ref());
+    let event = typed::carried(&arrival, mode);
+    match event.filter(|event| typed_request.has_subscribers(event)) {
+        Some(event) => {
+            let fields = cors::of_typed(&*shared.node, &arrival.parts);
+            let mut answer = custom::take(shared, id, &arrival, event)
+                .await
+                .map_err(|error| error.with_fields(fields.clone()))?;
+            answer.headers_mut().extend(fields);
+            Ok(answer)
+        }
+        None => http_event::answer(shared, id, &mut arrival).await,
+    }
+}
+
+/// Refuses a request by its head alone, if possible.
+fn check_head(parts: &Parts, kind: &Kind) -> Result<Target, Error> {
+    if let Kind::Custom(_) = kind {
+        custom::check_method(&parts.method)?;
+    }
+    Target::read(parts)
+}

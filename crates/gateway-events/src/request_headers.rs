@@ -1,0 +1,103 @@
+//! Selects the headers of a client's request that a function gets.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use gateway_core::Shared;
+use gateway_core::client::names_client;
+use http::HeaderMap;
+use http::header::{self, HeaderName};
+use protocol::invocation::is_hop_by_hop;
+
+use crate::names;
+
+/// Headers by name in lower case.
+pub(crate) type Joined<'a> = Vec<(&'a str, Cow<'a, str>)>;
+
+/// The headers of [`joined_headers`], by canonical name.
+pub(crate) fn event_headers(fields: &HeaderMap, shared: &Shared) -> Vec<(String, String)> {
+    with_canonical_names(joined_headers(fields, shared))
+}
+
+pub(crate) fn with_canonical_names(headers: Joined<'_>) -> Vec<(String, String)> {
+    let headers = headers.into_iter();
+    headers
+        .map(|(name, text)| (names::canonical(name), text.into_owned()))
+        .collect()
+}
+
+/// The headers in the data of an event: all except `host` and those of the connection, with repeated ones joined.
+pub(crate) fn joined_headers<'a>(fields: &'a HeaderMap, shared: &Shared) -> Joined<'a> {
+    let dropped = connection_options(fields);
+    let mut headers = Joined::with_capacity(fields.keys_len());
+    let mut previous = None;
+    // The map yields the values of one name in a row.
+    for (name, value) in fields
+        .iter()
+        .filter(|(name, _)| is_event_header(name, &dropped, shared))
+    {
+        let text = gateway_core::headers::lossy(value);
+        match headers.last_mut().filter(|_| previous == Some(name)) {
+            Some((_, joined)) => joined.to_mut().extend([", ", &*text]),
+            None => headers.push((name.as_str(), text)),
+        }
+        previous = Some(name);
+    }
+    headers
+}
+
+/// Whether the data of an event includes this header. `dropped` are the headers of the connection.
+pub(crate) fn is_event_header(name: &HeaderName, dropped: &[String], shared: &Shared) -> bool {
+    *name != header::HOST
+        && !is_hop_by_hop(name.as_str())
+        && !is_credential(name, shared)
+        && !dropped.iter().any(|option| option == name.as_str())
+}
+
+/// The headers that are forwarded with an unchanged request. Its length, media type and trace context are forwarded separately;
+/// headers that only the node may set are dropped.
+pub(crate) fn passed_headers(
+    fields: &HeaderMap,
+    host: &str,
+    shared: &Shared,
+) -> Vec<(String, Bytes)> {
+    let dropped = connection_options(fields);
+    let is_passed = |name: &HeaderName| {
+        let is_separate = matches!(
+            name.as_str(),
+            "content-length" | "content-type" | "expect" | "host" | "traceparent" | "tracestate"
+        );
+        !is_separate
+            && !is_hop_by_hop(name.as_str())
+            && !name.as_str().starts_with("x-hearth-")
+            && !name.as_str().starts_with("lambda-runtime-")
+            && !is_credential(name, shared)
+            && !dropped.iter().any(|option| option == name.as_str())
+    };
+    let mut headers = vec![("host".to_owned(), Bytes::copy_from_slice(host.as_bytes()))];
+    if !fields.contains_key("x-forwarded-host") {
+        headers.push(("x-forwarded-host".to_owned(), headers[0].1.clone()));
+    }
+    let passed = fields.iter().filter(|(name, _)| is_passed(name));
+    headers.extend(passed.map(|(name, value)| {
+        let value = Bytes::copy_from_slice(value.as_bytes());
+        (name.as_str().to_owned(), value)
+    }));
+    headers
+}
+
+/// Whether a header contains the token for this node.
+fn is_credential(name: &HeaderName, shared: &Shared) -> bool {
+    *name == header::AUTHORIZATION && shared.requires_token
+}
+
+/// The headers that a client declared to be for its connection only, except those with which the node identifies the client.
+pub(crate) fn connection_options(fields: &HeaderMap) -> Vec<String> {
+    let values = fields.get_all(header::CONNECTION).iter();
+    let values = values.filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(','))
+        .map(|option| option.trim().to_ascii_lowercase())
+        .filter(|option| !names_client(option))
+        .collect()
+}

@@ -1,0 +1,353 @@
+//! Events of typed subscriptions, as in Event Gateway's last versions: one subscription may answer, any number get the event
+//! queued, and both only when the authorizer of the event type allows it. For plain requests, a subscription of either dialect
+//! may have an authorizer of its own.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use actors::invoker::Completed;
+use catalog::Registry;
+use events::emit::Emission;
+use gateway_core::{AnswerBody, Error, Shared};
+use http::{HeaderMap, Method, Response, StatusCode};
+use protocol::event::Payload;
+use protocol::event::cloudevents::{self, Mode};
+use protocol::subscription::HTTP_REQUEST;
+use protocol::{Event, FunctionId, InvocationId, Space, Subscription};
+use serde_json::Value;
+use tokio::time::Instant;
+
+mod authorizer;
+mod function;
+
+use self::authorizer::{Admitted, Authorizers, Question, Verdict};
+use crate::arrival::{Arrival, Params};
+use crate::response::{self, AnswerFormat};
+
+/// A request whose event typed subscriptions may get.
+pub(crate) struct TypedRequest<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) id: &'a InvocationId,
+    pub(crate) arrival: &'a Arrival,
+    pub(crate) registry: &'a Registry,
+    /// The space whose subscriptions count; `None` for all spaces.
+    pub(crate) space: Option<&'a Space>,
+    authorizers: Authorizers,
+    /// When the request was read, and the deadline of its authorizers. The function has the time that they leave.
+    begun: Instant,
+    until: Option<Instant>,
+}
+
+impl<'a> TypedRequest<'a> {
+    pub(crate) fn new(
+        shared: &'a Shared,
+        id: &'a InvocationId,
+        arrival: &'a Arrival,
+        registry: &'a Registry,
+        space: Option<&'a Space>,
+    ) -> Self {
+        Self {
+            shared,
+            id,
+            arrival,
+            registry,
+            space,
+            authorizers: Authorizers::default(),
+            begun: Instant::now(),
+            until: None,
+        }
+    }
+
+    /// Limits the authorizers to the deadline of the request, which is that of the function that answers it.
+    pub(crate) fn limit(&mut self, subscription: &Subscription) {
+        let (space, function_id) = (&subscription.space, &subscription.function_id);
+        if self.has_authorizer(subscription)
+            && let Some(registered) = self.registry.function(space, function_id)
+        {
+            let timeout = registered.function.limits().timeout;
+            self.until = Some(self.begun + timeout + self.shared.start_timeout);
+        }
+    }
+
+    /// Answers an emitted event: queues it for its subscribers, and then calls the function that answers it, if there is one.
+    pub(crate) async fn emitted(mut self, event: &Event) -> Result<Response<AnswerBody>, Error> {
+        let answering = self.answering(event);
+        if let Some(subscription) = &answering {
+            self.limit(subscription);
+        }
+        let emission = Emission {
+            event,
+            typed: self.queued(event).await,
+            // A custom event comes with POST.
+            is_custom: self.arrival.parts.method == Method::POST,
+            is_unreadable: self.arrival.unreadable().is_some(),
+        };
+        let path = self.arrival.target.event_path();
+        let emitter = &self.shared.emitter;
+        let emitted = emitter.emit(&[emission], self.space, &path).await;
+        emitted.map_err(|error| self.arrival.not_emitted(error))?;
+        match answering {
+            Some(subscription) => {
+                self.answer(&subscription, event, None, HeaderMap::new())
+                    .await
+            }
+            None => Ok(response::empty(StatusCode::ACCEPTED)),
+        }
+    }
+
+    /// Whether a function answers an emitted event.
+    pub(crate) fn is_answered(&self, event: &Event) -> bool {
+        self.answering(event).is_some()
+    }
+
+    /// The subscriptions that an emitted event is queued for, each with the event that it gets.
+    pub(crate) async fn queued<'e>(
+        &mut self,
+        event: &'e Event,
+    ) -> Vec<(Arc<Subscription>, Cow<'e, Event>)> {
+        let subscribers = self.subscribers(&event.event_type);
+        self.authorized(event, subscribers).await
+    }
+
+    /// Whether there are subscriptions for an event that came with another method than POST.
+    pub(crate) fn has_subscribers(&self, event: &Event) -> bool {
+        self.is_answered(event) || !self.subscribers(&event.event_type).is_empty()
+    }
+
+    /// Queues a plain request for its subscribers.
+    ///
+    /// # Errors
+    /// When the queue has no room.
+    pub(crate) async fn queue_request(
+        &mut self,
+        subscribers: Vec<Arc<Subscription>>,
+        body: &Payload,
+    ) -> Result<(), Error> {
+        let event = self.request_event(body, None);
+        let typed = self.authorized(&event, subscribers).await;
+        let emission = Emission {
+            event: &event,
+            typed,
+            is_custom: false,
+            is_unreadable: self.arrival.unreadable().is_some(),
+        };
+        let emitted = self.shared.emitter.emit(&[emission], None, "").await;
+        emitted.map_err(|error| self.arrival.not_emitted(error))
+    }
+
+    /// Answers a plain request with the function of its subscription, of either dialect.
+    pub(crate) async fn answer_request(
+        &mut self,
+        subscription: &Subscription,
+        params: Params,
+        body: Payload,
+        fields: HeaderMap,
+    ) -> Result<Response<AnswerBody>, Error> {
+        if subscription.is_typed() {
+            let event = self.request_event(&body, params);
+            return self.answer(subscription, &event, None, fields).await;
+        }
+        // Authorizers get the same event for both dialects, so that one authorizer works for both.
+        let has_authorizer = subscription.authorizer_id.is_some();
+        let authorizer_event = has_authorizer.then(|| self.request_event(&body, params.clone()));
+        let event = self.arrival.http_event(self.shared, self.id, body, params);
+        self.answer(subscription, &event, authorizer_event.as_ref(), fields)
+            .await
+    }
+
+    /// The subscriptions that plain requests to this method and path are queued for.
+    pub(crate) fn request_subscribers(&self) -> Vec<Arc<Subscription>> {
+        // Runs for every request, so it allocates nothing while there are no subscribers.
+        match self.registry.subscriptions.knows(HTTP_REQUEST) {
+            true => self.subscribers(HTTP_REQUEST),
+            false => Vec::new(),
+        }
+    }
+
+    fn subscribers(&self, event_type: &str) -> Vec<Arc<Subscription>> {
+        let subscriptions = &self.registry.subscriptions;
+        if !subscriptions.knows(event_type) {
+            return Vec::new();
+        }
+        let path = self.arrival.target.event_path();
+        let method = self.arrival.parts.method.as_str();
+        let subscribers = subscriptions.async_subscribers(self.space, event_type, method, &path);
+        subscribers.cloned().collect()
+    }
+
+    fn answering(&self, event: &Event) -> Option<Arc<Subscription>> {
+        let subscriptions = &self.registry.subscriptions;
+        if !subscriptions.knows(&event.event_type) {
+            return None;
+        }
+        let path = self.arrival.target.route_path();
+        let method = self.arrival.parts.method.as_str();
+        let matched = subscriptions.sync_route(self.space, &event.event_type, method, &path)?;
+        let subscription = matched.subscription;
+        // A subscription without its function is ignored.
+        self.registry
+            .function(&subscription.space, &subscription.function_id)?;
+        Some(Arc::clone(subscription))
+    }
+
+    /// The subscribers that the authorizer allows, each with the event that it gets.
+    async fn authorized<'e>(
+        &mut self,
+        event: &'e Event,
+        subscribers: Vec<Arc<Subscription>>,
+    ) -> Vec<(Arc<Subscription>, Cow<'e, Event>)> {
+        let mut allowed = Vec::with_capacity(subscribers.len());
+        for subscription in subscribers {
+            match self.verdict(&subscription, event).await {
+                Verdict::Free => allowed.push((subscription, Cow::Borrowed(event))),
+                Verdict::Authorized(authorization) => {
+                    allowed.push((subscription, authorized(event, Some(&authorization))));
+                }
+                Verdict::Refused => {}
+            }
+        }
+        allowed
+    }
+
+    /// The decision of the event type's authorizer on an event, for the subscriptions of a space.
+    async fn verdict(&mut self, subscription: &Subscription, event: &Event) -> Verdict {
+        // Taken out, so that the question can borrow `self`. Only one task handles a request.
+        let mut authorizers = std::mem::take(&mut self.authorizers);
+        let verdict = authorizers
+            .authorize(&self.question(event), &subscription.space)
+            .await;
+        self.authorizers = authorizers;
+        verdict
+    }
+
+    fn question<'q>(&'q self, event: &'q Event) -> Question<'q> {
+        Question {
+            shared: self.shared,
+            id: self.id,
+            arrival: self.arrival,
+            registry: self.registry,
+            event,
+            until: self.until,
+        }
+    }
+
+    /// Whether an authorizer is called before a subscription's function.
+    fn has_authorizer(&self, subscription: &Subscription) -> bool {
+        subscription.authorizer_id.is_some() || self.authorizer_of_type(subscription).is_some()
+    }
+
+    fn authorizer_of_type(&self, subscription: &Subscription) -> Option<&'a FunctionId> {
+        if !subscription.is_typed() {
+            return None;
+        }
+        let (space, name) = (&subscription.space, &subscription.event);
+        let registered = self.registry.event_type(space, name)?;
+        registered.record.authorizer_id.as_ref()
+    }
+
+    /// Calls the authorizers of a subscription: that of its event type, and then its own, which gets the result of the first one.
+    async fn admitted(
+        &mut self,
+        subscription: &Subscription,
+        event: &Event,
+    ) -> Result<Admitted, Error> {
+        let refused = || Error::not_authorized(subscription.event.as_str());
+        let of_type = self.authorizer_of_type(subscription);
+        let mut authorization = match of_type {
+            Some(_) => match self.verdict(subscription, event).await {
+                Verdict::Free => None,
+                Verdict::Authorized(authorization) => Some(authorization),
+                Verdict::Refused => return Err(refused()),
+            },
+            None => None,
+        };
+        // An authorizer that is named twice is called once.
+        let own = subscription.authorizer_id.as_ref();
+        if let Some(authorizer) = own.filter(|id| of_type != Some(*id)) {
+            let event = authorized(event, authorization.as_deref());
+            let question = self.question(&event);
+            let answer = question.put(&subscription.space, authorizer).await;
+            authorization = Some(answer.ok_or_else(refused)?);
+        }
+        Ok(Admitted {
+            said: authorization,
+            begun: Some(self.begun),
+        })
+    }
+
+    /// The response of a subscription's function, if the authorizers allow the call. They get `authorizer_event`, or `event`
+    /// without one.
+    async fn answer(
+        &mut self,
+        subscription: &Subscription,
+        event: &Event,
+        authorizer_event: Option<&Event>,
+        fields: HeaderMap,
+    ) -> Result<Response<AnswerBody>, Error> {
+        let answered = self.answered(subscription, event, authorizer_event).await;
+        match answered {
+            Ok((completed, format)) => {
+                let method = &self.arrival.parts.method;
+                function::client_response(self.shared, completed, format, method, fields)
+            }
+            Err(error) => Err(error.with_fields(fields)),
+        }
+    }
+
+    async fn answered(
+        &mut self,
+        subscription: &Subscription,
+        event: &Event,
+        authorizer_event: Option<&Event>,
+    ) -> Result<(Completed, AnswerFormat), Error> {
+        let admitted = match self.has_authorizer(subscription) {
+            // Boxed, to keep the future of requests without an authorizer small.
+            true => {
+                let event = authorizer_event.unwrap_or(event);
+                Box::pin(self.admitted(subscription, event)).await?
+            }
+            false => Admitted::default(),
+        };
+        let event = authorized(event, admitted.said.as_deref());
+        function::run(self, subscription, &event, &admitted).await
+    }
+
+    /// A plain request as an event of the type `http.request`, which contains forms as text.
+    fn request_event(&self, body: &Payload, params: Params) -> Event {
+        let body = match body.form_text(self.arrival.content_type().unwrap_or_default()) {
+            Some(text) => {
+                let json = serde_json::to_vec(text).expect("a text can be written as JSON");
+                Payload::Json(json.into())
+            }
+            None => body.clone(),
+        };
+        let event = self.arrival.http_event(self.shared, self.id, body, params);
+        Event {
+            event_type: HTTP_REQUEST.to_owned(),
+            data_type: "application/json".to_owned(),
+            ..event
+        }
+    }
+}
+
+/// The event with the result of an authorizer.
+fn authorized<'e>(event: &'e Event, authorization: Option<&Value>) -> Cow<'e, Event> {
+    match authorization {
+        Some(authorization) => {
+            let mut event = event.clone();
+            event.set_authorization(authorization);
+            Cow::Owned(event)
+        }
+        None => Cow::Borrowed(event),
+    }
+}
+
+/// The event in a request with another method than POST; `None` when it has no valid one.
+pub(crate) fn carried(arrival: &Arrival, mode: Mode) -> Option<Event> {
+    let now = arrival.received_at_ms;
+    match mode {
+        Mode::Structured => cloudevents::read_structured(arrival.plain_body().ok()?, now).ok(),
+        Mode::Binary | Mode::BinaryVersion01 => arrival.read_binary(mode).ok(),
+        Mode::Batch => None,
+    }
+}

@@ -1,0 +1,234 @@
+//! Calls authorizers: that of an event type decides whether an event may be delivered, that of a subscription whether a request
+//! may reach its function.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use catalog::Registry;
+use gateway_core::Shared;
+use protocol::event::Encoded;
+use protocol::event::Payload;
+use protocol::event::cloudevents::STRUCTURED_TYPE;
+use protocol::invocation::{AnswerRule, Call};
+use protocol::subscription::EventType;
+use protocol::{Event, FunctionId, InvocationId, Space};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+use tokio::time::{Instant, timeout_at};
+
+use crate::arrival::Arrival;
+use crate::call::FunctionCall;
+
+/// The header with the result of an authorizer, for functions whose event format has no field for it.
+const AUTHORIZATION: &str = "x-hearth-authorization";
+
+/// The longest authorization. Servers of functions limit header lines; many allow 8 KiB for all headers of a request.
+const AUTHORIZATION_BYTES_MAX: usize = 4096;
+
+/// The decision of an authorizer.
+#[derive(Clone)]
+pub(super) enum Verdict {
+    /// There is no authorizer.
+    Free,
+    /// The event may be delivered, with this authorization.
+    Authorized(Arc<Value>),
+    /// The event may not be delivered.
+    Refused,
+}
+
+/// The request and its event, on which authorizers decide.
+pub(super) struct Question<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) id: &'a InvocationId,
+    pub(super) arrival: &'a Arrival,
+    pub(super) registry: &'a Registry,
+    pub(super) event: &'a Event,
+    /// The deadline of the authorizers, if a client waits.
+    pub(super) until: Option<Instant>,
+}
+
+/// The permission to call a subscription's function.
+#[derive(Default)]
+pub(super) struct Admitted {
+    /// The result of the authorizer, if there is one.
+    pub(super) said: Option<Arc<Value>>,
+    /// When the request began, if there is an authorizer.
+    pub(super) begun: Option<Instant>,
+}
+
+/// The results of the authorizers for a request's event, by space. Each is called once.
+#[derive(Default)]
+pub(super) struct Authorizers(BTreeMap<Space, Option<Arc<Value>>>);
+
+#[derive(Serialize)]
+struct AuthorizerRequest<'a> {
+    event: &'a RawValue,
+    request: &'a RawValue,
+}
+
+#[derive(Deserialize)]
+struct AuthorizerResponse {
+    authorization: Option<Authorization>,
+    error: Option<Value>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Authorization {
+    principal_id: String,
+    #[serde(default)]
+    context: Option<BTreeMap<String, String>>,
+}
+
+impl Authorizers {
+    /// Decides for the subscriptions of a space.
+    pub(super) async fn authorize(&mut self, question: &Question<'_>, space: &Space) -> Verdict {
+        let Some(authorizer) = question.authorizer(space) else {
+            return Verdict::Free;
+        };
+        let authorization = match self.0.get(space) {
+            Some(authorization) => authorization.clone(),
+            None => {
+                let authorization = question.put(space, &authorizer).await;
+                self.0.insert(space.clone(), authorization.clone());
+                authorization
+            }
+        };
+        authorization.map_or(Verdict::Refused, Verdict::Authorized)
+    }
+}
+
+impl Admitted {
+    /// The header with the result of the authorizer. Clients cannot send it, since the node drops their headers with this prefix.
+    pub(super) fn header(&self) -> Option<(String, Bytes)> {
+        let authorization = self.said.as_ref()?;
+        let value = escape_non_ascii(&authorization.to_string());
+        Some((AUTHORIZATION.to_owned(), value.into()))
+    }
+}
+
+/// Escapes all characters of a JSON text that are no printable ASCII. Only its strings have such characters.
+fn escape_non_ascii(json: &str) -> String {
+    let mut written = String::with_capacity(json.len());
+    for char in json.chars() {
+        if matches!(char, ' '..='~') {
+            written.push(char);
+            continue;
+        }
+        for unit in char.encode_utf16(&mut [0; 2]) {
+            let _ = write!(written, "\\u{unit:04x}");
+        }
+    }
+    written
+}
+
+impl Question<'_> {
+    fn authorizer(&self, space: &Space) -> Option<FunctionId> {
+        let name: EventType = self.event.event_type.parse().ok()?;
+        let registered = self.registry.event_type(space, &name)?;
+        registered.record.authorizer_id.clone()
+    }
+
+    /// Calls an authorizer and returns its result; `None` if it refuses or cannot be called. The reason is logged, and not sent
+    /// to the client.
+    pub(super) async fn put(&self, space: &Space, authorizer: &FunctionId) -> Option<Arc<Value>> {
+        let result = self.call(space, authorizer).await.inspect_err(|why| {
+            let (invocation, event_type) = (self.id, &self.event.event_type);
+            tracing::info!(%space, function = %authorizer, %invocation, event_type, why, "event not authorized, and not delivered");
+        });
+        result.ok().map(Arc::new)
+    }
+
+    async fn call(&self, space: &Space, authorizer: &FunctionId) -> Result<Value, String> {
+        let call = FunctionCall {
+            shared: self.shared,
+            // An invocation of its own: the request's id belongs to the function that answers.
+            id: &InvocationId::random(),
+            fields: &self.arrival.parts.headers,
+            event: self.event,
+            space,
+            function_id: authorizer,
+            version: None,
+            begun: None,
+        };
+        let encoded = self.encoded().map_err(|error| error.to_string())?;
+        let invoking = call.invoke(encoded);
+        let invoked = match self.until {
+            Some(until) => timeout_at(until, invoking)
+                .await
+                .map_err(|_| "the deadline of the request has passed".to_owned())?,
+            None => invoking.await,
+        };
+        let completed = invoked.map_err(|failed| {
+            let failure = failed.failure;
+            format!("the authorizer cannot be called: {failure}")
+        })?;
+        let response = completed.reply.body.expect_whole();
+        let response: AuthorizerResponse = serde_json::from_slice(response)
+            .map_err(|error| format!("the authorizer's response cannot be parsed: {error}"))?;
+        match (response.error, response.authorization) {
+            (Some(error), _) => Err(match error.get("message").and_then(Value::as_str) {
+                Some(message) => format!("the authorizer refuses: {message}"),
+                None => "the authorizer refuses without a message".to_owned(),
+            }),
+            (None, Some(authorization)) => {
+                let authorization =
+                    serde_json::to_value(authorization).map_err(|error| error.to_string())?;
+                let bytes = authorization.to_string().len();
+                match bytes <= AUTHORIZATION_BYTES_MAX {
+                    true => Ok(authorization),
+                    false => Err(format!(
+                        "authorization has {bytes} bytes, expected at most {AUTHORIZATION_BYTES_MAX}"
+                    )),
+                }
+            }
+            (None, None) => {
+                Err("the authorizer's response has neither authorization nor error".to_owned())
+            }
+        }
+    }
+
+    /// `{"event","request"}`, the request with its body as a function of `http.request` would get it.
+    fn encoded(&self) -> serde_json::Result<Encoded> {
+        let (shared, arrival) = (self.shared, self.arrival);
+        let body = arrival.payload();
+        let body = body.unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
+        let request = arrival.http_event(shared, self.id, body, None).data;
+        let event = self.event.to_version_01();
+        let authorizer_request = AuthorizerRequest {
+            event: serde_json::from_slice(&event)?,
+            request: serde_json::from_slice(request.bytes())?,
+        };
+        let payload = serde_json::to_vec(&authorizer_request)?;
+        Ok(Encoded {
+            payload: Bytes::from(payload),
+            content_type: STRUCTURED_TYPE.to_owned(),
+            call: Call {
+                answer: AnswerRule::Envelope,
+                ..Call::default()
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn authorization_header_is_ascii_json() {
+        let said = serde_json::json!({"principalId": "J\u{fc}rgen \u{7f}\n\u{1f600}", "context": {"a": "\"b\\"}});
+        let admitted = Admitted {
+            said: Some(Arc::new(said.clone())),
+            begun: None,
+        };
+        let (name, value) = admitted.header().unwrap();
+        assert_eq!(name, "x-hearth-authorization");
+        assert!(value.iter().all(|byte| (b' '..=b'~').contains(byte)));
+        assert_eq!(serde_json::from_slice::<Value>(&value).unwrap(), said);
+        assert!(Admitted::default().header().is_none());
+    }
+}

@@ -1,0 +1,94 @@
+//! Calls the function of a subscription, and makes the client's response from its answer.
+
+use actors::invoker::Completed;
+use gateway_core::{AnswerBody, Error, Shared};
+use http::{HeaderMap, Method, Response};
+use protocol::function::EventFormat;
+use protocol::invocation::AnswerRule;
+use protocol::{Event, Subscription};
+
+use super::TypedRequest;
+use super::authorizer::Admitted;
+use crate::call::FunctionCall;
+use crate::response::{self, AnswerFormat};
+use crate::{lambda_request, plugins};
+
+/// Calls the function with the event in the function's format.
+pub(super) async fn run(
+    request: &TypedRequest<'_>,
+    subscription: &Subscription,
+    event: &Event,
+    admitted: &Admitted,
+) -> Result<(Completed, AnswerFormat), Error> {
+    let (shared, id, arrival) = (request.shared, request.id, request.arrival);
+    let registered = request
+        .registry
+        .function(&subscription.space, &subscription.function_id);
+    let registered = registered.ok_or_else(|| Error::not_found("resource not found"))?;
+    let function = &registered.function;
+    let format = function.event_format();
+    let (space, function_id) = (&subscription.space, &subscription.function_id);
+    let invoking = plugins::run_invoking_plugins(shared, arrival, event, space, function_id).await;
+    let (arrival, event) = invoking
+        .changed
+        .as_ref()
+        .map_or((arrival, event), |changed| (&changed.0, &changed.1));
+    let call = FunctionCall {
+        shared,
+        id,
+        fields: &arrival.parts.headers,
+        event,
+        space,
+        function_id,
+        version: None,
+        begun: admitted.begun,
+    };
+    invoking.outcome.map_err(|failure| call.refused(failure))?;
+    let is_request = subscription.is_http();
+    let is_as_sent = format == EventFormat::Raw || format.lambda_proxy().is_some();
+    // The event of a request contains the body, so the body must be readable.
+    if is_request
+        && !is_as_sent
+        && let Some(why) = arrival.unreadable()
+    {
+        return Err(why.clone());
+    }
+    let mut encoded = match (format, format.lambda_proxy()) {
+        (EventFormat::Raw, _) if is_request => arrival.as_sent(shared, function)?,
+        (_, Some(proxy)) => {
+            let authorization = admitted.said.as_deref();
+            lambda_request::encode(proxy, arrival, shared, (subscription, event), authorization)
+        }
+        _ => arrival.encode(shared, event, function, subscription.is_typed())?,
+    };
+    if format != EventFormat::Envelope {
+        encoded.call.headers.extend(admitted.header());
+    }
+    let answers = AnswerFormat::of(function);
+    if answers == AnswerFormat::Own {
+        encoded.call.answer = AnswerRule::Whole;
+        // The response to HEAD has no body to stream.
+        encoded.call.may_stream = arrival.parts.method != Method::HEAD;
+    }
+    let completed = call.run(encoded).await;
+    Ok((completed.map_err(|error| answers.failed(error))?, answers))
+}
+
+/// Makes the client's response from that of the function.
+pub(super) fn client_response(
+    shared: &Shared,
+    mut completed: Completed,
+    format: AnswerFormat,
+    method: &Method,
+    fields: HeaderMap,
+) -> Result<Response<AnswerBody>, Error> {
+    let is_of_head = method == Method::HEAD;
+    let reply = std::mem::take(&mut completed.reply);
+    let outcome = response::from_reply(format, reply, fields.clone(), is_of_head);
+    let mut response = outcome.map_err(|why| {
+        format.failed(Error::malformed_answer(&why, &completed.node).with_fields(fields))
+    })?;
+    let lines = shared.description(response.headers_mut(), &completed);
+    response.extensions_mut().insert(lines);
+    Ok(response)
+}

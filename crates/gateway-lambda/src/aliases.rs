@@ -1,0 +1,322 @@
+//! Aliases of functions, whose weights are AWS's routing configuration.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use accounts::Scope;
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use catalog::{Expected, VersionError, Versioned};
+use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use http::StatusCode;
+use protocol::version::Target;
+use protocol::{Alias, AliasName, Qualifier, Version};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use utoipa::IntoParams;
+
+use crate::context::Context;
+use crate::name::{Named, invalid};
+use crate::page::Page;
+use crate::qualified::refused;
+use crate::record::{TRIES, changed_meanwhile};
+use crate::sent::{Sent, mismatch};
+
+/// The values of an alias that a client requests.
+#[derive(Debug)]
+struct RequestedAlias {
+    version: Option<Version>,
+    description: Option<String>,
+    weights: Option<BTreeMap<Version, f64>>,
+}
+
+impl RequestedAlias {
+    fn take(sent: &mut Sent) -> Result<Self, Error> {
+        let version = match sent.text("FunctionVersion")? {
+            None => None,
+            Some(text) => {
+                let parsed = text.parse::<Version>();
+                let expected = "the number of a version: an alias cannot stand for $LATEST";
+                Some(parsed.map_err(|_| mismatch("FunctionVersion", &json!(text), expected))?)
+            }
+        };
+        let weights = match sent.object("RoutingConfig")? {
+            None => None,
+            Some(mut config) => {
+                let member = "AdditionalVersionWeights";
+                let weights = config.take(member).unwrap_or_else(|| json!({}));
+                config.finish("RoutingConfig.")?;
+                let parsed = serde_json::from_value(weights.clone());
+                let expected = "an object of weights from 0 to 1 by versions";
+                Some(parsed.map_err(|_| mismatch(member, &weights, expected))?)
+            }
+        };
+        Ok(Self {
+            version,
+            description: sent.text("Description")?,
+            weights,
+        })
+    }
+}
+
+/// Parses the function name of a path, which must not have a qualifier.
+fn parse_function(name: &str) -> Result<Named, Error> {
+    let named = Named::read(name, None)?;
+    match named.qualifier {
+        None => Ok(named),
+        Some(_) => Err(invalid("functionName", name, "a name without a qualifier")),
+    }
+}
+
+fn alias_name(text: &str) -> Result<AliasName, Error> {
+    text.parse().map_err(|_| {
+        invalid(
+            "name",
+            text,
+            "an alias: letters, digits, '-' and '_', and not digits alone",
+        )
+    })
+}
+
+/// The full name of an alias, for errors.
+fn qualified(named: &Named, name: &AliasName) -> Named {
+    Named {
+        id: named.id.clone(),
+        qualifier: Some(Qualifier::Alias(name.clone())),
+    }
+}
+
+fn alias_json(context: &Context, stored: &Versioned<Alias>) -> Value {
+    let alias = &stored.record;
+    let mut fields = json!({
+        "AliasArn": context.arn(&alias.function_id, Some(alias.name.as_str())),
+        "Name": alias.name,
+        "FunctionVersion": alias.target.version.to_string(),
+        "Description": alias.description.as_deref().unwrap_or_default(),
+        "RevisionId": stored.revision.0.to_string(),
+    });
+    if !alias.target.weights.is_empty() {
+        fields["RoutingConfig"] = json!({"AdditionalVersionWeights": alias.target.weights});
+    }
+    fields
+}
+
+/// Create an alias of a function (AWS Lambda's `CreateAlias`).
+#[utoipa::path(
+    post,
+    path = "/2015-03-31/functions/{name}/aliases",
+    operation_id = "aws_create_alias",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN")),
+    request_body = Value,
+    responses(
+        (status = 201, description = "The alias", body = Value),
+        (status = 404, description = "There is no such function"),
+        (status = 409, description = "There is an alias of that name"),
+    ),
+)]
+pub(crate) async fn create(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+    body: Bytes,
+) -> Result<Response, Error> {
+    context.may(Scope::Write)?;
+    let named = parse_function(&name)?;
+    let mut sent = Sent::read(&body)?;
+    let name = sent.text("Name")?.unwrap_or_default();
+    let name = alias_name(&name)?;
+    let requested = RequestedAlias::take(&mut sent)?;
+    sent.finish("")?;
+    let expected = "the number of a version";
+    let version = requested.version;
+    let version = version.ok_or_else(|| mismatch("FunctionVersion", &Value::Null, expected))?;
+    let alias = Alias {
+        space: context.space.clone(),
+        function_id: named.id.clone(),
+        name,
+        description: requested.description.filter(|text| !text.is_empty()),
+        target: Target {
+            weights: requested.weights.unwrap_or_default(),
+            ..Target::all_to(version)
+        },
+        previous: None,
+    };
+    let catalog = shared.catalog();
+    let written = catalog.set_alias(alias, Expected::Absent).await;
+    let written = written.map_err(|error| refused(error, &context, &named))?;
+    Ok((
+        StatusCode::CREATED,
+        Json(alias_json(&context, &written.stored)),
+    )
+        .into_response())
+}
+
+/// Change an alias of a function (AWS Lambda's `UpdateAlias`). On every node, its version and weights change together.
+#[utoipa::path(
+    put,
+    path = "/2015-03-31/functions/{name}/aliases/{alias}",
+    operation_id = "aws_update_alias",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), ("alias" = String, Path, description = "The alias")),
+    request_body = Value,
+    responses(
+        (status = 200, description = "The alias", body = Value),
+        (status = 404, description = "There is no such alias"),
+        (status = 412, description = "`RevisionId` is not that of the alias"),
+    ),
+)]
+pub(crate) async fn update(
+    State(shared): State<Arc<Shared>>,
+    Segments((name, alias)): Segments<(String, String)>,
+    context: Context,
+    body: Bytes,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Write)?;
+    let named = parse_function(&name)?;
+    let name = alias_name(&alias)?;
+    let mut sent = Sent::read(&body)?;
+    let requested = RequestedAlias::take(&mut sent)?;
+    let revision_id = sent.text("RevisionId")?;
+    sent.finish("")?;
+    let catalog = shared.catalog();
+    let (space, id) = (context.space.as_str(), named.id.as_str());
+    for _ in 0..TRIES {
+        let stored = catalog.alias(space, id, name.as_str()).await;
+        let stored = stored.map_err(|error| refused(error, &context, &qualified(&named, &name)))?;
+        if let Some(expected) = &revision_id
+            && *expected != stored.revision.0.to_string()
+        {
+            return Err(changed_meanwhile());
+        }
+        let mut alias = Alias::clone(&stored.record);
+        if let Some(version) = requested.version {
+            alias.target.version = version;
+        }
+        if let Some(weights) = &requested.weights {
+            alias.target.weights.clone_from(weights);
+        }
+        if let Some(text) = &requested.description {
+            alias.description = Some(text.clone()).filter(|text| !text.is_empty());
+        }
+        match catalog
+            .set_alias(alias, Expected::At(stored.revision))
+            .await
+        {
+            Ok(written) => return Ok(Json(alias_json(&context, &written.stored))),
+            Err(catalog::Error::Version(VersionError::AliasChanged { .. })) => {}
+            Err(error) => return Err(refused(error, &context, &named)),
+        }
+    }
+    Err(Error::aws(
+        AwsKind::ResourceConflict,
+        format!(
+            "The operation cannot be performed at this time. Other requests keep changing alias {name}."
+        ),
+    ))
+}
+
+/// Read an alias of a function (AWS Lambda's `GetAlias`).
+#[utoipa::path(
+    get,
+    path = "/2015-03-31/functions/{name}/aliases/{alias}",
+    operation_id = "aws_get_alias",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), ("alias" = String, Path, description = "The alias")),
+    responses(
+        (status = 200, description = "The alias", body = Value),
+        (status = 404, description = "There is no such alias"),
+    ),
+)]
+pub(crate) async fn get(
+    State(shared): State<Arc<Shared>>,
+    Segments((name, alias)): Segments<(String, String)>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = parse_function(&name)?;
+    let name = alias_name(&alias)?;
+    let catalog = shared.catalog();
+    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let stored = catalog.alias(space, id, name.as_str()).await;
+    let stored = stored.map_err(|error| refused(error, &context, &qualified(&named, &name)))?;
+    Ok(Json(alias_json(&context, &stored)))
+}
+
+/// Selects aliases.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct AliasFilter {
+    /// Only aliases that stand for this version.
+    #[serde(default, rename = "FunctionVersion")]
+    function_version: Option<String>,
+}
+
+/// List the aliases of a function (AWS Lambda's `ListAliases`).
+#[utoipa::path(
+    get,
+    path = "/2015-03-31/functions/{name}/aliases",
+    operation_id = "aws_list_aliases",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), AliasFilter, Page),
+    responses(
+        (status = 200, description = "A page of aliases, sorted by name", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(filter): Query<AliasFilter>,
+    Query(page): Query<Page>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = parse_function(&name)?;
+    let catalog = shared.catalog();
+    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let all = catalog.aliases(space, id).await;
+    let mut all = all.map_err(|error| refused(error, &context, &named))?;
+    if let Some(version) = filter.function_version {
+        all.retain(|stored| stored.record.target.version.to_string() == version);
+    }
+    all.sort_by(|one, other| one.record.name.cmp(&other.record.name));
+    let name = |stored: &Versioned<Alias>| stored.record.name.to_string();
+    let (aliases, next) = page.select(all, name, shared.lambda.page_len_max)?;
+    let aliases: Vec<_> = aliases
+        .iter()
+        .map(|stored| alias_json(&context, stored))
+        .collect();
+    Ok(Json(json!({"Aliases": aliases, "NextMarker": next})))
+}
+
+/// Delete an alias of a function (AWS Lambda's `DeleteAlias`).
+#[utoipa::path(
+    delete,
+    path = "/2015-03-31/functions/{name}/aliases/{alias}",
+    operation_id = "aws_delete_alias",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), ("alias" = String, Path, description = "The alias")),
+    responses(
+        (status = 204, description = "Removed"),
+        (status = 404, description = "There is no such alias"),
+    ),
+)]
+pub(crate) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments((name, alias)): Segments<(String, String)>,
+    context: Context,
+) -> Result<StatusCode, Error> {
+    context.may(Scope::Write)?;
+    let named = parse_function(&name)?;
+    let name = alias_name(&alias)?;
+    let catalog = shared.catalog();
+    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let deleted = catalog.delete_alias(space, id, name.as_str(), None).await;
+    let alias = qualified(&named, &name);
+    deleted.map_err(|error| refused(error, &context, &alias))?;
+    super::attached::forget(&shared, &context, &alias).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

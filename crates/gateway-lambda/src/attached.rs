@@ -1,0 +1,77 @@
+//! Reads and changes the record that holds the settings attached to a function, its versions and its aliases.
+
+use catalog::Versioned;
+use catalog::attached::Attached;
+use gateway_core::{Error, Shared};
+use protocol::Function;
+
+use crate::context::Context;
+use crate::name::Named;
+use crate::qualified;
+use crate::record::{self, Image};
+
+/// Reads the current record of a function, if the named version or alias exists.
+pub(crate) async fn read(
+    shared: &Shared,
+    context: &Context,
+    named: &Named,
+) -> Result<Versioned<Function>, Error> {
+    if named.qualifier.is_some() {
+        qualified::find(shared, context, named).await?;
+    }
+    record::read(shared, context, &unqualified(named)).await
+}
+
+/// Changes the current record of a function, if the named version or alias exists.
+pub(crate) async fn change(
+    shared: &Shared,
+    context: &Context,
+    named: &Named,
+    revision_id: Option<&str>,
+    edit: impl Fn(&mut Function) -> Result<(), Error>,
+) -> Result<(), Error> {
+    if named.qualifier.is_some() {
+        qualified::find(shared, context, named).await?;
+    }
+    let options = (Image::Keep, revision_id);
+    record::change(shared, context, &unqualified(named), options, edit)
+        .await
+        .map(drop)
+}
+
+/// Removes the settings of a version or an alias that was deleted.
+pub(crate) async fn forget(shared: &Shared, context: &Context, named: &Named) -> Result<(), Error> {
+    let kinds = [
+        Attached::Policy,
+        Attached::Provisioned,
+        Attached::RuntimeUpdates,
+    ];
+    let (function, qualifier) = (unqualified(named), named.qualifier.as_ref());
+    let stored = read(shared, context, &function).await?;
+    if kinds
+        .iter()
+        .all(|kind| kind.get(&stored.record, qualifier).is_none())
+    {
+        return Ok(());
+    }
+    let edit = |function: &mut Function| {
+        for kind in kinds {
+            kind.set(function, qualifier, None);
+        }
+        Ok(())
+    };
+    change(shared, context, &function, None, edit).await
+}
+
+/// The ARN of a function, a version or an alias.
+pub(crate) fn arn(context: &Context, named: &Named) -> String {
+    let qualifier = named.qualifier.as_ref().map(ToString::to_string);
+    context.arn(&named.id, qualifier.as_deref())
+}
+
+fn unqualified(named: &Named) -> Named {
+    Named {
+        id: named.id.clone(),
+        qualifier: None,
+    }
+}

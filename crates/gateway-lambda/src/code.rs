@@ -1,0 +1,183 @@
+//! Reads the code that a client sends or names: an image, a zip archive, or an object in S3.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use gateway_core::body::EdgeLimits;
+use gateway_core::{AwsKind, Error, Shared};
+use http::Method;
+use http::request::Parts;
+use packages::CheckedArchive;
+use protocol::Function;
+use protocol::function::Provider;
+use protocol::package::Archive;
+
+use crate::context::Context;
+use crate::sent::{Sent, refuse};
+
+/// Room in a request for all but its archive. With the default of `packages.upload_max`, the sum is AWS's limit.
+const OTHER_MEMBERS_BYTES: u64 = 256 << 10;
+
+/// Code that was checked, and is not stored yet.
+#[derive(Debug)]
+pub(crate) enum Code {
+    Image(String),
+    Zip(CheckedArchive),
+}
+
+/// What a function's record says about its code.
+#[derive(Debug)]
+pub(crate) enum CodeReference {
+    Image(String),
+    Zip(Archive),
+}
+
+impl Code {
+    /// Takes the members that give the code; `within` is their path in messages.
+    ///
+    /// # Errors
+    /// Unless they give exactly one source, or when its archive is refused.
+    pub(crate) async fn take(
+        shared: &Shared,
+        context: &Context,
+        sent: &mut Sent,
+        within: &str,
+    ) -> Result<Self, Error> {
+        let mut text = |name| {
+            sent.text(name)
+                .map(|text| text.filter(|text| !text.is_empty()))
+        };
+        let version = text("S3ObjectVersion")?;
+        let sources = (
+            text("ImageUri")?,
+            text("ZipFile")?,
+            text("S3Bucket")?,
+            text("S3Key")?,
+        );
+        let (member, checked) = match sources {
+            (Some(image), None, None, None) => return Ok(Self::Image(image)),
+            (None, Some(encoded), None, None) => {
+                let bytes = decode(shared, encoded, within).await?;
+                ("ZipFile", shared.packages()?.check(bytes).await)
+            }
+            (None, None, Some(bucket), Some(key)) => {
+                let checked = shared.packages()?.check_object(
+                    &context.space,
+                    &bucket,
+                    &key,
+                    version.as_deref(),
+                );
+                ("S3Key", checked.await)
+            }
+            _ => {
+                return Err(refuse(format!(
+                    "Please provide one source for the code: {within}ZipFile, {within}S3Bucket with {within}S3Key, or {within}ImageUri"
+                )));
+            }
+        };
+        checked.map(Self::Zip).map_err(|error| match error {
+            packages::Error::Invalid(why) => refuse(format!("{within}{member}: {why}")),
+            error => error.into(),
+        })
+    }
+
+    pub(crate) fn reference(&self) -> CodeReference {
+        match self {
+            Self::Image(image) => CodeReference::Image(image.clone()),
+            Self::Zip(checked) => CodeReference::Zip(checked.archive()),
+        }
+    }
+
+    /// Stores an archive. Call it when all else about the request is checked.
+    ///
+    /// # Errors
+    /// When the space is full, or the archive is not stored durably.
+    pub(crate) async fn store(self, shared: &Shared, context: &Context) -> Result<(), Error> {
+        if let Self::Zip(checked) = self {
+            shared.packages()?.put(&context.space, checked).await?;
+        }
+        Ok(())
+    }
+}
+
+impl CodeReference {
+    /// Replaces the code of a function.
+    ///
+    /// # Errors
+    /// When the function has another type of package, or none.
+    pub(crate) fn apply(&self, function: &mut Function) -> Result<(), Error> {
+        let Provider::Container(container) = &mut function.provider else {
+            let (id, type_name) = (&function.function_id, function.type_name());
+            return Err(refuse(format!(
+                "function {id} is of type {type_name}, which has no ImageUri or ZipFile"
+            )));
+        };
+        match (self, &mut container.package) {
+            (Self::Image(image), None) => container.image.clone_from(image),
+            (Self::Zip(archive), Some(package)) => package.code = *archive,
+            (Self::Image(_), Some(_)) => {
+                return Err(refuse(
+                    "Please don't provide ImageUri when updating a function with packageType Zip.",
+                ));
+            }
+            (Self::Zip(_), None) => {
+                return Err(refuse(
+                    "Please provide ImageUri when updating a function with packageType Image.",
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An archive's digest as AWS's `CodeSha256`.
+pub(crate) fn sha256(archive: &Archive) -> String {
+    STANDARD.encode(archive.sha256.0)
+}
+
+/// The limits for the body of a request that may have a `ZipFile`; `None` for other requests.
+pub(crate) fn upload_limits(shared: &Shared, parts: &Parts) -> Option<EdgeLimits> {
+    let path = parts.uri.path();
+    let is_upload = match parts.method {
+        Method::POST => path == "/2015-03-31/functions" || path.starts_with("/2018-10-31/layers/"),
+        Method::PUT => path.ends_with("/code"),
+        _ => false,
+    };
+    let settings = shared
+        .catalog()
+        .packages()
+        .filter(|_| is_upload)?
+        .settings();
+    let base64_bytes = settings.upload_max.as_u64().saturating_mul(4).div_ceil(3);
+    Some(shared.limits.for_upload(
+        base64_bytes + OTHER_MEMBERS_BYTES,
+        settings.transfer_timeout,
+    ))
+}
+
+/// The error for a `ZipFile` over the limit.
+pub(crate) fn too_large(shared: &Shared) -> Error {
+    match shared.packages() {
+        Ok(packages) => {
+            let max = packages.settings().upload_max.as_u64();
+            let message = format!(
+                "ZipFile must not be larger than {max} bytes (packages.upload_max): deploy larger archives from S3"
+            );
+            Error::aws(AwsKind::RequestEntityTooLarge, message)
+        }
+        Err(error) => error,
+    }
+}
+
+async fn decode(shared: &Shared, encoded: String, within: &str) -> Result<Bytes, Error> {
+    let decoded = shared
+        .tasks
+        .spawn_blocking(move || STANDARD.decode(encoded));
+    let decoded = decoded.await.map_err(|_| Error::lost())?;
+    let bytes =
+        decoded.map_err(|error| refuse(format!("{within}ZipFile is not base64: {error}")))?;
+    match bytes.len() as u64 <= shared.packages()?.settings().upload_max.as_u64() {
+        true => Ok(bytes.into()),
+        false => Err(too_large(shared)),
+    }
+}

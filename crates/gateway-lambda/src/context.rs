@@ -1,0 +1,81 @@
+//! The caller of an operation, and what follows from it: space, region and account.
+
+use std::sync::Arc;
+
+use accounts::{Caller, Scope};
+use axum::extract::FromRequestParts;
+use config::settings::LambdaSettings;
+use gateway_core::{Error, InFlight, access};
+use http::request::Parts;
+use protocol::{FunctionId, InvocationId, Space};
+
+/// The authenticated caller of an operation.
+#[derive(Debug)]
+pub struct LambdaCaller {
+    pub caller: Caller,
+    /// The region that the request was signed for.
+    pub region: Option<String>,
+    /// Counts the request until its operation has ended.
+    pub in_flight: InFlight,
+}
+
+/// What every operation needs of its request.
+#[derive(Debug, Clone)]
+pub(crate) struct Context {
+    pub(crate) id: InvocationId,
+    pub(crate) caller: Caller,
+    /// The space of everything that the request names.
+    pub(crate) space: Space,
+    pub(crate) region: Arc<str>,
+    pub(crate) account_id: Arc<str>,
+    /// Given back when the last clone of the context is dropped.
+    _in_flight: Arc<InFlight>,
+}
+
+impl Context {
+    pub(crate) fn new(
+        id: &InvocationId,
+        verified: LambdaCaller,
+        settings: &LambdaSettings,
+    ) -> Self {
+        let is_region = |text: &&str| {
+            let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+            (1..=32).contains(&text.len()) && text.bytes().all(is_plain)
+        };
+        let region = verified.region.as_deref().filter(is_region);
+        let region = region.unwrap_or(&settings.region);
+        Self {
+            id: id.clone(),
+            space: verified.caller.home_space(),
+            region: region.into(),
+            account_id: settings.account_id.as_str().into(),
+            caller: verified.caller,
+            _in_flight: Arc::new(verified.in_flight),
+        }
+    }
+
+    /// Checks that the caller has the scope in its space.
+    pub(crate) fn may(&self, scope: Scope) -> Result<(), Error> {
+        access::may(&self.caller, &self.space, scope)
+    }
+
+    /// The ARN of a function, with the region that the caller uses.
+    pub(crate) fn arn(&self, id: &FunctionId, qualifier: Option<&str>) -> String {
+        let (region, account) = (&self.region, &self.account_id);
+        match qualifier {
+            None => format!("arn:aws:lambda:{region}:{account}:function:{id}"),
+            Some(qualifier) => {
+                format!("arn:aws:lambda:{region}:{account}:function:{id}:{qualifier}")
+            }
+        }
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Context {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        let context = parts.extensions.get::<Self>().cloned();
+        context.ok_or_else(Error::lost)
+    }
+}

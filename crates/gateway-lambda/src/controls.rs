@@ -1,0 +1,271 @@
+//! Controls of AWS that deploy tools ask for: loop detection, and code signing and runtime updates, which Hearth does not have.
+
+use std::sync::Arc;
+
+use accounts::Scope;
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use catalog::attached::Attached;
+use gateway_core::{Error, Query, Segments, Shared};
+use http::StatusCode;
+use protocol::function::LAMBDA_HOPS_MAX;
+use protocol::{Function, Qualifier};
+use serde_json::{Value, json};
+
+use crate::attached;
+use crate::context::Context;
+use crate::invoke::Qualified;
+use crate::name::Named;
+use crate::sent::{Sent, mismatch};
+
+/// A setting with two values.
+struct Choice {
+    member: &'static str,
+    default: &'static str,
+    other: &'static str,
+    /// Whether a function has the other value.
+    is_other: fn(&Function, Option<&Qualifier>) -> bool,
+    /// Stores the other value, or with `None` the default.
+    set: fn(&mut Function, Option<&Qualifier>, Option<String>),
+}
+
+const RECURSION: Choice = Choice {
+    member: "RecursiveLoop",
+    default: "Terminate",
+    other: "Allow",
+    is_other: |function, _| function.hops_max().is_none(),
+    set: |function, _, other| function.set_hops_max(other.map_or(LAMBDA_HOPS_MAX, |_| 0)),
+};
+/// AWS also has `Manual`, which names one of its own runtime versions.
+const RUNTIME_UPDATES: Choice = Choice {
+    member: "UpdateRuntimeOn",
+    default: "Auto",
+    other: "FunctionUpdate",
+    is_other: |function, qualifier| Attached::RuntimeUpdates.get(function, qualifier).is_some(),
+    set: |function, qualifier, other| Attached::RuntimeUpdates.set(function, qualifier, other),
+};
+
+/// Read the code signing configuration of a function (AWS Lambda's `GetFunctionCodeSigningConfig`).
+#[utoipa::path(
+    get,
+    path = "/2020-06-30/functions/{name}/code-signing-config",
+    operation_id = "aws_get_function_code_signing_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+    ),
+    responses(
+        (status = 200, description = "The function has none", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn get_code_signing(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, None)?;
+    attached::read(&shared, &context, &named).await?;
+    Ok(Json(json!({"FunctionName": named.id})))
+}
+
+/// Remove the code signing configuration of a function (AWS Lambda's `DeleteFunctionCodeSigningConfig`).
+#[utoipa::path(
+    delete,
+    path = "/2020-06-30/functions/{name}/code-signing-config",
+    operation_id = "aws_delete_function_code_signing_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+    ),
+    responses(
+        (status = 204, description = "The function has none"),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn delete_code_signing(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+) -> Result<StatusCode, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, None)?;
+    attached::read(&shared, &context, &named).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List code signing configurations (AWS Lambda's `ListCodeSigningConfigs`).
+#[utoipa::path(
+    get,
+    path = "/2020-04-22/code-signing-configs",
+    operation_id = "aws_list_code_signing_configs",
+    tag = "aws",
+    responses(
+        (status = 200, description = "An empty list, since none can be created", body = Value),
+    ),
+)]
+pub(crate) async fn list_code_signing(context: Context) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    Ok(Json(json!({"CodeSigningConfigs": []})))
+}
+
+/// Read the setting for recursive loops (AWS Lambda's `GetFunctionRecursionConfig`).
+#[utoipa::path(
+    get,
+    path = "/2024-08-31/functions/{name}/recursion-config",
+    operation_id = "aws_get_function_recursion_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+    ),
+    responses(
+        (status = 200, description = "The setting", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn get_recursion(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, None)?;
+    RECURSION.read(&shared, &context, &named).await
+}
+
+/// Change the setting for recursive loops (AWS Lambda's `PutFunctionRecursionConfig`).
+///
+/// `Terminate` sets `delivery.hopsMax` to 16, and `Allow` to 0.
+#[utoipa::path(
+    put,
+    path = "/2024-08-31/functions/{name}/recursion-config",
+    operation_id = "aws_put_function_recursion_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+    ),
+    request_body = Value,
+    responses(
+        (status = 200, description = "The setting", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn put_recursion(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+    body: Bytes,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, None)?;
+    RECURSION.write(&shared, &context, &named, &body).await
+}
+
+/// Read the setting for runtime updates (AWS Lambda's `GetRuntimeManagementConfig`).
+#[utoipa::path(
+    get,
+    path = "/2021-07-20/functions/{name}/runtime-management-config",
+    operation_id = "aws_get_runtime_management_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+        Qualified,
+    ),
+    responses(
+        (status = 200, description = "The setting", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn get_runtime_updates(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    RUNTIME_UPDATES.read(&shared, &context, &named).await
+}
+
+/// Change the setting for runtime updates (AWS Lambda's `PutRuntimeManagementConfig`).
+///
+/// It is stored and has no effect.
+#[utoipa::path(
+    put,
+    path = "/2021-07-20/functions/{name}/runtime-management-config",
+    operation_id = "aws_put_runtime_management_config",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
+        Qualified,
+    ),
+    request_body = Value,
+    responses(
+        (status = 200, description = "The setting", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn put_runtime_updates(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+    body: Bytes,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    RUNTIME_UPDATES
+        .write(&shared, &context, &named, &body)
+        .await
+}
+
+impl Choice {
+    async fn read(
+        &self,
+        shared: &Shared,
+        context: &Context,
+        named: &Named,
+    ) -> Result<Json<Value>, Error> {
+        let stored = attached::read(shared, context, named).await?;
+        let is_other = (self.is_other)(&stored.record, named.qualifier.as_ref());
+        let value = if is_other { self.other } else { self.default };
+        Ok(self.answer(context, named, value))
+    }
+
+    async fn write(
+        &self,
+        shared: &Shared,
+        context: &Context,
+        named: &Named,
+        body: &Bytes,
+    ) -> Result<Json<Value>, Error> {
+        let mut sent = Sent::read(body)?;
+        let value = match sent.text(self.member)? {
+            Some(value) if value == self.default || value == self.other => value,
+            value => {
+                return Err(mismatch(
+                    self.member,
+                    &json!(value),
+                    &format!("{} or {}", self.default, self.other),
+                ));
+            }
+        };
+        sent.finish("")?;
+        let edit = |function: &mut Function| {
+            (self.set)(
+                function,
+                named.qualifier.as_ref(),
+                (value != self.default).then(|| value.clone()),
+            );
+            Ok(())
+        };
+        attached::change(shared, context, named, None, edit).await?;
+        Ok(self.answer(context, named, &value))
+    }
+
+    fn answer(&self, context: &Context, named: &Named, value: &str) -> Json<Value> {
+        Json(json!({self.member: value, "FunctionArn": attached::arn(context, named)}))
+    }
+}

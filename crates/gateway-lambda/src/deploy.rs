@@ -1,0 +1,276 @@
+//! Creates, changes, reads and deletes functions for AWS's clients.
+
+use std::sync::Arc;
+
+use accounts::Scope;
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use catalog::Versioned;
+use gateway_core::{Error, Query, Segments, Shared};
+use http::StatusCode;
+use protocol::{Function, Qualifier};
+use serde_json::{Map, Value, json};
+
+use crate::code::Code;
+use crate::configuration::{self, Changes};
+use crate::context::Context;
+use crate::download::Endpoint;
+use crate::invoke::Qualified;
+use crate::name::{Named, invalid};
+use crate::record::{Image, change, changed_meanwhile, read};
+use crate::sent::{Sent, mismatch};
+use crate::{qualified, versions};
+
+pub(crate) mod create;
+pub(crate) mod list;
+
+/// Publishes the function that was just stored, unless it has been changed since.
+async fn publish_stored(
+    shared: &Shared,
+    context: &Context,
+    stored: &Versioned<Function>,
+) -> Result<Map<String, Value>, Error> {
+    let named = Named {
+        id: stored.record.function_id.clone(),
+        qualifier: None,
+    };
+    let is_unchanged = |latest: &Versioned<Function>| match latest.revision == stored.revision {
+        true => Ok(()),
+        false => Err(changed_meanwhile()),
+    };
+    versions::publish_if(shared, context, &named, None, is_unchanged).await
+}
+
+/// Checks that the requested architecture is the node's, where the image runs.
+fn check_architectures(sent: &mut Sent) -> Result<(), Error> {
+    let Some(listed) = sent.list("Architectures")? else {
+        return Ok(());
+    };
+    let supported = configuration::architecture();
+    match listed.iter().all(|name| name == supported) {
+        true => Ok(()),
+        false => Err(mismatch(
+            "Architectures",
+            &json!(listed),
+            &format!("[{supported}]"),
+        )),
+    }
+}
+
+/// Change the code of a function (AWS Lambda's `UpdateFunctionCode`).
+#[utoipa::path(
+    put,
+    path = "/2015-03-31/functions/{name}/code",
+    operation_id = "aws_update_function_code",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN")),
+    request_body = Value,
+    responses(
+        (status = 200, description = "The configuration of the function", body = Value),
+        (status = 404, description = "There is no such function"),
+        (status = 412, description = "`RevisionId` is not that of the function"),
+    ),
+)]
+pub(crate) async fn update_code(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+    body: Bytes,
+) -> Result<Response, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, None)?;
+    let mut sent = Sent::read(&body)?;
+    let revision_id = sent.text("RevisionId")?;
+    let is_dry_run = sent.flag("DryRun")?;
+    let should_publish = sent.flag("Publish")?;
+    check_architectures(&mut sent)?;
+    let code = Code::take(&shared, &context, &mut sent, "").await?;
+    sent.finish("")?;
+    let reference = code.reference();
+    // Tried first, so that a refused change stores no archive.
+    let mut stored = read(&shared, &context, &named).await?;
+    if revision_id
+        .as_ref()
+        .is_some_and(|id| *id != configuration::revision_id(&stored))
+    {
+        return Err(changed_meanwhile());
+    }
+    reference.apply(Arc::make_mut(&mut stored.record))?;
+    shared.catalog().check_package_size(&stored.record)?;
+    if !is_dry_run {
+        code.store(&shared, &context).await?;
+        let options = (Image::Resolve, revision_id.as_deref());
+        let edit = |function: &mut Function| reference.apply(function);
+        stored = change(&shared, &context, &named, options, edit).await?;
+    }
+    let response = match should_publish && !is_dry_run {
+        true => publish_stored(&shared, &context, &stored).await?,
+        false => configuration::to_json(&context, &stored),
+    };
+    Ok(Json(response).into_response())
+}
+
+/// Change a function (AWS Lambda's `UpdateFunctionConfiguration`).
+#[utoipa::path(
+    put,
+    path = "/2015-03-31/functions/{name}/configuration",
+    operation_id = "aws_update_function_configuration",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN")),
+    request_body = Value,
+    responses(
+        (status = 200, description = "The configuration of the function", body = Value),
+        (status = 404, description = "There is no such function"),
+        (status = 412, description = "`RevisionId` is not that of the function"),
+    ),
+)]
+pub(crate) async fn update_configuration(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+    body: Bytes,
+) -> Result<Json<Map<String, Value>>, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, None)?;
+    let mut sent = Sent::read(&body)?;
+    let changes = Changes::take(&shared, &context, &mut sent).await?;
+    let revision_id = sent.text("RevisionId")?;
+    sent.finish("")?;
+    let image = if changes.has_runtime() {
+        Image::Resolve
+    } else {
+        Image::Keep
+    };
+    let options = (image, revision_id.as_deref());
+    let edit = |function: &mut Function| changes.apply(function);
+    let stored = change(&shared, &context, &named, options, edit).await?;
+    Ok(Json(configuration::to_json(&context, &stored)))
+}
+
+/// Read a function (AWS Lambda's `GetFunction`).
+#[utoipa::path(
+    get,
+    path = "/2015-03-31/functions/{name}",
+    operation_id = "aws_get_function",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"), Qualified),
+    responses(
+        (status = 200, description = "The configuration of the function, the location of its code, and its tags", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn get(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+    endpoint: Endpoint,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    let qualified = qualified::find(&shared, &context, &named).await?;
+    let function = &qualified.stored.record;
+    let code = match function.package() {
+        None => configuration::code(function),
+        Some(package) => {
+            let location = endpoint
+                .location(&shared, &context.space, package.code)
+                .await?;
+            json!({"RepositoryType": "S3", "Location": location})
+        }
+    };
+    // Tags and reserved concurrency belong to the function, not to a version.
+    let latest = match named.qualifier {
+        None => qualified.stored.clone(),
+        Some(_) => {
+            read(
+                &shared,
+                &context,
+                &Named {
+                    qualifier: None,
+                    ..named
+                },
+            )
+            .await?
+        }
+    };
+    let mut response = json!({
+        "Configuration": qualified.configuration(&context),
+        "Code": code,
+        "Tags": configuration::tags(&latest.record),
+    });
+    let limits = latest.record.limits.as_ref();
+    if let Some(max) = limits.and_then(|limits| limits.concurrent) {
+        response["Concurrency"] = json!({"ReservedConcurrentExecutions": max});
+    }
+    Ok(Json(response))
+}
+
+/// Read the configuration of a function (AWS Lambda's `GetFunctionConfiguration`).
+#[utoipa::path(
+    get,
+    path = "/2015-03-31/functions/{name}/configuration",
+    operation_id = "aws_get_function_configuration",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"), Qualified),
+    responses(
+        (status = 200, description = "The configuration of the function", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn get_configuration(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+) -> Result<Json<Map<String, Value>>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    let qualified = qualified::find(&shared, &context, &named).await?;
+    Ok(Json(qualified.configuration(&context)))
+}
+
+/// Delete a function (AWS Lambda's `DeleteFunction`).
+#[utoipa::path(
+    delete,
+    path = "/2015-03-31/functions/{name}",
+    operation_id = "aws_delete_function",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    responses(
+        (status = 204, description = "Removed"),
+        (status = 404, description = "There is no such function"),
+        (status = 409, description = "Another record uses it"),
+    ),
+)]
+pub(crate) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+) -> Result<StatusCode, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    match &named.qualifier {
+        None | Some(Qualifier::Latest) => {}
+        Some(Qualifier::Version(version)) => {
+            versions::delete(&shared, &context, &named, *version).await?;
+            return Ok(StatusCode::NO_CONTENT);
+        }
+        Some(Qualifier::Alias(name)) => {
+            let expected = "the number of a version, or none";
+            return Err(invalid("qualifier", name.as_str(), expected));
+        }
+    }
+    let deleted = shared
+        .catalog()
+        .delete::<Function>(context.space.as_str(), named.id.as_str(), None)
+        .await;
+    match deleted {
+        Ok(()) => Ok(StatusCode::NO_CONTENT),
+        Err(catalog::Error::NotFound { .. }) => Err(context.not_found(&named)),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,488 @@
+//! `Invoke`: a synchronous call, an asynchronous one, or a dry run.
+
+use std::sync::Arc;
+
+use accounts::Scope;
+use actors::invoker::{self, Completed, Failed};
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use gateway_core::executions::{self, Wanted};
+use gateway_core::spans::{note_failure, open_span};
+use gateway_core::{AwsKind, Error, Query, Segments, Shared, headers, qualified};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use protocol::function::Contract;
+use protocol::invocation::{AnswerRule, Call, Chain, TraceContext};
+use protocol::version::LATEST;
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Qualifier, Reply, Version};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
+use tokio::time::Instant;
+use tracing::Instrument;
+use utoipa::IntoParams;
+
+use crate::context::Context;
+use crate::log_tail::{self, LOG_RESULT};
+use crate::name::{Named, invalid};
+
+/// How the call is made: `RequestResponse`, `Event` or `DryRun`.
+const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
+/// JSON in base64, passed to a function of Lambda's contract.
+const CLIENT_CONTEXT: HeaderName = HeaderName::from_static("x-amz-client-context");
+/// The version that ran.
+pub(crate) const EXECUTED_VERSION: HeaderName = HeaderName::from_static("x-amz-executed-version");
+/// Set if the function itself failed. The replies of functions that use Lambda's own contract have it too.
+pub(crate) const FUNCTION_ERROR: HeaderName = HeaderName::from_static("x-amz-function-error");
+
+/// The longest client context, in bytes of base64.
+const CLIENT_CONTEXT_LEN_MAX: usize = 3583;
+
+/// The ARN that a client called, passed to a function of Lambda's contract if it is not the function's own.
+const INVOKED_ARN: &str = "lambda-runtime-invoked-function-arn";
+
+/// The caller's trace in the form of X-Ray, passed to a function of Lambda's contract.
+const TRACE_ID: &str = "x-amzn-trace-id";
+
+/// The error of a function that failed without reporting an error itself.
+const UNHANDLED: HeaderValue = HeaderValue::from_static("Unhandled");
+
+/// Selects a version or alias.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Qualified {
+    /// A version or an alias. Without it, the function as it is now.
+    #[serde(default, rename = "Qualifier")]
+    pub(crate) qualifier: Option<String>,
+}
+
+/// How a call is made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    RequestResponse,
+    Event,
+    DryRun,
+}
+
+impl Kind {
+    fn read(fields: &HeaderMap) -> Result<Self, Error> {
+        let Some(value) = fields.get(INVOCATION_TYPE) else {
+            return Ok(Self::RequestResponse);
+        };
+        match value.as_bytes() {
+            b"RequestResponse" => Ok(Self::RequestResponse),
+            b"Event" => Ok(Self::Event),
+            b"DryRun" => Ok(Self::DryRun),
+            other => Err(invalid(
+                "invocationType",
+                &String::from_utf8_lossy(other),
+                "one of Event, RequestResponse, DryRun",
+            )),
+        }
+    }
+}
+
+/// Whether a streaming call is a dry run.
+///
+/// # Errors
+/// For an asynchronous call, which has no answer to stream.
+pub(crate) fn is_dry_stream(fields: &HeaderMap) -> Result<bool, Error> {
+    match Kind::read(fields)? {
+        Kind::RequestResponse => Ok(false),
+        Kind::DryRun => Ok(true),
+        Kind::Event => Err(invalid(
+            "invocationType",
+            "Event",
+            "one of RequestResponse, DryRun",
+        )),
+    }
+}
+
+/// Invoke a function (AWS Lambda's `Invoke`).
+#[utoipa::path(
+    post,
+    path = "/2015-03-31/functions/{name}/invocations",
+    operation_id = "aws_invoke",
+    tag = "aws",
+    params(
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"),
+        Qualified,
+        ("x-amz-invocation-type" = Option<String>, Header, description = "`RequestResponse`, `Event` (the call is queued) or `DryRun`"),
+        ("x-amz-log-type" = Option<String>, Header, description = "`Tail` returns the end of the log in `x-amz-log-result`"),
+        ("x-amz-client-context" = Option<String>, Header, description = "JSON in base64, passed to a function of Lambda's contract"),
+    ),
+    request_body(content = serde_json::Value, description = "The payload"),
+    responses(
+        (status = 200, description = "The answer of the function; `x-amz-function-error` is set if it failed", body = serde_json::Value),
+        (status = 202, description = "The call is queued"),
+        (status = 204, description = "The dry run succeeded: the function could be called"),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn invoke(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+    fields: HeaderMap,
+    payload: Bytes,
+) -> Result<Response, Error> {
+    context.may(Scope::Invoke)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    let called = find(&shared, &context, &named, &fields)?;
+    let kind = Kind::read(&fields)?;
+    let wants_log = log_tail::is_wanted(&fields)?;
+    let request = request(&shared, &context, (&called, &named), (&fields, payload))?;
+    match kind {
+        Kind::DryRun => Ok(dry_run_answer()),
+        Kind::Event => {
+            check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;
+            let now = Wanted::default();
+            let submitted = executions::submit(&shared, (request, named.qualifier), &now, &fields);
+            let (execution, _) = Box::pin(submitted).await?;
+            let mut response = empty(StatusCode::ACCEPTED);
+            let id = execution.invocation_id();
+            let id = headers::text(id.as_str());
+            response.headers_mut().insert(headers::INVOCATION, id);
+            Ok(response)
+        }
+        Kind::RequestResponse => {
+            check_size(&request.payload, shared.lambda.payload_max.as_u64())?;
+            let mut response = run(&shared, request, &fields).await?;
+            let version = called.executed_version();
+            response.headers_mut().insert(EXECUTED_VERSION, version);
+            if wants_log {
+                let log = log_tail::read(&shared, &context, &named.id).await;
+                let log = headers::text(&log);
+                response.headers_mut().insert(LOG_RESULT, log);
+            }
+            Ok(response)
+        }
+    }
+}
+
+/// The target of a call.
+#[derive(Debug)]
+pub(crate) struct Called {
+    function: Arc<Function>,
+    /// `None` is the function as it is now.
+    version: Option<Version>,
+}
+
+impl Called {
+    /// The version that runs, as a header value.
+    pub(crate) fn executed_version(&self) -> HeaderValue {
+        match self.version {
+            None => HeaderValue::from_static(LATEST),
+            Some(version) => version.number().into(),
+        }
+    }
+}
+
+/// Finds the target of a call in this node's registry. An alias is resolved to one of its versions.
+pub(crate) fn find(
+    shared: &Shared,
+    context: &Context,
+    named: &Named,
+    fields: &HeaderMap,
+) -> Result<Called, Error> {
+    let registry = shared.node.registry();
+    if !registry.is_loaded {
+        return Err(Error::not_loaded());
+    }
+    let (space, id) = (&context.space, &named.id);
+    let version = match &named.qualifier {
+        None => None,
+        Some(qualifier) => {
+            let version = qualified::resolve(&registry, space, id, qualifier, fields);
+            version.map_err(|_| context.not_found(named))?
+        }
+    };
+    let function = registry.at(space, id, version);
+    let function = function.map(|registered| Arc::clone(&registered.function));
+    let function = function.ok_or_else(|| context.not_found(named))?;
+    Ok(Called { function, version })
+}
+
+impl Context {
+    /// The error for a function or version that does not exist.
+    pub(crate) fn not_found(&self, named: &Named) -> Error {
+        let qualifier = named.qualifier.as_ref().map(ToString::to_string);
+        let arn = self.arn(&named.id, qualifier.as_deref());
+        Error::aws(
+            AwsKind::ResourceNotFound,
+            format!("Function not found: {arn}"),
+        )
+    }
+}
+
+/// Whether a path is that of `Invoke`, which does not stream its answer.
+pub(crate) fn is_path(path: &str) -> bool {
+    path.ends_with("/invocations")
+}
+
+/// The error for a synchronous call whose payload is too large.
+pub(crate) fn too_large(bytes_max: u64) -> Error {
+    Error::aws(
+        AwsKind::RequestEntityTooLarge,
+        format!("Request must be smaller than {bytes_max} bytes for the InvokeFunction operation"),
+    )
+}
+
+pub(crate) fn check_size(payload: &Bytes, bytes_max: u64) -> Result<(), Error> {
+    match payload.len() as u64 > bytes_max {
+        false => Ok(()),
+        true => Err(too_large(bytes_max)),
+    }
+}
+
+/// Checks the payload of an asynchronous call.
+fn check_event_size(payload: &Bytes, bytes_max: u64) -> Result<(), Error> {
+    let bytes = payload.len() as u64;
+    match bytes > bytes_max {
+        false => Ok(()),
+        true => Err(Error::aws(
+            AwsKind::RequestEntityTooLarge,
+            format!(
+                "{bytes} byte payload is too large for the Event invocation type (limit {bytes_max} bytes)"
+            ),
+        )),
+    }
+}
+
+/// The call of a function. As with AWS, an empty payload becomes an empty object.
+pub(crate) fn request(
+    shared: &Shared,
+    context: &Context,
+    (called, named): (&Called, &Named),
+    (fields, payload): (&HeaderMap, Bytes),
+) -> Result<invoker::Request, Error> {
+    let client_context = client_context(fields)?;
+    let payload = match payload.is_empty() {
+        true => Bytes::from_static(b"{}"),
+        false => payload,
+    };
+    serde_json::from_slice::<IgnoredAny>(&payload).map_err(|error| {
+        Error::aws(
+            AwsKind::InvalidRequestContent,
+            format!("Could not parse request body into json: {error}"),
+        )
+    })?;
+    let function = &called.function;
+    // Functions that are called by HTTP get the attributes of the invocation, which a `Call` would replace.
+    let call = (function.contract() == Some(Contract::Lambda)).then(|| {
+        let invoked = invoked_by_alias(shared, named);
+        let trace = fields.get(TRACE_ID).map(|value| {
+            (
+                TRACE_ID.to_owned(),
+                Bytes::copy_from_slice(value.as_bytes()),
+            )
+        });
+        Arc::new(Call {
+            headers: client_context
+                .into_iter()
+                .chain(invoked)
+                .chain(trace)
+                .collect(),
+            answer: AnswerRule::Whole,
+            ..Call::default()
+        })
+    });
+    let x_ray = fields.get(TRACE_ID).and_then(|value| value.to_str().ok());
+    Ok(invoker::Request {
+        version: called.version,
+        id: context.id.clone(),
+        space: function.space.clone(),
+        function_id: function.function_id.clone(),
+        payload,
+        content_type: "application/json".to_owned(),
+        call,
+        trace: TraceContext {
+            chain: x_ray.and_then(Chain::from_x_ray).map(Arc::new),
+            ..TraceContext::default()
+        },
+        begun: None,
+    })
+}
+
+/// The ARN with the alias that a client called: the instance itself only knows its version.
+fn invoked_by_alias(shared: &Shared, named: &Named) -> Option<(String, Bytes)> {
+    let Some(Qualifier::Alias(alias)) = &named.qualifier else {
+        return None;
+    };
+    let (region, account) = (&shared.lambda.region, &shared.lambda.account_id);
+    let arn = format!(
+        "arn:aws:lambda:{region}:{account}:function:{}:{alias}",
+        named.id
+    );
+    Some((INVOKED_ARN.to_owned(), arn.into()))
+}
+
+/// The client context, under the header name by which functions of Lambda's contract get it. It is JSON in base64, with AWS's
+/// limit of length.
+fn client_context(fields: &HeaderMap) -> Result<Option<(String, Bytes)>, Error> {
+    let Some(value) = fields.get(CLIENT_CONTEXT) else {
+        return Ok(None);
+    };
+    let decoded = STANDARD.decode(value.as_bytes()).ok();
+    let is_json = |bytes: &Vec<u8>| serde_json::from_slice::<IgnoredAny>(bytes).is_ok();
+    match value.len() <= CLIENT_CONTEXT_LEN_MAX && decoded.as_ref().is_some_and(is_json) {
+        true => Ok(Some((
+            CLIENT_CONTEXT.as_str().to_owned(),
+            Bytes::copy_from_slice(value.as_bytes()),
+        ))),
+        false => Err(Error::aws(
+            AwsKind::InvalidRequestContent,
+            format!(
+                "Client context must be a valid Base64-encoded JSON object of at most {CLIENT_CONTEXT_LEN_MAX} bytes."
+            ),
+        )),
+    }
+}
+
+async fn run(
+    shared: &Shared,
+    mut request: invoker::Request,
+    fields: &HeaderMap,
+) -> Result<Response, Error> {
+    let begun = Instant::now();
+    let span = open_span(shared, &mut request, fields);
+    let outcome = shared.node.invoke(request).instrument(span.clone()).await;
+    let start = outcome.as_ref().ok().map(|completed| completed.start);
+    if let Err(failed) = &outcome {
+        note_failure(&span, failed.failure.code);
+    }
+    shared.invocations.duration(start).record(begun.elapsed());
+    match outcome {
+        Ok(completed) if completed.reply.body.expect_whole().len() > answer_bytes_max(shared) => {
+            let mut fields = HeaderMap::new();
+            shared.describe(&mut fields, &completed);
+            Ok(unhandled(fields, &answer_too_large(shared)))
+        }
+        Ok(completed) => Ok(succeeded(shared, completed)),
+        Err(failed) => failure(shared, *failed),
+    }
+}
+
+/// The largest answer that is not streamed: the lower of AWS's limit and this node's.
+fn answer_bytes_max(shared: &Shared) -> usize {
+    let max = shared.lambda.answer_max.min(shared.limits.answer_max);
+    usize::try_from(max.as_u64()).unwrap_or(usize::MAX)
+}
+
+/// AWS's error for a function whose answer is too large.
+fn answer_too_large(shared: &Shared) -> serde_json::Value {
+    let bytes_max = answer_bytes_max(shared);
+    json!({
+        "errorMessage": format!("Response payload size exceeded maximum allowed payload size ({bytes_max} bytes)."),
+        "errorType": ANSWER_TOO_LARGE,
+    })
+}
+
+fn succeeded(shared: &Shared, completed: Completed) -> Response {
+    let mut fields = HeaderMap::new();
+    shared.describe(&mut fields, &completed);
+    let Reply {
+        content_type,
+        headers,
+        body,
+        ..
+    } = completed.reply;
+    let function_error = headers
+        .iter()
+        .find(|(name, _)| name == FUNCTION_ERROR.as_str());
+    let function_error = function_error.and_then(|(_, value)| HeaderValue::from_bytes(value).ok());
+    if let Some(error) = function_error {
+        fields.insert(FUNCTION_ERROR, error);
+    }
+    let content_type = content_type.as_deref().map(headers::text);
+    let content_type = content_type.unwrap_or(headers::JSON);
+    answer(
+        fields,
+        content_type,
+        Body::from(body.expect_whole().clone()),
+    )
+}
+
+/// Answers a failed call. If the function itself failed, AWS's call succeeds; other failures are errors of the service.
+fn failure(shared: &Shared, failed: Failed) -> Result<Response, Error> {
+    let mut fields = HeaderMap::new();
+    describe_failed(&mut fields, &failed);
+    let failure = failed.failure;
+    if !is_of_function(&failure) {
+        tracing::debug!(code = %failure.code, component = %failure.component, message = failure.message, "invocation failed");
+        return Err(Error::from(failure).with_fields(fields));
+    }
+    let node = failure.node.as_deref().unwrap_or(shared.node.name());
+    fields.insert(headers::NODE, headers::text(node));
+    let error = format!("{};{}", failure.code, failure.component);
+    fields.insert(headers::ERROR, headers::text(&error));
+    let error = match error_type(&failure) {
+        ANSWER_TOO_LARGE => answer_too_large(shared),
+        kind => json!({"errorMessage": failure.message, "errorType": kind}),
+    };
+    Ok(unhandled(fields, &error))
+}
+
+/// The answer for a function that failed without reporting an error itself.
+fn unhandled(mut fields: HeaderMap, error: &serde_json::Value) -> Response {
+    fields.insert(FUNCTION_ERROR, UNHANDLED);
+    answer(fields, headers::JSON, Body::from(error.to_string()))
+}
+
+/// Adds headers that say where a failed call went, how long it took, and how its rate limit stands.
+pub(crate) fn describe_failed(fields: &mut HeaderMap, failed: &Failed) {
+    if failed.is_forwarded || failed.phases.route.is_some() {
+        fields.insert(headers::ROUTE, headers::route(failed.is_forwarded));
+    }
+    if let Some(timing) = headers::server_timing(&failed.phases) {
+        fields.insert(headers::SERVER_TIMING, timing);
+    }
+    if let Some(rate_limit_status) = &failed.rate_limit_status {
+        headers::rate_limit(fields, rate_limit_status);
+    }
+}
+
+/// Whether the function itself failed: it ran, and is not known to have been interrupted from outside.
+pub(crate) fn is_of_function(failure: &Failure) -> bool {
+    let is_late = failure.code == ErrorCode::DeadlineExceeded;
+    failure.component == Component::Function
+        && (failure.effect == Effect::Finished || is_late && failure.effect != Effect::Refused)
+}
+
+/// The error type of a function whose answer is too large.
+const ANSWER_TOO_LARGE: &str = "Function.ResponseSizeTooLarge";
+
+/// The error type of a failed function: AWS's own name, if it has one.
+pub(crate) fn error_type(failure: &Failure) -> &'static str {
+    match failure.code {
+        ErrorCode::DeadlineExceeded => "Sandbox.Timedout",
+        ErrorCode::PayloadTooLarge => ANSWER_TOO_LARGE,
+        // The code covers every answer that cannot be passed on.
+        ErrorCode::MalformedAnswer if failure.message.contains("answer is larger than") => {
+            ANSWER_TOO_LARGE
+        }
+        ErrorCode::MalformedAnswer => "Function.MalformedAnswer",
+        _ => "Function.Failed",
+    }
+}
+
+fn answer(mut fields: HeaderMap, content_type: HeaderValue, body: Body) -> Response {
+    fields.insert(header::CONTENT_TYPE, content_type);
+    let mut response = Response::new(body);
+    *response.headers_mut() = fields;
+    response
+}
+
+/// The answer to a successful dry run.
+pub(crate) fn dry_run_answer() -> Response {
+    empty(StatusCode::NO_CONTENT)
+}
+
+fn empty(status: StatusCode) -> Response {
+    let mut response = answer(HeaderMap::new(), headers::JSON, Body::empty());
+    *response.status_mut() = status;
+    response
+}

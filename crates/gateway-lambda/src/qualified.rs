@@ -1,0 +1,111 @@
+//! Finds a function as it is now, a version of it, or the version that an alias stands for.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use catalog::{VersionError, Versioned};
+use gateway_core::{Error, Shared};
+use protocol::{Function, PublishedVersion, Qualifier};
+use serde_json::{Map, Value, json};
+
+use crate::configuration;
+use crate::context::Context;
+use crate::name::Named;
+use crate::record::read;
+
+/// A function as it is now, or a version of it.
+pub(crate) struct QualifiedFunction {
+    pub(crate) stored: Versioned<Function>,
+    /// The description of the version.
+    description: Option<String>,
+    /// The alias that it was found by.
+    alias: Option<String>,
+    /// When it was published.
+    published_at: Option<SystemTime>,
+}
+
+impl QualifiedFunction {
+    pub(crate) fn latest(stored: Versioned<Function>) -> Self {
+        Self {
+            stored,
+            description: None,
+            alias: None,
+            published_at: None,
+        }
+    }
+
+    pub(crate) fn of_version(version: Versioned<PublishedVersion>) -> Self {
+        Self {
+            description: version.record.description.clone(),
+            stored: Versioned {
+                record: Arc::new(version.record.function.clone()),
+                revision: version.revision,
+            },
+            alias: None,
+            published_at: Some(UNIX_EPOCH + Duration::from_millis(version.record.published_at_ms)),
+        }
+    }
+
+    /// The record as AWS's `FunctionConfiguration`.
+    pub(crate) fn configuration(&self, context: &Context) -> Map<String, Value> {
+        let mut fields = configuration::to_json(context, &self.stored);
+        if let Some(text) = &self.description {
+            fields.insert("Description".to_owned(), json!(text));
+        }
+        if let Some(moment) = self.published_at {
+            let moment = configuration::time(moment);
+            fields.insert("LastModified".to_owned(), json!(moment));
+        }
+        if let Some(alias) = &self.alias {
+            let arn = context.arn(&self.stored.record.function_id, Some(alias));
+            fields.insert("FunctionArn".to_owned(), json!(arn));
+        }
+        fields
+    }
+}
+
+/// Reads a function, a version, or the version that an alias stands for.
+///
+/// # Errors
+/// When it does not exist.
+pub(crate) async fn find(
+    shared: &Shared,
+    context: &Context,
+    named: &Named,
+) -> Result<QualifiedFunction, Error> {
+    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let catalog = shared.catalog();
+    let version = match &named.qualifier {
+        None | Some(Qualifier::Latest) => {
+            let stored = read(shared, context, named).await?;
+            return Ok(QualifiedFunction::latest(stored));
+        }
+        Some(Qualifier::Version(version)) => catalog.version(space, id, *version).await,
+        Some(Qualifier::Alias(name)) => match catalog.alias(space, id, name.as_str()).await {
+            Ok(alias) => {
+                let version = alias.record.target.version;
+                let version = catalog.version(space, id, version).await;
+                let function = version.map(QualifiedFunction::of_version);
+                let alias = Some(name.to_string());
+                return function
+                    .map(|function| QualifiedFunction { alias, ..function })
+                    .map_err(|error| refused(error, context, named));
+            }
+            Err(error) => Err(error),
+        },
+    };
+    version
+        .map(QualifiedFunction::of_version)
+        .map_err(|error| refused(error, context, named))
+}
+
+/// Converts a catalog's error. A missing function, version or alias becomes AWS's "not found" error.
+pub(crate) fn refused(error: catalog::Error, context: &Context, named: &Named) -> Error {
+    match error {
+        catalog::Error::NotFound { .. }
+        | catalog::Error::Version(
+            VersionError::NotFound { .. } | VersionError::AliasNotFound { .. },
+        ) => context.not_found(named),
+        error => error.into(),
+    }
+}

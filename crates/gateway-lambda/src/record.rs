@@ -1,0 +1,112 @@
+//! Reads and changes the record of a function.
+
+use std::sync::Arc;
+
+use accounts::Scope;
+use catalog::Versioned;
+use gateway_core::{AwsKind, Error, Shared};
+use protocol::Function;
+use serde_json::Value;
+
+use crate::configuration::{self, revision_id};
+use crate::context::Context;
+use crate::name::Named;
+
+/// How often a change is tried when others change the record at the same time.
+pub(crate) const TRIES: usize = 5;
+
+/// What a change does to the image of a function.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Image {
+    /// The function keeps running the same image.
+    Keep,
+    /// The image is resolved again.
+    Resolve,
+}
+
+/// Reads a function from the store.
+///
+/// # Errors
+/// When there is none.
+pub(crate) async fn read(
+    shared: &Shared,
+    context: &Context,
+    named: &Named,
+) -> Result<Versioned<Function>, Error> {
+    if named.qualifier.is_some() {
+        return Err(context.not_found(named));
+    }
+    match shared
+        .catalog()
+        .get::<Function>(context.space.as_str(), named.id.as_str())
+        .await
+    {
+        Err(catalog::Error::NotFound { .. }) => Err(context.not_found(named)),
+        result => Ok(result?),
+    }
+}
+
+/// Reads a function, changes it and stores it, and tries again if others changed it meanwhile. With `expected_id`, the function
+/// must have that revision id.
+///
+/// # Errors
+/// When there is no such function, or the change is refused.
+pub(crate) async fn change(
+    shared: &Shared,
+    context: &Context,
+    named: &Named,
+    (image, expected_id): (Image, Option<&str>),
+    edit: impl Fn(&mut Function) -> Result<(), Error>,
+) -> Result<Versioned<Function>, Error> {
+    context.may(Scope::Write)?;
+    for _ in 0..TRIES {
+        let stored = read(shared, context, named).await?;
+        if expected_id.is_some_and(|id| id != revision_id(&stored)) {
+            return Err(changed_meanwhile());
+        }
+        let revision = stored.revision;
+        let mut function = Arc::unwrap_or_clone(stored.record);
+        edit(&mut function)?;
+        configuration::note_change(&mut function);
+        let function = validate(context, function)?;
+        let catalog = shared.catalog().on_behalf_of(&context.caller);
+        let written = match image {
+            Image::Keep => catalog.adjust(function, revision).await,
+            Image::Resolve => catalog.update(function, Some(revision)).await,
+        };
+        match written {
+            Ok(stored) => return Ok(stored),
+            Err(catalog::Error::Changed { .. }) if expected_id.is_some() => {
+                return Err(changed_meanwhile());
+            }
+            Err(catalog::Error::Changed { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Error::aws(
+        AwsKind::ResourceConflict,
+        format!(
+            "The operation cannot be performed at this time. Other requests keep changing function {}.",
+            named.id
+        ),
+    ))
+}
+
+pub(crate) fn changed_meanwhile() -> Error {
+    Error::aws(
+        AwsKind::PreconditionFailed,
+        "The Revision Id provided does not match the latest Revision Id. Call the GetFunction/GetAlias API to retrieve the latest Revision Id",
+    )
+}
+
+pub(crate) fn parse(context: &Context, record: &Value) -> Result<Function, Error> {
+    let record = record.to_string();
+    let parsed = Function::parse(context.space.as_str(), None, record.as_bytes());
+    parsed.map_err(|error| Error::aws(AwsKind::InvalidParameterValue, error.to_string()))
+}
+
+/// Validates a changed record as if a client had sent it.
+pub(crate) fn validate(context: &Context, function: Function) -> Result<Function, Error> {
+    let record = serde_json::to_value(&function).expect("a record has string keys only");
+    parse(context, &record)
+}

@@ -1,0 +1,244 @@
+//! The configurations of function URLs. `events/function_url.rs` serves them.
+
+use std::sync::Arc;
+
+use accounts::Scope;
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use http::StatusCode;
+use protocol::event::rfc3339;
+use protocol::function_url::{AuthType, InvokeMode};
+use protocol::{AliasName, FunctionUrl, Qualifier};
+use serde_json::{Value, json};
+use support::clock::now_ms;
+
+mod requested;
+
+use self::requested::RequestedUrl;
+use crate::context::Context;
+use crate::invoke::Qualified;
+use crate::name::{Named, invalid};
+use crate::page::Page;
+use crate::qualified::{find, refused};
+use crate::record::TRIES;
+
+/// Give a function or alias a URL (AWS Lambda's `CreateFunctionUrlConfig`).
+#[utoipa::path(
+    post,
+    path = "/2021-10-31/functions/{name}/url",
+    operation_id = "aws_create_function_url_config",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    request_body = Value,
+    responses(
+        (status = 201, description = "The URL and its configuration", body = Value),
+        (status = 404, description = "There is no such function or alias"),
+        (status = 409, description = "It has a URL already"),
+    ),
+)]
+pub(crate) async fn create(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+    body: Bytes,
+) -> Result<(StatusCode, Json<Value>), Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, query.qualifier.as_deref())?;
+    let requested = RequestedUrl::read(&body, &shared.lambda)?;
+    requested.require_auth_type()?;
+    let now_ms = now_ms();
+    let url = requested.apply(FunctionUrl {
+        space: context.space.clone(),
+        function_id: named.id.clone(),
+        alias: alias(&named)?.cloned(),
+        url_id: FunctionUrl::random_url_id(),
+        auth_type: AuthType::AwsIam,
+        invoke_mode: InvokeMode::Buffered,
+        cors: None,
+        created_at_ms: now_ms,
+        modified_at_ms: now_ms,
+    });
+    let stored = shared.catalog().create(url).await;
+    let stored = stored.map_err(|error| refused(error, &context, &named))?;
+    let answer = to_json(&shared, &context, &stored.record);
+    Ok((StatusCode::CREATED, Json(answer)))
+}
+
+/// Read the URL of a function or alias (AWS Lambda's `GetFunctionUrlConfig`).
+#[utoipa::path(
+    get,
+    path = "/2021-10-31/functions/{name}/url",
+    operation_id = "aws_get_function_url_config",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    responses(
+        (status = 200, description = "The URL and its configuration", body = Value),
+        (status = 404, description = "There is no such URL"),
+    ),
+)]
+pub(crate) async fn get(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let (space, id) = (context.space.as_str(), record_id(&name, &query)?);
+    let stored = shared
+        .catalog()
+        .get_applied::<FunctionUrl>(space, &id)
+        .await?;
+    Ok(Json(to_json(&shared, &context, &stored.record)))
+}
+
+/// Change the configuration of a URL (AWS Lambda's `UpdateFunctionUrlConfig`). Its address stays.
+#[utoipa::path(
+    put,
+    path = "/2021-10-31/functions/{name}/url",
+    operation_id = "aws_update_function_url_config",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    request_body = Value,
+    responses(
+        (status = 200, description = "The URL and its configuration", body = Value),
+        (status = 404, description = "There is no such URL"),
+        (status = 409, description = "Other requests keep changing it"),
+    ),
+)]
+pub(crate) async fn update(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+    body: Bytes,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Write)?;
+    let (space, id) = (context.space.as_str(), record_id(&name, &query)?);
+    let requested = RequestedUrl::read(&body, &shared.lambda)?;
+    for _ in 0..TRIES {
+        let stored = shared.catalog().get::<FunctionUrl>(space, &id).await?;
+        let url = requested.apply(FunctionUrl {
+            modified_at_ms: now_ms(),
+            ..FunctionUrl::clone(&stored.record)
+        });
+        match shared.catalog().update(url, Some(stored.revision)).await {
+            Err(catalog::Error::Changed { .. }) => {}
+            written => return Ok(Json(to_json(&shared, &context, &written?.record))),
+        }
+    }
+    let message = format!("Other requests keep changing the URL of {id}.");
+    Err(Error::aws(AwsKind::ResourceConflict, message))
+}
+
+/// Delete the URL of a function or alias (AWS Lambda's `DeleteFunctionUrlConfig`).
+#[utoipa::path(
+    delete,
+    path = "/2021-10-31/functions/{name}/url",
+    operation_id = "aws_delete_function_url_config",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    responses(
+        (status = 204, description = "Removed"),
+        (status = 404, description = "There is no such URL"),
+    ),
+)]
+pub(crate) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<Qualified>,
+    context: Context,
+) -> Result<StatusCode, Error> {
+    context.may(Scope::Write)?;
+    let (space, id) = (context.space.as_str(), record_id(&name, &query)?);
+    shared
+        .catalog()
+        .delete::<FunctionUrl>(space, &id, None)
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List the URLs of a function and its aliases (AWS Lambda's `ListFunctionUrlConfigs`).
+#[utoipa::path(
+    get,
+    path = "/2021-10-31/functions/{name}/urls",
+    operation_id = "aws_list_function_url_configs",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Page),
+    responses(
+        (status = 200, description = "A page of URLs, sorted by alias", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(page): Query<Page>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, None)?;
+    find(&shared, &context, &named).await?;
+    let all = shared
+        .catalog()
+        .list::<FunctionUrl>(context.space.as_str())
+        .await?;
+    let all = all.iter().map(|stored| &*stored.record);
+    let own = all.filter(|url| url.function_id == named.id).collect();
+    let id = |url: &&FunctionUrl| protocol::Record::id(*url);
+    let (urls, next) = page.select(own, id, shared.lambda.page_len_max)?;
+    let urls: Vec<_> = urls
+        .iter()
+        .map(|url| to_json(&shared, &context, url))
+        .collect();
+    Ok(Json(
+        json!({"FunctionUrlConfigs": urls, "NextMarker": next}),
+    ))
+}
+
+fn alias(named: &Named) -> Result<Option<&AliasName>, Error> {
+    match &named.qualifier {
+        None | Some(Qualifier::Latest) => Ok(None),
+        Some(Qualifier::Alias(alias)) => Ok(Some(alias)),
+        Some(Qualifier::Version(version)) => Err(invalid(
+            "qualifier",
+            &version.to_string(),
+            "an alias: a version cannot have a URL",
+        )),
+    }
+}
+
+fn record_id(name: &str, query: &Qualified) -> Result<String, Error> {
+    let named = Named::read(name, query.qualifier.as_deref())?;
+    let alias = alias(&named)?.map(AliasName::as_str);
+    Ok(FunctionUrl::id_of(named.id.as_str(), alias))
+}
+
+fn to_json(shared: &Shared, context: &Context, url: &FunctionUrl) -> Value {
+    let alias = url.alias.as_ref().map(AliasName::as_str);
+    let mut fields = json!({
+        "FunctionUrl": address(shared, url),
+        "FunctionArn": context.arn(&url.function_id, alias),
+        "AuthType": url.auth_type,
+        "InvokeMode": url.invoke_mode,
+        "CreationTime": rfc3339(url.created_at_ms),
+        "LastModifiedTime": rfc3339(url.modified_at_ms),
+    });
+    if let Some(cors) = &url.cors {
+        fields["Cors"] = json!(cors);
+    }
+    fields
+}
+
+/// The address at which clients reach a URL.
+fn address(shared: &Shared, url: &FunctionUrl) -> String {
+    let (settings, [_, (scheme, port), _]) = (&shared.lambda, shared.places);
+    let scheme = settings.url_scheme.as_deref().unwrap_or(scheme);
+    let host = format!("{}.{}", url.url_id, settings.url_domain);
+    match (scheme, settings.url_port.unwrap_or(port)) {
+        ("http", 80) | ("https", 443) => format!("{scheme}://{host}/"),
+        (_, port) => format!("{scheme}://{host}:{port}/"),
+    }
+}

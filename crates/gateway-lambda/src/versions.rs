@@ -1,0 +1,162 @@
+//! Versions of functions, as AWS's clients publish, list and read them.
+
+use std::sync::Arc;
+
+use accounts::Scope;
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use catalog::Versioned;
+use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use http::StatusCode;
+use protocol::version::LATEST;
+use protocol::{Function, Version};
+use serde_json::{Map, Value, json};
+
+use crate::context::Context;
+use crate::name::Named;
+use crate::page::Page;
+use crate::qualified::{QualifiedFunction, find, refused};
+use crate::record::{TRIES, changed_meanwhile, read};
+use crate::sent::Sent;
+use crate::{attached, configuration};
+
+/// Publishes the current record of a function, if `check` accepts it. Each record that is read is checked.
+///
+/// # Errors
+/// When there is no such function, `check` refuses it, or it has too many versions.
+pub(crate) async fn publish_if(
+    shared: &Shared,
+    context: &Context,
+    named: &Named,
+    description: Option<String>,
+    check: impl Fn(&Versioned<Function>) -> Result<(), Error>,
+) -> Result<Map<String, Value>, Error> {
+    let catalog = shared.catalog();
+    for _ in 0..TRIES {
+        let stored = read(shared, context, named).await?;
+        check(&stored)?;
+        let (space, id) = (context.space.as_str(), named.id.as_str());
+        let published = catalog.publish(space, id, description.clone(), Some(stored.revision));
+        match published.await {
+            Ok(published) => {
+                return Ok(QualifiedFunction::of_version(published.stored).configuration(context));
+            }
+            Err(catalog::Error::Changed { .. }) => {}
+            Err(error) => return Err(refused(error, context, named)),
+        }
+    }
+    Err(changed_meanwhile())
+}
+
+/// Publish a version of a function (AWS Lambda's `PublishVersion`).
+#[utoipa::path(
+    post,
+    path = "/2015-03-31/functions/{name}/versions",
+    operation_id = "aws_publish_version",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN")),
+    request_body = Value,
+    responses(
+        (status = 201, description = "The version. If the function has not changed since the newest version, that one", body = Value),
+        (status = 404, description = "There is no such function"),
+        (status = 409, description = "The function has as many versions as it may have"),
+        (status = 412, description = "`RevisionId` is not that of the function"),
+    ),
+)]
+pub(crate) async fn publish(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    context: Context,
+    body: Bytes,
+) -> Result<Response, Error> {
+    context.may(Scope::Write)?;
+    let named = Named::read(&name, None)?;
+    let mut sent = Sent::read(&body)?;
+    let description = sent.text("Description")?.filter(|text| !text.is_empty());
+    let revision_id = sent.text("RevisionId")?;
+    let hash = sent.text("CodeSha256")?;
+    sent.finish("")?;
+    let check = |stored: &Versioned<Function>| {
+        if let Some(expected) = &revision_id
+            && *expected != configuration::revision_id(stored)
+        {
+            return Err(changed_meanwhile());
+        }
+        let current = configuration::code_hash(&stored.record).unwrap_or_default();
+        match &hash {
+            Some(expected) if *expected != current => Err(Error::aws(
+                AwsKind::InvalidParameterValue,
+                format!(
+                    "CodeSHA256 ({expected}) is different from current CodeSHA256 in $LATEST ({current}). Please try again with the CodeSHA256 in $LATEST."
+                ),
+            )),
+            _ => Ok(()),
+        }
+    };
+    let version = publish_if(&shared, &context, &named, description, check).await?;
+    Ok((StatusCode::CREATED, Json(version)).into_response())
+}
+
+/// List the versions of a function (AWS Lambda's `ListVersionsByFunction`).
+#[utoipa::path(
+    get,
+    path = "/2015-03-31/functions/{name}/versions",
+    operation_id = "aws_list_versions_by_function",
+    tag = "aws",
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Page),
+    responses(
+        (status = 200, description = "The function as it is now, then its versions, oldest first", body = Value),
+        (status = 404, description = "There is no such function"),
+    ),
+)]
+pub(crate) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(page): Query<Page>,
+    context: Context,
+) -> Result<Json<Value>, Error> {
+    context.may(Scope::Read)?;
+    let named = Named::read(&name, None)?;
+    let latest = find(&shared, &context, &named).await?;
+    let catalog = shared.catalog();
+    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let published = catalog.versions(space, id).await;
+    let published = published.map_err(|error| refused(error, &context, &named))?;
+    let published = published.into_iter().map(QualifiedFunction::of_version);
+    let all: Vec<_> = std::iter::once(latest).chain(published).collect();
+    let name = |function: &QualifiedFunction| sort_key(&function.stored.record);
+    let (versions, next) = page.select(all, name, shared.lambda.page_len_max)?;
+    let versions: Vec<_> = versions
+        .iter()
+        .map(|function| function.configuration(&context))
+        .collect();
+    Ok(Json(json!({"Versions": versions, "NextMarker": next})))
+}
+
+/// A text that sorts versions by their number, after the function as it is now.
+pub(crate) fn sort_key(function: &Function) -> String {
+    match function.version {
+        None => LATEST.to_owned(),
+        Some(version) => format!("{:010}", version.number()),
+    }
+}
+
+/// Removes a version.
+///
+/// # Errors
+/// When there is none, or an alias uses it.
+pub(crate) async fn delete(
+    shared: &Shared,
+    context: &Context,
+    named: &Named,
+    version: Version,
+) -> Result<(), Error> {
+    let catalog = shared.catalog();
+    let deleted = catalog.delete_version(context.space.as_str(), named.id.as_str(), version);
+    deleted
+        .await
+        .map_err(|error| refused(error, context, named))?;
+    attached::forget(shared, context, named).await
+}

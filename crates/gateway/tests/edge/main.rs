@@ -8,6 +8,7 @@
 mod access;
 mod accounts;
 mod admin;
+mod admission;
 mod aws;
 mod client;
 mod cors;
@@ -20,6 +21,7 @@ mod executions;
 mod functions;
 mod half_close;
 mod http2;
+mod imports;
 mod inner;
 mod invoke;
 mod limits;

@@ -38,7 +38,6 @@ impl Call {
         self
     }
 
-    /// Adds a header; an empty value for `host` leaves it out.
     pub(crate) fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
@@ -56,11 +55,7 @@ impl Call {
         if !has("content-length") && !has("transfer-encoding") {
             text += &format!("content-length: {}\r\n", self.body.len());
         }
-        for (name, value) in self
-            .headers
-            .iter()
-            .filter(|(name, value)| name != "host" || !value.is_empty())
-        {
+        for (name, value) in &self.headers {
             text += &format!("{name}: {value}\r\n");
         }
         text += "\r\n";

@@ -87,7 +87,7 @@ async fn request_smuggling_is_prevented() {
         (
             "an encoding that is not chunked",
             post("transfer-encoding: gzip\r\n", "abcd"),
-            400,
+            501,
         ),
         (
             "chunked is not last",
@@ -167,7 +167,7 @@ async fn request_targets_are_matched_literally() {
         (
             "no host",
             "GET /a HTTP/1.1\r\nconnection: close\r\n\r\n".to_owned(),
-            200,
+            400,
         ),
         ("an old client", "GET /a HTTP/1.0\r\n\r\n".to_owned(), 200),
         ("a space in the target", get("/a b", "1.1"), 400),

@@ -18,6 +18,7 @@ use providers::{
     Error as ProviderError, FoundInstance, Invoke, LaunchSpec, Launched, Outputs, ProviderEvent,
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use support::Backoff;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -439,14 +440,13 @@ impl Incarnation {
         };
         let actor = self.mailbox.clone();
         self.spawn(async move {
-            let mut pause = Duration::from_millis(100);
+            let mut backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(5));
             let mut failures = FailureLog::default();
             while let Err(error) = launch.stop(&id).await {
                 if let Some(FailureSummary { times, seconds }) = failures.record(Instant::now()) {
                     tracing::warn!(instance = %id, %error, times, seconds, "instance could not be stopped; trying again");
                 }
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(Duration::from_secs(5));
+                backoff.sleep().await;
             }
             match failures.reset(Instant::now()) {
                 Some(seconds) => tracing::info!(instance = %id, seconds, "instance stopped after failed attempts"),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use protocol::time::duration_ms;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, ActorStatus, SupervisionEvent};
+use support::Backoff;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -169,7 +170,7 @@ pub(crate) async fn stop(
     actor_table.stop();
     if let Some(executor) = actor_table.executor() {
         let _ = executor.cast(executor::Message::Drain);
-        let mut pause = Duration::from_millis(10);
+        let mut backoff = Backoff::capped(Duration::from_millis(10), Duration::from_millis(200));
         while Instant::now() < deadline {
             let timeout = duration_ms(CALL_TIMEOUT);
             match ractor::call_t!(executor, executor::Message::Remaining, timeout) {
@@ -180,8 +181,7 @@ pub(crate) async fn stop(
                     break;
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_millis(200));
+            backoff.sleep().await;
         }
     }
     for name in Name::CHILDREN.into_iter().rev() {

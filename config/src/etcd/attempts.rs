@@ -5,14 +5,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::Effect;
+use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Fault, FaultKind, Member, Members, refused};
 use crate::store::Error;
 
-/// The pause after all members failed once; it doubles with each further round.
-const ROUND_PAUSE: Duration = Duration::from_millis(25);
-const ROUND_PAUSE_MAX: Duration = Duration::from_millis(400);
+/// The pauses between rounds in which all members failed.
+const ROUND_BACKOFF: Backoff =
+    Backoff::capped(Duration::from_millis(15), Duration::from_millis(400));
 
 /// The attempts of one operation: member after member, round after round, until its time is up.
 #[derive(Debug)]
@@ -84,13 +85,8 @@ impl<'a> Attempts<'a> {
         let count = self.members.all.len();
         let (round, position) = (self.tried / count, self.tried % count);
         if position == 0 && round > 0 {
-            let pause = ROUND_PAUSE
-                .saturating_mul(1 << (round - 1).min(8))
-                .min(ROUND_PAUSE_MAX);
-            sleep_until(
-                (Instant::now() + pause.mul_f64(rand::random_range(0.5..1.0))).min(self.deadline),
-            )
-            .await;
+            let pause = ROUND_BACKOFF.pause_at(u32::try_from(round - 1).unwrap_or(u32::MAX));
+            sleep_until((Instant::now() + pause).min(self.deadline)).await;
         }
         let left = self.deadline.saturating_duration_since(Instant::now());
         // No server runs at any address, in two rounds: fail now instead of making the caller wait.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use support::Backoff;
 use tokio::time::{Instant, sleep};
 
 use super::{Listing, Store};
@@ -12,18 +13,27 @@ use support::failure_log::{FailureLog, FailureSummary};
 /// [`Store::get_within`].
 pub const STORE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The pause after the first failure, which doubles up to the longest.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The pauses between attempts to reach the store.
+pub const OUTAGE_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), PAUSE_MAX);
 
 /// The longest pause between two attempts.
 pub const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The pauses between attempts to change a record that other nodes change too.
+const CONFLICT_BACKOFF: Backoff =
+    Backoff::capped(Duration::from_micros(500), Duration::from_millis(50));
+
+/// Sleeps after a commit failed on a precondition. Attempts count from 0.
+pub async fn pause_after_conflict(attempt: u32) {
+    sleep(CONFLICT_BACKOFF.pause_at(attempt)).await;
+}
 
 /// Reads all records under a prefix. Retries until that succeeds, and logs failures.
 ///
 /// # Cancel safety
 /// No state is kept: the next call starts again.
 pub async fn list_with_retries(store: &dyn Store, prefix: &str) -> Listing {
-    let mut pause = PAUSE;
+    let mut backoff = OUTAGE_BACKOFF;
     let mut failures = FailureLog::default();
     loop {
         match store.list(prefix).await {
@@ -39,7 +49,6 @@ pub async fn list_with_retries(store: &dyn Store, prefix: &str) -> Listing {
                 }
             }
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        backoff.sleep().await;
     }
 }

@@ -7,6 +7,7 @@ use config::settings::{AuthSettings, Secret};
 use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use subtle::ConstantTimeEq;
+use support::Backoff;
 use support::clock::now_ms;
 
 use crate::accounts::{ATTEMPTS_MAX, Tokens, parse, rewritten, value};
@@ -337,12 +338,8 @@ fn throttle_remaining(
         return None;
     }
     let beyond = record.failures.checked_sub(settings.login_failures_max)?;
-    let delay = settings
-        .login_delay
-        .saturating_mul(1_u32.checked_shl(beyond.min(31)).unwrap_or(u32::MAX));
-    let until = record
-        .last_at_ms
-        .saturating_add(duration_ms(delay.min(settings.login_delay_max)));
+    let delay = Backoff::new(settings.login_delay, settings.login_delay_max).exact_pause_at(beyond);
+    let until = record.last_at_ms.saturating_add(duration_ms(delay));
     until
         .checked_sub(now)
         .filter(|remaining| *remaining > 0)

@@ -53,8 +53,8 @@ pub(crate) async fn run_maintenance(accounts: Accounts) {
 impl Accounts {
     /// The pause until the next sweep: random, so that nodes that started together do not sweep together.
     fn sweep_pause(&self) -> Duration {
-        let interval = self.inner.settings.sweep_interval;
-        interval.mul_f64(0.75 + rand::random::<f64>() / 2.0)
+        // With the jitter, the mean is the interval.
+        support::with_jitter(self.inner.settings.sweep_interval / 5 * 4)
     }
 
     async fn sweep(&self, has_logged_token: &mut bool) -> Result<(), Error> {

@@ -1,6 +1,7 @@
 //! Aliases. A change writes one record, so that no node ever sees a part of it.
 
 use config::Revision;
+use config::store::retry::pause_after_conflict;
 use config::store::{Entry, Error as StoreError, Precondition};
 use protocol::version::{Canary, Target};
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
@@ -8,7 +9,7 @@ use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 use crate::registry::Registry;
 use crate::versions::{contended, encode, keys_of};
 use crate::{
-    ATTEMPTS_MAX, Catalog, Change, Error, Guarded, VersionError, Versioned, Written, guards, pause,
+    ATTEMPTS_MAX, Catalog, Change, Error, Guarded, VersionError, Versioned, Written, guards,
 };
 
 /// The precondition for setting an alias.
@@ -76,7 +77,7 @@ impl Catalog {
                     is_new: before.is_none(),
                 });
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended(id))
     }
@@ -109,7 +110,7 @@ impl Catalog {
             if let Some(stored) = self.put_alias(next, entry, change, gone).await? {
                 return Ok(stored);
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended(id))
     }
@@ -136,7 +137,7 @@ impl Catalog {
                 self.applied_as(revision, is_known).await;
                 return Ok(());
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended(id))
     }

@@ -31,9 +31,6 @@ pub(crate) const ATTEMPTS_MAX: u32 = 24;
 /// store.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 
-/// The longest pause between two attempts.
-const PAUSE_MAX: Duration = Duration::from_millis(50);
-
 /// Reads and changes the cluster's records; cheap to clone. A change completes when this node's registry has it.
 #[derive(Debug, Clone)]
 pub struct Catalog {
@@ -125,10 +122,4 @@ impl Catalog {
         let is_reached = |registry: &Registry| R::index(registry).revision() >= revision;
         self.registry.wait_until(until, is_reached).await
     }
-}
-
-/// Pauses before another attempt: longer each time, and at random, so that conflicting nodes do not retry together.
-pub(crate) async fn pause(attempt: u32) {
-    let longest = (Duration::from_millis(1) * 2u32.saturating_pow(attempt)).min(PAUSE_MAX);
-    tokio::time::sleep(longest.mul_f64(rand::random_range(0.0..1.0))).await;
 }

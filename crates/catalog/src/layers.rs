@@ -1,5 +1,6 @@
 //! Versions of layers. A function has its own copy of what it needs of them, so they are in no registry.
 
+use config::store::retry::pause_after_conflict;
 use protocol::Record;
 use protocol::package::LayerVersion;
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,7 @@ use serde_json::json;
 
 use crate::records::contended;
 use crate::versioned::{damaged, parse};
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned, pause};
+use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned};
 
 /// The prefix of the entries with the highest number that each layer ever had, so that no number is used twice.
 pub(crate) const NUMBERS_PREFIX: &str = "layernumbers/";
@@ -55,7 +56,7 @@ impl Catalog {
             if self.commit(change).await?.is_some() {
                 return Ok(layer);
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended::<LayerVersion>(&layer.name))
     }

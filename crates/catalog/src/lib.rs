@@ -40,7 +40,7 @@ pub use aliases::Expected;
 pub use backup::Backup;
 pub use capabilities::Capabilities;
 pub use catalog::Catalog;
-use catalog::{ATTEMPTS_MAX, CATCH_UP, pause};
+use catalog::{ATTEMPTS_MAX, CATCH_UP};
 pub use change::Change;
 pub use error::Error;
 pub use features::Unsupported;

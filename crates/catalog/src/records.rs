@@ -3,11 +3,12 @@
 use std::borrow::Borrow;
 
 use config::Revision;
+use config::store::retry::pause_after_conflict;
 use config::store::{Error as StoreError, Precondition};
 use protocol::{Record, Space};
 
 use crate::rules::{Previous, Rules};
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Versioned, guards, pause};
+use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Versioned, guards};
 
 impl Catalog {
     /// Stores a new record.
@@ -39,7 +40,7 @@ impl Catalog {
                 drop(permit);
                 return Ok(self.written(record, revision).await);
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended::<R>(record.id().borrow()))
     }
@@ -102,7 +103,7 @@ impl Catalog {
             if let Some(revision) = self.commit(change).await? {
                 return Ok(self.written(record, revision).await);
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended::<R>(id.borrow()))
     }
@@ -134,7 +135,7 @@ impl Catalog {
                 }
                 return Ok(());
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended::<R>(id))
     }

@@ -2,6 +2,7 @@
 
 use config::Revision;
 use config::store::Entry;
+use config::store::retry::pause_after_conflict;
 use protocol::{Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space};
 use support::clock::now_ms;
 use vault::Plaintext;
@@ -10,7 +11,7 @@ use crate::records::contended;
 use crate::registry::Registry;
 use crate::{
     ATTEMPTS_MAX, CATCH_UP, Catalog, Change, Error, Guarded, Index, Rules, Versioned, Written,
-    guards, pause,
+    guards,
 };
 
 /// The most functions that an error names.
@@ -94,7 +95,7 @@ impl Catalog {
                     is_new: before.is_none(),
                 });
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended::<SecretRecord>(name.as_str()))
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::Revision;
+use config::store::retry::pause_after_conflict;
 use config::store::{Entry, Precondition, Write};
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use crate::attached::without_attached;
 use crate::registry::Registry;
 use crate::versioned::{damaged, parse};
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned, Written, guards, pause};
+use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned, Written, guards};
 
 mod refused;
 
@@ -100,7 +101,7 @@ impl Catalog {
                     is_new: true,
                 });
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended(id))
     }
@@ -198,7 +199,7 @@ impl Catalog {
                 self.applied_as(revision, is_known).await;
                 return Ok(());
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
         }
         Err(contended(id))
     }

@@ -7,6 +7,7 @@ use protocol::execution::{Status, Trouble};
 use protocol::{Execution, ExecutionId, FunctionId, api};
 use reqwest::Method;
 use serde::Deserialize;
+use support::Backoff;
 use tokio::time::Instant;
 
 use crate::api::{Answer, Api, Call};
@@ -16,9 +17,8 @@ use crate::function::invoke;
 use crate::options::{self, Options};
 use crate::table::table;
 
-/// The first pause between two requests of `wait`. It doubles up to `PAUSE_MAX`.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pauses between the requests of `wait`.
+const WAIT_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Executions per request.
 const PAGE_LEN: usize = 500;
@@ -131,19 +131,19 @@ async fn wait(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let give_up = args.within.map(|within| Instant::now() + within);
-    let mut pause = PAUSE;
+    let mut backoff = WAIT_BACKOFF;
     loop {
         let answer = one(api, options, Method::GET, args.id).await?;
         let execution: Execution = answer.json()?;
         if execution.status.is_end() {
             return ended(&execution, &answer, options, console);
         }
+        let pause = backoff.next_pause();
         if give_up.is_some_and(|moment| Instant::now() + pause > moment) {
             let message = format!("execution {} is still {}", args.id, execution.status);
             return Err(Failure::new(Exit::Failed, message));
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 

@@ -5,23 +5,23 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use support::Backoff;
 
-const PAUSE_MIN: Duration = Duration::from_micros(100);
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+const BACKOFF: Backoff = Backoff::capped(Duration::from_micros(100), Duration::from_millis(20));
 
 /// Checks a condition that has no notification, with growing pauses, until it holds.
 pub(crate) fn until(
     timeout: Duration,
     mut condition: impl FnMut() -> io::Result<bool>,
 ) -> io::Result<()> {
-    let (mut waited, mut pause) = (Duration::ZERO, PAUSE_MIN);
+    let (mut waited, mut backoff) = (Duration::ZERO, BACKOFF);
     while !condition()? {
         if waited >= timeout {
             return Err(ErrorKind::TimedOut.into());
         }
+        let pause = backoff.next_pause();
         std::thread::sleep(pause);
         waited += pause;
-        pause = (pause * 2).min(PAUSE_MAX);
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use protocol::function::DeliverySpec;
 use protocol::invocation::TraceContext;
 use protocol::{Component, Destination, Effect, ErrorCode, Event, Failure, FunctionId, Space, api};
 use queue::{Delivery, DeliveryId, Origin};
+use support::Backoff;
 use tokio::time::Instant;
 
 use crate::content;
@@ -32,8 +33,7 @@ pub use deliver::CompletionNotice;
 pub(crate) use deliver::{emit, post};
 
 /// The pauses between attempts to queue a notification.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Posts to URLs of destinations.
 #[async_trait]
@@ -187,12 +187,13 @@ async fn enqueue(
     retry_for: Duration,
 ) -> Result<(), Failure> {
     let until = Instant::now() + retry_for;
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF;
     loop {
         let error = match emitter.queue().enqueue(deliveries.clone()).await {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
+        let pause = backoff.next_pause();
         if error.code() == ErrorCode::PayloadTooLarge || Instant::now() + pause > until {
             let failure = Failure::from(&error);
             // Whatever the queue did: a repeated notification has the same id.
@@ -202,7 +203,6 @@ async fn enqueue(
             });
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 

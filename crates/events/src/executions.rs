@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::ExecutionsSettings;
+use config::store::retry::{OUTAGE_BACKOFF, pause_after_conflict};
 use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use config::{Revision, Store};
 use protocol::execution::Status;
@@ -53,12 +54,6 @@ const PAGE: usize = 200;
 
 /// Records that one list request reads at most, whether they match the filter or not.
 const SCANNED_RECORDS_MAX: usize = 5_000;
-
-/// The longest pause between two attempts to change a contended record.
-const PAUSE_MAX: Duration = Duration::from_millis(50);
-
-/// The longest pause between two attempts to reach an unreachable store.
-const STORE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Asynchronous invocations; cheap to clone.
 #[derive(Debug, Clone)]
@@ -341,18 +336,21 @@ impl Executions {
         mut decide: impl FnMut(&mut Record) -> Option<Vec<Write>>,
     ) -> Result<Option<(Record, bool)>, Error> {
         let until = Instant::now() + retry_for;
-        let (mut attempt, mut store_pause) = (0, Duration::from_millis(50));
+        let (mut attempt, mut outage_backoff) = (0, OUTAGE_BACKOFF);
         loop {
             match self.change_once(space, id, &mut decide).await {
                 Ok(changed) => return Ok(changed),
                 Err(StoreError::Precondition { .. }) if attempt < ATTEMPTS_MAX => {
-                    pause(attempt).await;
+                    pause_after_conflict(attempt).await;
                     attempt += 1;
                 }
                 Err(StoreError::Precondition { .. }) => return Err(Error::Contended),
-                Err(StoreError::Unavailable { .. }) if Instant::now() + store_pause < until => {
-                    tokio::time::sleep(store_pause).await;
-                    store_pause = (store_pause * 2).min(STORE_RETRY_PAUSE_MAX);
+                Err(error @ StoreError::Unavailable { .. }) => {
+                    let retry_at = Instant::now() + outage_backoff.next_pause();
+                    if retry_at >= until {
+                        return Err(error.into());
+                    }
+                    tokio::time::sleep_until(retry_at).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -475,10 +473,4 @@ fn result_key(space: &Space, id: ExecutionId) -> String {
 
 fn cancelled_key(id: ExecutionId) -> String {
     format!("{CANCELLED}{id}")
-}
-
-/// Pauses before another attempt, with exponential backoff and jitter.
-async fn pause(attempt: u32) {
-    let longest = (Duration::from_millis(1) * 2u32.saturating_pow(attempt)).min(PAUSE_MAX);
-    tokio::time::sleep(longest.mul_f64(rand::random_range(0.0..1.0))).await;
 }

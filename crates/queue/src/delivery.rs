@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use protocol::Failure;
+use support::Backoff;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -161,10 +162,9 @@ impl DeliveryLoop {
                 self.shared.running.count.load(Ordering::Acquire) == 0
             }
         };
-        let mut pause = Duration::from_millis(2);
+        let mut backoff = Backoff::capped(Duration::from_millis(2), Duration::from_millis(100));
         while !is_drained() && Instant::now() < deadline {
-            tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
-            pause = (pause * 2).min(Duration::from_millis(100));
+            tokio::time::sleep_until(deadline.min(Instant::now() + backoff.next_pause())).await;
         }
         self.abort.cancel();
         self.tasks.close();

@@ -30,15 +30,26 @@ impl Backoff {
         }
     }
 
+    /// A series in which no pause exceeds `max`, jitter included: the doubling ends at two thirds of it.
+    pub const fn capped(first: Duration, max: Duration) -> Self {
+        let third = max.checked_div(3).expect("the divisor is not zero");
+        Self::new(first, third.saturating_mul(2))
+    }
+
     /// The pause at a position in the series, counted from 0, for callers that store the number of attempts themselves.
     pub fn pause_at(&self, position: u32) -> Duration {
+        with_jitter(self.exact_pause_at(position))
+    }
+
+    /// Like [`Backoff::pause_at`] without jitter, for a pause that a setting states exactly.
+    pub fn exact_pause_at(&self, position: u32) -> Duration {
         let mut series = ExponentialBuilder::new()
             .with_min_delay(self.first)
             .with_max_delay(self.max)
             .without_max_times()
             .build();
         let doubled = series.nth(position.min(DOUBLINGS_MAX) as usize);
-        with_jitter(doubled.unwrap_or(self.max))
+        doubled.unwrap_or(self.max)
     }
 
     /// Advances the series.
@@ -85,6 +96,15 @@ mod tests {
         }
         backoff.reset();
         assert_near(backoff.next_pause(), 1);
+    }
+
+    #[test]
+    fn capped_pauses_stay_within_the_maximum() {
+        let mut backoff = Backoff::capped(SECOND, SECOND * 6);
+        for seconds in [1, 2, 4, 4, 4] {
+            assert_near(backoff.next_pause(), seconds);
+        }
+        assert_eq!(backoff.exact_pause_at(9), SECOND * 4);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use catalog::registry::Registered;
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure, InstanceKey};
+use support::Backoff;
 use tokio::time::Instant;
 
 use super::demand::PoolDemand;
@@ -292,9 +293,7 @@ impl PoolEntry {
         // Concurrent starts that fail together count as one failure, since none of them was a retry.
         let is_next = self.not_before.is_none_or(|not_before| now >= not_before);
         self.failures = self.failures.saturating_add(u32::from(is_next));
-        let pause = backoff
-            .saturating_mul(1 << (self.failures - 1).min(10))
-            .min(START_BACKOFF_MAX);
+        let pause = Backoff::new(backoff, START_BACKOFF_MAX).exact_pause_at(self.failures - 1);
         self.not_before = Some(now + pause);
         self.last_failure = Some(failure);
         if let Some(pool) = self.pool.pool() {

@@ -9,17 +9,16 @@ use std::time::Duration;
 
 use etcd_client::{WatchOptions, WatchResponse, WatchResponseStream, WatchStream};
 use tokio::sync::mpsc;
-use tokio::time::{
-    Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout, timeout_at,
-};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout, timeout_at};
 
 use super::Cluster;
 use crate::etcd::{Fault, FaultKind, Member, range_end};
 use crate::store::{Change, Entry, Epoch, Error, Revision, WatchEvent};
+use support::Backoff;
 use support::failure_log::{FailureLog, FailureSummary};
 
 /// The first pause after a failure; it doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MIN: Duration = Duration::from_millis(25);
 
 /// How long a watch waits.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +68,7 @@ pub(super) struct Watcher {
     epoch: Epoch,
     /// A change that was reported at `after`.
     last_change: Option<Change>,
-    failures: u32,
+    backoff: Backoff,
     outage: FailureLog,
 }
 
@@ -101,7 +100,7 @@ impl Watcher {
             sender,
             last_answer,
             last_change: None,
-            failures: 0,
+            backoff: Backoff::capped(BACKOFF_MIN, timeouts.backoff_max),
             outage: FailureLog::default(),
         }
     }
@@ -228,7 +227,7 @@ impl Watcher {
                 "the config store is reachable again"
             );
         }
-        self.failures = 0;
+        self.backoff.reset();
         let events = response.events().iter().filter_map(|event| {
             let record = event.kv()?;
             let key = self.cluster.strip_root(record.key())?.to_owned();
@@ -300,7 +299,7 @@ impl Watcher {
             .map_err(|_| StreamEnd::ReceiverDropped)
     }
 
-    /// Waits for a random time after a failure, so that the nodes of a cluster do not reconnect all at once.
+    /// Logs a failure, and waits before the next attempt.
     async fn pause(&mut self, member: &str, why: &str) {
         self.cluster.export_staleness();
         if let Some(FailureSummary { times, seconds }) = self.outage.record(Instant::now()) {
@@ -313,11 +312,7 @@ impl Watcher {
                 "the config store is unreachable; using this node's copy of the records, retrying"
             );
         }
-        let longest = BACKOFF_MIN
-            .saturating_mul(1 << self.failures.min(10))
-            .min(self.timeouts.backoff_max);
-        self.failures = self.failures.saturating_add(1);
-        sleep(longest.mul_f64(rand::random::<f64>())).await;
+        self.backoff.sleep().await;
         self.cluster.export_staleness();
     }
 }

@@ -8,13 +8,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
+use support::Backoff;
 
 use super::{AccountError, LambdaAccount, items, text};
 use crate::api::{Answer, Api, Call};
 use crate::failure::{Exit, Failure};
 
 /// The pauses before retries. AWS throttles most of these operations at 15 requests a second.
-const PAUSES_MS: [u64; 4] = [250, 500, 1000, 2000];
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+const RETRIES_MAX: u32 = 4;
 const PAGES_MAX: usize = 1000;
 /// A write may upload an archive.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -179,11 +181,10 @@ fn parse(answer: &Answer) -> Result<Value, Failure> {
 async fn with_retries<'a>(
     request: impl Fn() -> BoxFuture<'a, Result<Bytes, AccountError>>,
 ) -> Result<Bytes, AccountError> {
-    for pause_ms in PAUSES_MS {
+    let mut backoff = BACKOFF;
+    for _ in 0..RETRIES_MAX {
         match request().await {
-            Err(error) if error.is_transient => {
-                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            }
+            Err(error) if error.is_transient => backoff.sleep().await,
             outcome => return outcome,
         }
     }

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use config::Revision;
+use config::store::retry::pause_after_conflict;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::execution::Status;
 use protocol::time::unix_ms;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::time::{Duration, Instant};
 
-use super::{Error, Executions, KEYS, Record, VersionedRecord, count, execution_key, pause};
+use super::{Error, Executions, KEYS, Record, VersionedRecord, count, execution_key};
 
 /// How long a call retries beyond `executions.claim_after` under contention.
 const CONTENDED_MAX: Duration = Duration::from_secs(5);
@@ -135,7 +136,7 @@ impl Executions {
             if begun.elapsed() > self.settings.claim_after + CONTENDED_MAX {
                 return Err(Error::Contended);
             }
-            pause(attempt).await;
+            pause_after_conflict(attempt).await;
             attempt += 1;
         }
     }

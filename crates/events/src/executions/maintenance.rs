@@ -1,13 +1,13 @@
 //! Background tasks of each node for executions: following cancellations, and sweeping in turn with the other nodes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use config::store::retry::{OUTAGE_BACKOFF, PAUSE_MAX};
 use config::store::{Change, Watch, WatchEvent};
 use support::failure_log::FailureLog;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::{CANCELLED, CompletionNotifier, Executions, STORE_RETRY_PAUSE_MAX};
+use super::{CANCELLED, CompletionNotifier, Executions};
 
 impl Executions {
     /// Cancels local runs that another node ended, removes expired records, and sends notifications that a node left pending.
@@ -38,13 +38,13 @@ impl Executions {
                 }
             }
             // The watch ends only with the store, when the node shuts down.
-            tokio::time::sleep(STORE_RETRY_PAUSE_MAX).await;
+            tokio::time::sleep(PAUSE_MAX).await;
         }
     }
 
     /// Opens a watch, after cancelling the local runs whose cancellation is already stored.
     async fn watch_cancellations(&self) -> Watch {
-        let (mut failures, mut pause) = (FailureLog::default(), Duration::from_millis(50));
+        let (mut failures, mut backoff) = (FailureLog::default(), OUTAGE_BACKOFF);
         loop {
             match self.store.list(CANCELLED).await {
                 Ok(listing) => {
@@ -59,8 +59,7 @@ impl Executions {
                     }
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(STORE_RETRY_PAUSE_MAX);
+            backoff.sleep().await;
         }
     }
 

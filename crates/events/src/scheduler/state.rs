@@ -15,6 +15,7 @@ use config::settings::SchedulesSettings;
 use protocol::schedule::{Missed, Plan};
 use protocol::time::duration_ms;
 use protocol::{Generation, InstanceKey, NodeId, ScheduleRecord};
+use support::Backoff;
 use tokio::time::Instant;
 
 /// The delay between one node and the next in rank before they try to claim a slot.
@@ -23,13 +24,11 @@ const RANK_DELAY: Duration = Duration::from_millis(500);
 /// The pause after another node was first, until the watch has reported its change.
 const LOST_PAUSE: Duration = Duration::from_millis(250);
 
-/// The first and the longest pause after the queue refused a slot.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pauses after the queue refused a slot.
+const REFUSED_BACKOFF: Backoff = Backoff::capped(Duration::from_secs(1), Duration::from_secs(30));
 
-/// The first and the longest pause after the store did not respond.
-const STORE_RETRY_PAUSE: Duration = Duration::from_millis(250);
-const STORE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pauses after the store did not respond.
+const STORE_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(250), Duration::from_secs(2));
 
 /// `<space>/<id>`, the end of a record's key.
 pub(super) type Key = Arc<str>;
@@ -235,9 +234,8 @@ impl State {
         self.busy.remove(key);
         match ended {
             AttemptResult::Away | AttemptResult::Queued { .. } => {
-                let away = STORE_RETRY_PAUSE * 2u32.saturating_pow(self.away_times.min(8));
+                self.away_until = Some(now + STORE_BACKOFF.pause_at(self.away_times));
                 self.away_times += 1;
-                self.away_until = Some(now + away.min(STORE_RETRY_PAUSE_MAX));
             }
             _ => (self.away_until, self.away_times) = (None, 0),
         }
@@ -255,8 +253,7 @@ impl State {
                     entry.refused_times += 1;
                     entry.refused_times - 1
                 });
-                let refused = REFUSED_PAUSE * 2u32.saturating_pow(times.min(8));
-                pause = Some(refused.min(REFUSED_PAUSE_MAX));
+                pause = Some(REFUSED_BACKOFF.pause_at(times));
             }
         }
         if let Some(entry) = self.entries.get_mut(key) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use protocol::{Effect, ErrorCode};
+use support::Backoff;
 use tokio::time::Instant;
 
 use super::message::{self, Message};
@@ -14,9 +15,8 @@ use super::poller::Source;
 use super::sqs::{Queue, REQUEST_MESSAGES_MAX};
 use super::target::Target;
 
-/// The pause before a refused invocation is retried, which doubles each time up to `RETRY_PAUSE_MAX`.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pauses before a refused invocation is retried.
+const RETRY_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(5));
 
 /// The least time between requests at an empty queue, for servers without long polling.
 const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -174,7 +174,7 @@ impl Batch {
     ) -> Result<HashSet<String>, String> {
         let Source { node, stop, .. } = &*self.consumer.source;
         let payload = message::event(messages);
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let failure = match node.invoke(self.target.request(payload.clone())).await {
                 Ok(completed) if self.target.mapping.reports_item_failures => {
@@ -183,6 +183,7 @@ impl Batch {
                 Ok(_) => return Ok(HashSet::new()),
                 Err(failed) => failed.failure,
             };
+            let pause = backoff.next_pause();
             let is_retried = failure.effect == Effect::Refused
                 && !matches!(
                     failure.code,
@@ -197,7 +198,6 @@ impl Batch {
             {
                 return Err(failure.message);
             }
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use config::Settings;
 use protocol::EventSourceMapping;
+use support::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -20,9 +21,8 @@ const RECEIVERS_MAX: usize = 5;
 /// Failures reduce the concurrency to no less than this.
 const CONCURRENCY_MIN: usize = 2;
 
-/// The pause after a failed request, which doubles up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(20);
+/// The pauses after failed requests.
+const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(250), Duration::from_secs(20));
 
 /// How often the queue's visibility timeout is read again.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ struct Poller {
     receivers: usize,
     /// The most batches in both sets: one more after a success, half after a failure.
     concurrency: usize,
-    pause: Duration,
+    backoff: Backoff,
     paused_until: Option<Instant>,
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn run(source: Source) {
         processing: JoinSet::new(),
         receivers: 1,
         concurrency: usize::MAX,
-        pause: PAUSE_MIN,
+        backoff: BACKOFF,
         paused_until: None,
     };
     while stop.run_until_cancelled(poller.step()).await.is_some() {}
@@ -138,7 +138,7 @@ impl Poller {
     }
 
     fn on_batch(&mut self, batch: Batch) {
-        self.pause = PAUSE_MIN;
+        self.backoff.reset();
         self.receivers = match batch.has_backlog {
             true => (self.receivers + 1).min(RECEIVERS_MAX),
             false => (self.receivers - 1).max(1),
@@ -152,8 +152,7 @@ impl Poller {
         self.meters.report_failure("receive", &error);
         self.receivers = 1;
         if self.paused_until.is_none() {
-            self.paused_until = Some(Instant::now() + self.pause);
-            self.pause = (self.pause * 2).min(PAUSE_MAX);
+            self.paused_until = Some(Instant::now() + self.backoff.next_pause());
         }
     }
 }

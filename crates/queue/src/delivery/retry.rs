@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{Component, Effect, ErrorCode, Failure};
+use support::{Backoff, with_jitter};
 
 use super::Shared;
 use crate::backend::{DeliveryGuarantee, Leased, Outcome};
@@ -155,8 +156,7 @@ impl Retry {
 
     /// The pause after this many attempts.
     fn pause(self, attempts: u32) -> Duration {
-        let doubled = self.backoff.saturating_mul(1 << attempts.min(16));
-        with_jitter(doubled.min(self.backoff_max))
+        Backoff::new(self.backoff, self.backoff_max).pause_at(attempts)
     }
 }
 
@@ -167,12 +167,6 @@ fn age(leased: &Leased) -> Duration {
         .not_before
         .and_then(|moment| moment.duration_since(delivery.accepted_at).ok());
     leased.age.saturating_sub(delay.unwrap_or_default())
-}
-
-/// Lengthens a pause by up to half, so that deliveries that failed together are not retried together.
-fn with_jitter(pause: Duration) -> Duration {
-    let jitter: f64 = rand::random();
-    pause.mul_f64(1.0 + jitter / 2.0)
 }
 
 /// The pause that the node or the function asks for; the longer one if both do.

@@ -284,7 +284,8 @@ fn store_outage_is_probed_by_one_schedule_with_backoff() {
     for _ in 0..3 {
         let pause = alone.sleeps(now_ms).unwrap();
         assert!((250..=2000).contains(&pause), "{pause}");
-        now_ms += pause;
+        // `sleeps` rounds down.
+        now_ms += pause + 1;
         let one = alone.state.take(10, alone.instant(now_ms), now_ms);
         assert_eq!(one.len(), 1);
         assert_eq!(alone.takes(now_ms), [], "its attempt has not ended");
@@ -313,14 +314,15 @@ fn queued_slot_is_only_recorded_after_store_outage() {
     let slot_ms = T + SECOND;
     let known = claimed(slot_ms, "n1", 5, 3);
     alone.ends(AttemptResult::Queued { known, slot_ms }, T + SECOND);
-    assert_eq!(alone.takes(T + SECOND + 10), []);
+    assert_eq!(alone.takes(T + SECOND + 249), []);
     assert_eq!(
-        alone.takes(T + SECOND + 250),
+        alone.takes(T + SECOND + 375),
         [AttemptKind::Settle { slot_ms }]
     );
-    alone.ends(AttemptResult::Away, T + SECOND + 250);
+    alone.ends(AttemptResult::Away, T + SECOND + 375);
+    assert_eq!(alone.takes(T + SECOND + 874), []);
     assert_eq!(
-        alone.takes(T + SECOND + 750),
+        alone.takes(T + SECOND + 1125),
         [AttemptKind::Settle { slot_ms }]
     );
     let mut settled = super::tests::known(slot_ms, 4);
@@ -329,8 +331,8 @@ fn queued_slot_is_only_recorded_after_store_outage() {
         at_ms: slot_ms,
         node: "n1".into(),
     });
-    alone.ends(AttemptResult::Stored(settled), T + SECOND + 760);
-    assert_eq!(alone.takes(T + 2 * SECOND), fire(T + 2 * SECOND));
+    alone.ends(AttemptResult::Stored(settled), T + SECOND + 1135);
+    assert_eq!(alone.takes(T + SECOND + 1135), fire(T + 2 * SECOND));
 }
 
 #[test]
@@ -342,7 +344,7 @@ fn refusing_queue_is_retried_with_backoff() {
         let undone = known(T, 10 + round as u64);
         alone.ends(AttemptResult::Refused(Some(undone)), now_ms);
         assert_eq!(alone.takes(now_ms + pause - 1), [], "{round}");
-        now_ms += pause;
+        now_ms += pause * 3 / 2 + 1;
     }
     alone
         .state

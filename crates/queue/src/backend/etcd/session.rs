@@ -4,24 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::etcd::Member;
+use config::store::retry::OUTAGE_BACKOFF;
 use etcd_client::Error;
 use support::failure_log::{FailureLog, FailureSummary};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::cluster_view::Owner;
 use super::shared::{Current, Shared, why};
 use super::transaction::{Changes, CommitError, CommitOutcome, Op, Session, SessionStatus};
 use crate::backend::Stats;
 
-/// The first pause before a session is requested again; it doubles each time.
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
-
 impl Shared {
     /// Starts a session, and retries until it succeeds.
     pub(super) async fn begin_session(&self) -> Session {
         let mut outage = FailureLog::default();
-        let mut pause = PAUSE;
+        let mut backoff = OUTAGE_BACKOFF;
         loop {
             match self.try_begin().await {
                 Ok(session) => {
@@ -38,8 +35,7 @@ impl Shared {
                             "the queue in etcd is unavailable: events are answered with 503"
                         );
                     }
-                    sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    backoff.sleep().await;
                 }
             }
         }

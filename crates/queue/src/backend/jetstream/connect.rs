@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions, Event, ServerAddr};
 use config::settings::JetStreamSettings;
+use support::Backoff;
 
 use super::OpenError;
 
-/// The longest pause between two attempts to connect.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses between attempts to connect.
+const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(6), Duration::from_millis(500));
 /// The number of requests that may wait for the connection's task.
 const REQUESTS: usize = 2_048;
 
@@ -94,8 +95,7 @@ fn setting_error(key: &'static str, value: &str, error: &std::io::Error) -> Open
 }
 
 fn pause(attempts: usize) -> Duration {
-    let doubled = Duration::from_millis(10 << attempts.min(10));
-    doubled.min(PAUSE_MAX).mul_f64(rand::random_range(0.5..1.0))
+    BACKOFF.pause_at(u32::try_from(attempts).unwrap_or(u32::MAX))
 }
 
 fn log_event(event: &Event) {

@@ -1,7 +1,6 @@
 //! The dead letters: a stream of their own with one record each, which every node reads, redrives and purges.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::Failure;
@@ -9,14 +8,12 @@ use tokio::time::timeout_at;
 
 use super::api::{Failed, Fenced, Stored};
 use super::held::{Batch, Place};
-use super::persist::Lost;
+use super::persist::{Lost, WRITE_BACKOFF};
 use super::streams::BatchKey;
 use super::{Shared, unavailable};
 use crate::backend::record::{Death, Put, Record, system_time};
 use crate::backend::{Change, Delivery, DeliveryId, DlqEntry, Error, Lease};
 
-/// The longest pause between two attempts to write a dead letter.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The longest text of a reason, in bytes, so that it fits beside the largest event.
 const REASON_BYTES_MAX: usize = 4_096;
 
@@ -88,7 +85,7 @@ impl Shared {
     /// Writes a letter unless there is one, and retries until that succeeds; `None` when the node shuts down before.
     async fn write_dlq_entry(&self, id: DeliveryId, body: Bytes) -> Option<WrittenDlqEntry> {
         let subject = self.names.dlq_subject(id);
-        let mut pause = Duration::from_millis(20);
+        let mut backoff = WRITE_BACKOFF;
         loop {
             match self.try_to_write(&subject, body.clone()).await {
                 Ok(Some(letter)) => return Some(letter),
@@ -99,7 +96,7 @@ impl Shared {
             }
             tokio::select! {
                 () = self.stop.cancelled() => return None,
-                () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
+                () = backoff.sleep() => {}
             }
         }
     }

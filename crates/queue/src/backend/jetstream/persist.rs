@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_nats::HeaderMap;
 use bytes::Bytes;
+use support::Backoff;
 use tokio::time::timeout_at;
 
 use super::Shared;
@@ -16,8 +17,9 @@ use super::api::{DELIVERIES, Failed, Fenced, OWNER};
 use super::held::{Batch, Place, StoredRecord, record};
 use crate::backend::Change;
 
-/// The longest pause between two attempts to write a record.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pauses between attempts to write a record or a dead letter.
+pub(super) const WRITE_BACKOFF: Backoff =
+    Backoff::capped(Duration::from_millis(20), Duration::from_secs(1));
 
 /// A record belongs to another node now, or was deleted by hand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +64,7 @@ impl Shared {
         // The task that has the lock writes for all that wait for it.
         let mut kept = batch.kept.lock().await;
         let mut is_in_doubt = false;
-        let mut pause = Duration::from_millis(20);
+        let mut backoff = WRITE_BACKOFF;
         loop {
             match kept.place {
                 Place::Lost => return Err(Lost),
@@ -89,7 +91,7 @@ impl Shared {
             }
             tokio::select! {
                 () = self.stop.cancelled() => return Ok(()),
-                () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
+                () = backoff.sleep() => {}
             }
         }
     }

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 pub mod conformance;
 pub mod embedded;
 pub mod etcd;
+mod follower;
 mod history;
 pub mod memory;
 mod records;
@@ -19,6 +20,7 @@ pub mod retry;
 
 pub use embedded::EmbeddedStore;
 pub use etcd::EtcdStore;
+pub use follower::Follower;
 pub use history::{Checkpoint, Comparison, Epoch, History};
 pub use memory::MemoryStore;
 
@@ -181,7 +183,7 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error>;
 
     /// Watches the records under a prefix for changes after a revision. The watch survives outages, and only ends with its
-    /// receiver or the store.
+    /// receiver or the store. To keep a copy of records, use a [`Follower`].
     ///
     /// # Panics
     /// Outside of a tokio runtime, which its task runs on.

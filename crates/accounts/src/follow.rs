@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use config::Revision;
-use config::store::retry::{self, list_with_retries};
-use config::store::{Listing, WatchEvent};
+use config::store::{Follower, Listing, WatchEvent};
 use support::clock::now_ms;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -20,9 +19,6 @@ const STORE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How often the staleness metric is set.
 const STALENESS_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Events of the watch that are applied together.
-const EVENT_BATCH_LEN_MAX: usize = 256;
 
 /// The revision up to which the node has the records of each kind.
 #[derive(Debug, Clone, Default)]
@@ -106,18 +102,12 @@ fn apply_snapshot(accounts: &Accounts, snapshot: disk::Snapshot) {
 }
 
 async fn follow(accounts: Accounts, kind: Kind) {
+    let (listing, mut follower) = Follower::start(&accounts.inner.store, kind.prefix()).await;
+    on_event(&accounts, kind, WatchEvent::Reset(listing));
     loop {
-        let listing = list_with_retries(&*accounts.inner.store, kind.prefix()).await;
-        let mut watch = accounts.inner.store.watch(kind.prefix(), listing.revision);
-        on_listing(&accounts, kind, &listing);
-        let mut events = Vec::new();
-        while watch.recv_many(&mut events, EVENT_BATCH_LEN_MAX).await > 0 {
-            for event in events.drain(..) {
-                on_event(&accounts, kind, event);
-            }
+        for event in follower.next().await {
+            on_event(&accounts, kind, event);
         }
-        tracing::error!(prefix = kind.prefix(), "store watch ended; listing again");
-        tokio::time::sleep(retry::PAUSE_MAX).await;
     }
 }
 

@@ -17,7 +17,7 @@ use catalog::{Reader, Registry};
 use cluster::Members;
 use config::Store;
 use config::settings::SchedulesSettings;
-use config::store::{Change, Entry, Error as StoreError, Listing, Watch, WatchEvent};
+use config::store::{Change, Entry, Follower, Listing, WatchEvent};
 use protocol::{Failure, Generation, NodeId, ScheduleRecord};
 use serde::{Deserialize, Serialize};
 use support::failure_log::{FailureLog, FailureSummary};
@@ -43,7 +43,7 @@ const CLOCKS_PREFIX: &str = "scheduler/clocks/";
 /// The longest sleep: a change of the wall clock is noticed after that.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 
-/// The pause before the store is listed again, and before a panicked scheduler is restarted.
+/// The pause before a panicked scheduler is restarted, and the time limit for deleting this node's clock.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// One slot of a schedule.
@@ -156,14 +156,14 @@ struct Run {
 
 impl Run {
     async fn run_until_stopped(args: Args, tasks: TaskTracker, stop: CancellationToken) {
-        let begun = stop.run_until_cancelled(Self::begin(args, tasks)).await;
-        if let Some((mut run, listing)) = begun {
-            run.run_loop(listing, &stop).await;
+        let start = Follower::start_counting(&args.store, PREFIX, Meters::new().store);
+        if let Some((listing, follower)) = stop.run_until_cancelled(start).await {
+            let mut run = Self::new(args, tasks, &listing);
+            run.run_loop(listing, follower, &stop).await;
         }
     }
 
-    async fn begin(args: Args, tasks: TaskTracker) -> (Self, Listing) {
-        let listing = list(&*args.store).await;
+    fn new(args: Args, tasks: TaskTracker, listing: &Listing) -> Self {
         let now = Instant::now();
         let others = listing
             .entries
@@ -184,7 +184,7 @@ impl Run {
         };
         let (ended, ends) = mpsc::channel(settings.firing_max);
         let (published, publications) = mpsc::channel(1);
-        let run = Self {
+        Self {
             firing: Arc::new(firing),
             clocks: Clocks::new(settings.clock_interval, others, now),
             state: State::new(settings, args.node_id.clone(), args.generation),
@@ -200,12 +200,15 @@ impl Run {
             knows_time: false,
             skewed: FailureLog::default(),
             tasks,
-        };
-        (run, listing)
+        }
     }
 
-    async fn run_loop(&mut self, listing: Listing, stop: &CancellationToken) {
-        let mut watch = self.args.store.watch(PREFIX, listing.revision);
+    async fn run_loop(
+        &mut self,
+        listing: Listing,
+        mut follower: Follower,
+        stop: &CancellationToken,
+    ) {
         let mut registry = self.args.registry.changes();
         self.on_listing(&listing);
         self.on_members();
@@ -214,13 +217,7 @@ impl Run {
             let wake = self.act();
             tokio::select! {
                 () = stop.cancelled() => break,
-                event = watch.recv() => match event {
-                    Some(event) => self.on_event(event),
-                    None => match stop.run_until_cancelled(self.restart_watch()).await {
-                        Some(restarted) => watch = restarted,
-                        None => break,
-                    },
-                },
+                events = follower.next() => events.into_iter().for_each(|event| self.on_event(event)),
                 _ = registry.changed() => self.on_registry(),
                 Ok(()) = self.members.changed() => self.on_members(),
                 Some((key, outcome)) = self.ends.recv() => {
@@ -402,14 +399,6 @@ impl Run {
         self.state.on_members(&members, now_ms);
     }
 
-    async fn restart_watch(&mut self) -> Watch {
-        tracing::error!("the store's watch of schedules ended, listing them again");
-        tokio::time::sleep(PAUSE).await;
-        let listing = list(&*self.args.store).await;
-        self.on_listing(&listing);
-        self.args.store.watch(PREFIX, listing.revision)
-    }
-
     /// Removes this node's clock, so that no other node waits for it.
     async fn delete_own_clock(&self) {
         let key = format!("{CLOCKS_PREFIX}{}", self.args.node_id);
@@ -420,25 +409,6 @@ impl Run {
         if !matches!(deleted, Ok(Ok(_))) {
             tracing::debug!("deleting this node's clock failed");
         }
-    }
-}
-
-/// Lists all records of the scheduler, retrying until the store responds.
-async fn list(store: &dyn Store) -> Listing {
-    let mut failing = FailureLog::default();
-    loop {
-        match store.list(PREFIX).await {
-            Ok(listing) => return listing,
-            Err(error) => warn_list(&mut failing, &error),
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-}
-
-fn warn_list(failing: &mut FailureLog, error: &StoreError) {
-    metrics::counter!("hearth_schedule_failures_total", "reason" => "store").increment(1);
-    if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
-        tracing::warn!(%error, times, seconds, "schedules do not fire on this node: the config store cannot be read");
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use config::Store;
 use config::settings::QuotasSettings;
-use config::store::{Change, WatchEvent, retry};
+use config::store::{Change, Follower, WatchEvent};
 use foldhash::fast::RandomState;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, Semaphore};
@@ -366,16 +366,15 @@ impl Limits {
 
     /// Watches what other nodes hold and need.
     async fn follow_shares(&self) {
-        let store = &self.0.args.store;
-        let listing = retry::list_with_retries(&**store, SHARES_PREFIX).await;
-        let mut watch = store.watch(SHARES_PREFIX, listing.revision);
-        while let Some(event) = watch.recv().await {
-            let changes = match event {
+        let (_, mut follower) = Follower::start(&self.0.args.store, SHARES_PREFIX).await;
+        loop {
+            let events = follower.next().await.into_iter();
+            let changes = events.flat_map(|event| match event {
                 WatchEvent::Changes { changes, .. } => changes,
                 WatchEvent::Reset(listing) => {
                     listing.entries.into_iter().map(Change::Put).collect()
                 }
-            };
+            });
             for change in changes {
                 let Some(limit) = self.limit_of_record(change.key()) else {
                     continue;

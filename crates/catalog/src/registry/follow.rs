@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::Store;
-use config::store::retry::{self, list_with_retries};
-use config::store::{Listing, WatchEvent};
+use config::store::{Follower, Listing, WatchEvent};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -22,9 +21,6 @@ use crate::snapshot::Publisher;
 
 /// How long the store may take at the start before the snapshot on disk is read as well.
 const STORE_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// Events of the watch that are applied together, so that a burst of changes is published a few times only.
-const EVENTS_AT_ONCE: usize = 256;
 
 /// The sources of a registry.
 #[derive(Debug, Clone)]
@@ -118,12 +114,12 @@ where
     F: Future<Output = bool>,
 {
     let prefixes = Replica::prefixes();
-    let listings = {
+    let started = {
         let prefixes = prefixes.iter();
-        let list = join_all(prefixes.map(|prefix| list_with_retries(&*source.store, prefix)));
+        let list = join_all(prefixes.map(|prefix| Follower::start(&source.store, prefix)));
         tokio::pin!(list);
         match tokio::time::timeout(STORE_TIMEOUT, &mut list).await {
-            Ok(listings) => listings,
+            Ok(started) => started,
             Err(_) => {
                 let (path, cluster) = (source.snapshot_path.clone(), source.cluster_id.clone());
                 if let Some(snapshot) = disk::read(path, cluster).await
@@ -135,32 +131,13 @@ where
             }
         }
     };
-    let kinds = prefixes.into_iter().zip(listings);
-    join_all(kinds.map(|(prefix, listing)| follow_kind(&source, &send, prefix, listing))).await;
-}
-
-/// Follows the changes of one kind after a listing.
-async fn follow_kind<F>(
-    source: &Source,
-    send: &impl Fn(ProviderEvent) -> F,
-    prefix: &'static str,
-    mut listing: Listing,
-) where
-    F: Future<Output = bool>,
-{
-    loop {
-        let mut watch = source.store.watch(prefix, listing.revision);
-        let mut is_received = send(ProviderEvent::Listed(prefix, listing)).await;
-        let mut events = Vec::new();
-        while is_received && watch.recv_many(&mut events, EVENTS_AT_ONCE).await > 0 {
-            let events = std::mem::take(&mut events);
-            is_received = send(ProviderEvent::Changed(prefix, events, Instant::now())).await;
+    let send = &send;
+    let kinds = prefixes.into_iter().zip(started);
+    join_all(kinds.map(|(prefix, (listing, mut follower))| async move {
+        let mut update = ProviderEvent::Listed(prefix, listing);
+        while send(update).await {
+            update = ProviderEvent::Changed(prefix, follower.next().await, Instant::now());
         }
-        if !is_received {
-            return;
-        }
-        tracing::error!(prefix, "store watch ended; listing again");
-        tokio::time::sleep(retry::PAUSE_MAX).await;
-        listing = list_with_retries(&*source.store, prefix).await;
-    }
+    }))
+    .await;
 }

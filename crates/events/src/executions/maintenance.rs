@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use config::store::retry::{OUTAGE_BACKOFF, PAUSE_MAX};
-use config::store::{Change, Watch, WatchEvent};
+use config::store::{Change, Follower, WatchEvent};
 use support::failure_log::FailureLog;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -21,45 +20,27 @@ impl Executions {
     }
 
     async fn follow_cancellations(&self) {
+        let (listing, mut follower) = Follower::start(&self.store, CANCELLED).await;
+        self.on_cancellations(WatchEvent::Reset(listing));
         loop {
-            let mut watch = self.watch_cancellations().await;
-            while let Some(event) = watch.recv().await {
-                match event {
-                    WatchEvent::Changes { changes, .. } => {
-                        let put = changes
-                            .iter()
-                            .filter(|change| matches!(change, Change::Put(_)));
-                        put.for_each(|change| self.cancel_local_run(change.key()));
-                    }
-                    WatchEvent::Reset(listing) => {
-                        let entries = listing.entries.iter();
-                        entries.for_each(|entry| self.cancel_local_run(&entry.key));
-                    }
-                }
+            for event in follower.next().await {
+                self.on_cancellations(event);
             }
-            // The watch ends only with the store, when the node shuts down.
-            tokio::time::sleep(PAUSE_MAX).await;
         }
     }
 
-    /// Opens a watch, after cancelling the local runs whose cancellation is already stored.
-    async fn watch_cancellations(&self) -> Watch {
-        let (mut failures, mut backoff) = (FailureLog::default(), OUTAGE_BACKOFF);
-        loop {
-            match self.store.list(CANCELLED).await {
-                Ok(listing) => {
-                    let entries = listing.entries.iter();
-                    entries.for_each(|entry| self.cancel_local_run(&entry.key));
-                    return self.store.watch(CANCELLED, listing.revision);
-                }
-                Err(error) => {
-                    if let Some(due) = failures.record(Instant::now()) {
-                        let seconds = due.seconds;
-                        tracing::warn!(%error, seconds, "cannot watch cancelled executions: reading the config store failed");
-                    }
-                }
+    fn on_cancellations(&self, event: WatchEvent) {
+        match event {
+            WatchEvent::Changes { changes, .. } => {
+                let put = changes
+                    .iter()
+                    .filter(|change| matches!(change, Change::Put(_)));
+                put.for_each(|change| self.cancel_local_run(change.key()));
             }
-            backoff.sleep().await;
+            WatchEvent::Reset(listing) => {
+                let entries = listing.entries.iter();
+                entries.for_each(|entry| self.cancel_local_run(&entry.key));
+            }
         }
     }
 

@@ -48,7 +48,7 @@ pub(super) struct Trouble {
 pub(super) struct Meters {
     fired: Counter,
     missed: Counter,
-    store: Counter,
+    pub(super) store: Counter,
     queue: Counter,
     late: Histogram,
 }

@@ -7,7 +7,7 @@ use catalog::registry::RegisteredSchedule;
 use catalog::snapshot::Publisher;
 use cluster::membership::scripted::{member, members};
 use config::Revision;
-use config::store::{MemoryStore, Precondition, Transaction};
+use config::store::{Error as StoreError, MemoryStore, Precondition, Transaction, Watch};
 use serde_json::json;
 
 use super::*;

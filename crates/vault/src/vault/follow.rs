@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use config::store::retry::list_with_retries;
-use config::store::{self, Precondition, WatchEvent};
+use config::store::{self, Follower, Precondition, WatchEvent};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
@@ -22,8 +21,7 @@ impl Vault {
 
     async fn follow_record(&self) {
         let mut keyring = self.0.keyring.clone();
-        let listing = list_with_retries(&*self.0.store, RECORD).await;
-        let mut watch = self.0.store.watch(RECORD, listing.revision);
+        let (_, mut follower) = Follower::start(&self.0.store, RECORD).await;
         let mut must_rewrap = true;
         loop {
             must_rewrap |= keyring.borrow_and_update().has_changed();
@@ -41,10 +39,9 @@ impl Vault {
             tokio::select! {
                 () = time::sleep(RETRY_DELAY), if result.is_err() => {}
                 Ok(()) = keyring.changed() => must_rewrap = true,
-                event = watch.recv() => match event {
-                    Some(event) => must_rewrap |= matches!(event, WatchEvent::Reset(_)),
-                    None => return,
-                },
+                events = follower.next() => {
+                    must_rewrap |= events.iter().any(|event| matches!(event, WatchEvent::Reset(_)));
+                }
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The registry cache owns this node's copy of the cluster's records and publishes [`Registry`].
 
 use catalog::Registry;
-use catalog::registry::follow::{ProviderEvent, Source, Updater, follow};
+use catalog::registry::follow::{Source, Update, Updater, follow};
 use catalog::snapshot::Publisher;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -20,7 +20,7 @@ pub(crate) struct Args {
 
 /// A change of the records; the sender waits until it is published.
 #[derive(Debug)]
-pub(crate) struct Message(ProviderEvent, AckGuard);
+pub(crate) struct Message(Update, AckGuard);
 
 pub(crate) struct RegistryCache;
 

@@ -35,7 +35,7 @@ pub struct Source {
 
 /// An update of the records.
 #[derive(Debug)]
-pub enum ProviderEvent {
+pub enum Update {
     /// All records whose keys begin with a prefix.
     Listed(&'static str, Listing),
     /// Changes of records under a prefix, and when they arrived.
@@ -69,17 +69,17 @@ impl Updater {
     }
 
     /// Applies an update and publishes the result.
-    pub fn apply(&mut self, update: ProviderEvent) {
+    pub fn apply(&mut self, update: Update) {
         let mut arrived = None;
         match update {
-            ProviderEvent::Listed(prefix, listing) => self.replica.on_listing(prefix, listing),
-            ProviderEvent::Changed(prefix, events, at) => {
+            Update::Listed(prefix, listing) => self.replica.on_listing(prefix, listing),
+            Update::Changed(prefix, events, at) => {
                 self.replica.on_events(prefix, events);
                 arrived = Some((prefix, at));
             }
             // Records from the store are newer than any snapshot.
-            ProviderEvent::Restored(_) if self.replica.is_loaded() => return,
-            ProviderEvent::Restored(snapshot) => {
+            Update::Restored(_) if self.replica.is_loaded() => return,
+            Update::Restored(snapshot) => {
                 tracing::warn!(
                     revision = snapshot.revision.0,
                     "store unreachable: starting with the records of the snapshot on disk"
@@ -109,7 +109,7 @@ impl Updater {
 
 /// Lists the store and follows its changes; reads the snapshot on disk when the store takes too long. `send` passes each update
 /// to an [`Updater`]. Once it returns false, the updater is gone and this returns.
-pub async fn follow<F>(source: Source, send: impl Fn(ProviderEvent) -> F)
+pub async fn follow<F>(source: Source, send: impl Fn(Update) -> F)
 where
     F: Future<Output = bool>,
 {
@@ -123,7 +123,7 @@ where
             Err(_) => {
                 let (path, cluster) = (source.snapshot_path.clone(), source.cluster_id.clone());
                 if let Some(snapshot) = disk::read(path, cluster).await
-                    && !send(ProviderEvent::Restored(snapshot)).await
+                    && !send(Update::Restored(snapshot)).await
                 {
                     return;
                 }
@@ -134,9 +134,9 @@ where
     let send = &send;
     let kinds = prefixes.into_iter().zip(started);
     join_all(kinds.map(|(prefix, (listing, mut follower))| async move {
-        let mut update = ProviderEvent::Listed(prefix, listing);
+        let mut update = Update::Listed(prefix, listing);
         while send(update).await {
-            update = ProviderEvent::Changed(prefix, follower.next().await, Instant::now());
+            update = Update::Changed(prefix, follower.next().await, Instant::now());
         }
     }))
     .await;

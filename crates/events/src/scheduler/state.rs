@@ -437,7 +437,8 @@ impl State {
     fn put_off(&mut self, key: &Key, now: Instant, now_ms: u64) {
         let until = self.entries.get(key).and_then(|entry| entry.not_before);
         let pause = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
-        self.set_due_time(key, Some(now_ms + duration_ms(pause)));
+        // For a time that is due already, `wake` would set no timer.
+        self.set_due_time(key, Some(now_ms + duration_ms(pause).max(1)));
     }
 
     fn set_due_time(&mut self, key: &Key, at_ms: Option<u64>) {

@@ -357,6 +357,17 @@ fn refusing_queue_is_retried_with_backoff() {
 }
 
 #[test]
+fn wake_in_the_last_millisecond_of_a_pause_sets_a_timer() {
+    let mut alone = Alone::new(&json!({}));
+    assert_eq!(alone.takes(T + SECOND), fire(T + SECOND));
+    alone.ends(AttemptResult::Lost, T + SECOND);
+    let now_ms = T + SECOND + duration_ms(LOST_PAUSE) - 1;
+    let now = alone.instant(now_ms) + Duration::from_micros(500);
+    assert!(alone.state.take(10, now, now_ms).is_empty());
+    assert!(alone.state.wake(now, now_ms).is_some());
+}
+
+#[test]
 fn stale_watch_event_is_ignored() {
     let mut alone = Alone::new(&json!({}));
     assert_eq!(alone.takes(T + SECOND), fire(T + SECOND));

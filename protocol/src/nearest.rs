@@ -4,40 +4,17 @@
 pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// Longer texts are not names.
     const CHARS_MAX: usize = 128;
-    let lower = |text: &str| text.to_ascii_lowercase().chars().collect::<Vec<_>>();
-    let name = lower(name);
-    if name.is_empty() || name.len() > CHARS_MAX {
+    let (name, len) = (name.to_ascii_lowercase(), name.chars().count());
+    if len == 0 || len > CHARS_MAX {
         return None;
     }
     let distances = candidates.into_iter().filter_map(|candidate| {
-        let other = lower(candidate);
-        let distance = distance(&name, &other);
-        (distance * 3 <= name.len().max(other.len())).then_some((distance, candidate))
+        // A swap of two neighbouring letters counts as one edit.
+        let distance = strsim::osa_distance(&name, &candidate.to_ascii_lowercase());
+        (distance * 3 <= len.max(candidate.chars().count())).then_some((distance, candidate))
     });
     let (_, candidate) = distances.min_by_key(|(distance, _)| *distance)?;
     Some(candidate)
-}
-
-/// The edit distance: how many letters must be inserted, removed, replaced or swapped with their neighbour.
-fn distance(from: &[char], to: &[char]) -> usize {
-    let mut before = Vec::new();
-    let mut last: Vec<usize> = (0..=to.len()).collect();
-    for (row, letter) in from.iter().enumerate() {
-        let mut next = vec![row + 1];
-        for (column, target) in to.iter().enumerate() {
-            let replaced = last[column] + usize::from(letter != target);
-            let mut least = replaced.min(last[column + 1] + 1).min(next[column] + 1);
-            let is_swapped =
-                row > 0 && column > 0 && from[row - 1] == *target && to[column - 1] == *letter;
-            if is_swapped {
-                let two_before: &Vec<usize> = &before;
-                least = least.min(two_before[column - 1] + 1);
-            }
-            next.push(least);
-        }
-        before = std::mem::replace(&mut last, next);
-    }
-    last[to.len()]
 }
 
 #[cfg(test)]
@@ -64,7 +41,5 @@ mod tests {
         ] {
             assert_eq!(nearest(name, names), expected, "{name}");
         }
-        assert_eq!(distance(&['a', 'b'], &['b', 'a']), 1);
-        assert_eq!(distance(&[], &['b', 'a']), 2);
     }
 }

@@ -1,9 +1,8 @@
 //! CloudEvents 1.0 over HTTP: reading the binary, structured and batched mode, and writing the first two. Also version 0.1, which
 //! is recognized by its own attribute names.
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::payload::{write_base64, write_text};
 use super::{Event, Payload};
@@ -117,16 +116,8 @@ fn is_text(data_type: &str) -> bool {
 
 /// Encodes an attribute for a header: `"`, `%` and all but visible ASCII become the `%XX` of their UTF-8 bytes.
 fn header_value(text: &str) -> String {
-    let mut value = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'"' | b'%' | ..=b' ' | 0x7f.. => {
-                write!(value, "%{byte:02X}").expect("writing to a String cannot fail");
-            }
-            _ => value.push(char::from(byte)),
-        }
-    }
-    value
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use super::{EventType, HTTP_REQUEST, Method, Mode};
@@ -110,20 +111,16 @@ impl fmt::Display for SubscriptionId {
 
 /// Escapes a text as Go does for one segment of a path: upper-case `%XX` for all but letters, digits and `-_.~$&+:=@`.
 pub fn escape_segment(text: &str) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    let mut escaped = String::with_capacity(text.len() + 8);
-    for byte in text.bytes() {
-        match byte {
-            b'-' | b'_' | b'.' | b'~' | b'$' | b'&' | b'+' | b':' | b'=' | b'@' => {
-                escaped.push(byte.into());
-            }
-            byte if byte.is_ascii_alphanumeric() => escaped.push(byte.into()),
-            byte => {
-                escaped.push('%');
-                escaped.push(DIGITS[usize::from(byte >> 4)].into());
-                escaped.push(DIGITS[usize::from(byte & 15)].into());
-            }
-        }
-    }
-    escaped
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'~')
+        .remove(b'$')
+        .remove(b'&')
+        .remove(b'+')
+        .remove(b':')
+        .remove(b'=')
+        .remove(b'@');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }

@@ -309,24 +309,5 @@ fn decode_value(value: &[u8]) -> Option<String> {
         [b'"', inner @ .., b'"'] => inner,
         value => value,
     };
-    let hex = |byte: u8| char::from(byte).to_digit(16);
-    let mut text = Vec::with_capacity(value.len());
-    let mut rest = value;
-    while let [first, tail @ ..] = rest {
-        let decoded = match (first, tail) {
-            (b'%', [high, low, after @ ..]) => hex(*high).zip(hex(*low)).map(|pair| (pair, after)),
-            _ => None,
-        };
-        match decoded {
-            Some(((high, low), after)) => {
-                text.push(u8::try_from(high * 16 + low).expect("two hexadecimal digits fit"));
-                rest = after;
-            }
-            None => {
-                text.push(*first);
-                rest = tail;
-            }
-        }
-    }
-    String::from_utf8(text).ok()
+    String::from_utf8(percent_encoding::percent_decode(value).collect()).ok()
 }

@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::IpNet;
+
 /// An address and the length of its network prefix in bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Network {
-    address: IpAddr,
-    prefix_len: u8,
-}
+pub struct Network(IpNet);
 
 /// The text is not a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -18,17 +17,7 @@ pub struct InvalidNetwork;
 impl Network {
     /// Whether the network contains an address. IPv4-mapped IPv6 addresses count as IPv4 addresses.
     pub fn contains(&self, address: IpAddr) -> bool {
-        match (self.address, address.to_canonical()) {
-            (IpAddr::V4(network), IpAddr::V4(other)) => {
-                let differing = network.to_bits() ^ other.to_bits();
-                differing.leading_zeros() >= u32::from(self.prefix_len)
-            }
-            (IpAddr::V6(network), IpAddr::V6(other)) => {
-                let differing = network.to_bits() ^ other.to_bits();
-                differing.leading_zeros() >= u32::from(self.prefix_len)
-            }
-            _ => false,
-        }
+        self.0.contains(&address.to_canonical())
     }
 }
 
@@ -36,28 +25,19 @@ impl FromStr for Network {
     type Err = InvalidNetwork;
 
     fn from_str(text: &str) -> Result<Self, InvalidNetwork> {
-        let (address, prefix_len) = match text.split_once('/') {
-            Some((address, prefix_len)) => (address, Some(prefix_len)),
-            None => (text, None),
+        // The parser of `IpNet` would accept leading zeros in an IPv4 address, which other programs read as octal.
+        let Some((address, prefix_len)) = text.split_once('/') else {
+            let address: IpAddr = text.parse().map_err(|_| InvalidNetwork)?;
+            return Ok(Self(address.to_canonical().into()));
         };
         let address: IpAddr = address.parse().map_err(|_| InvalidNetwork)?;
-        let prefix_len_max = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_len = match prefix_len {
-            None => prefix_len_max,
-            Some(text) => text.parse().map_err(|_| InvalidNetwork)?,
-        };
-        if prefix_len > prefix_len_max {
-            return Err(InvalidNetwork);
-        }
+        let prefix_len: u8 = prefix_len.parse().map_err(|_| InvalidNetwork)?;
         // As `contains` does with the other address.
-        let (address, prefix_len) = match (address.to_canonical(), prefix_len) {
-            (canonical @ IpAddr::V4(_), 96..) => (canonical, prefix_len - 96),
-            _ => (address, prefix_len),
+        let network = match address.to_canonical() {
+            mapped if mapped != address && prefix_len >= 96 => IpNet::new(mapped, prefix_len - 96),
+            _ => IpNet::new(address, prefix_len),
         };
-        Ok(Self {
-            address,
-            prefix_len,
-        })
+        network.map(Self).map_err(|_| InvalidNetwork)
     }
 }
 
@@ -100,6 +80,9 @@ mod tests {
             "10.0.0.0/",
             "10.0.0.0/a",
             "10.0.0/8",
+            "010.0.0.0/8",
+            "10.0.0.0/104",
+            "::ffff:10.0.0.0/129",
         ] {
             assert_eq!(text.parse::<Network>(), Err(InvalidNetwork), "{text}");
         }

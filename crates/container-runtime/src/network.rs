@@ -12,6 +12,7 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns, unshare};
 
 use self::netlink::Netlink;
@@ -23,7 +24,7 @@ use crate::{Error, wait};
 #[derive(Debug)]
 pub struct Bridge {
     name: String,
-    subnet: Subnet,
+    subnet: Ipv4Net,
     /// The MTU of new ports. The bridge itself takes the smallest of its ports.
     mtu: u32,
     /// Addresses are taken in turn, so that one is used again as late as possible.
@@ -67,7 +68,8 @@ impl Bridge {
     ///
     /// # Errors
     /// When the pool has no free subnet.
-    pub fn choose_subnet(name: &str, pool: Subnet) -> Result<Subnet, Error> {
+    pub fn choose_subnet(name: &str, pool: Subnet) -> Result<Ipv4Net, Error> {
+        let pool = Ipv4Net::new_assert(pool.first, pool.prefix_len);
         let routes = routes()?;
         subnet::of_interface(&routes, name).or_else(|| subnet::first_free(&routes, pool)).ok_or_else(|| {
             Error::Unsupported(format!(
@@ -82,13 +84,17 @@ impl Bridge {
     }
 
     /// Its addresses.
-    pub fn subnet(&self) -> Subnet {
+    pub fn subnet(&self) -> Ipv4Net {
         self.subnet
     }
 
     /// The machine's own address on it.
     pub fn gateway(&self) -> Ipv4Addr {
-        self.subnet.nth(1)
+        self.address(1)
+    }
+
+    fn address(&self, index: u32) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.subnet.network().to_bits() | index)
     }
 
     /// Whether its interface still exists.
@@ -110,9 +116,7 @@ impl Bridge {
     fn add_port(&self, namespace: &File) -> io::Result<Ipv4Addr> {
         let machine = Netlink::open()?;
         for _ in 0..ADDRESSES {
-            let address = self
-                .subnet
-                .nth(2 + self.next.fetch_add(1, Ordering::Relaxed) % ADDRESSES);
+            let address = self.address(2 + self.next.fetch_add(1, Ordering::Relaxed) % ADDRESSES);
             // Network managers leave interfaces alone whose names begin with `veth`.
             let port = format!("vethh{:08x}", address.to_bits());
             match machine.add_veth(&port, &self.name, INTERFACE, namespace.as_fd(), self.mtu) {

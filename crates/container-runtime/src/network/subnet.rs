@@ -1,11 +1,12 @@
 //! IPv4 subnets, and which of them the machine's routes use. `routes` is the text of `/proc/net/route`.
 
-use std::fmt;
 use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
 
 use super::PREFIX_LEN;
 
-/// An IPv4 network.
+/// The IPv4 network from which bridges take their subnets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subnet {
     /// Its first address.
@@ -17,56 +18,39 @@ pub struct Subnet {
 /// Shorter prefixes are default routes, or the halves into which a VPN splits them.
 const ROUTE_PREFIX_LEN_MIN: u8 = 8;
 
-impl Subnet {
-    pub(super) fn nth(self, index: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.first.to_bits() | index)
-    }
-
-    fn overlaps(self, other: Self) -> bool {
-        let common = (self.first.to_bits() ^ other.first.to_bits()).leading_zeros();
-        common >= self.prefix_len.min(other.prefix_len).into()
-    }
-}
-
-impl fmt::Display for Subnet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.first, self.prefix_len)
-    }
-}
-
-pub(super) fn of_interface(routes: &str, name: &str) -> Option<Subnet> {
+pub(super) fn of_interface(routes: &str, name: &str) -> Option<Ipv4Net> {
     let mut routes = routes.lines().filter_map(parse_route);
     let (_, subnet) =
-        routes.find(|(interface, to)| *interface == name && to.prefix_len == PREFIX_LEN)?;
+        routes.find(|(interface, to)| *interface == name && to.prefix_len() == PREFIX_LEN)?;
     Some(subnet)
 }
 
-pub(super) fn first_free(routes: &str, pool: Subnet) -> Option<Subnet> {
+pub(super) fn first_free(routes: &str, pool: Ipv4Net) -> Option<Ipv4Net> {
     let used: Vec<_> = routes.lines().filter_map(parse_route).collect();
-    let mut subnets = (0..1 << PREFIX_LEN.checked_sub(pool.prefix_len)?).map(|index| Subnet {
-        first: pool.nth(index << (32 - PREFIX_LEN)),
-        prefix_len: PREFIX_LEN,
-    });
-    subnets.find(|subnet| !used.iter().any(|(_, to)| to.overlaps(*subnet)))
+    let mut subnets = pool.subnets(PREFIX_LEN).ok()?;
+    subnets.find(|subnet| {
+        !used
+            .iter()
+            .any(|(_, to)| to.contains(subnet) || subnet.contains(to))
+    })
 }
 
 /// The interfaces of the default routes.
 pub(super) fn uplinks(routes: &str) -> impl Iterator<Item = &str> {
     let routes = routes.lines().filter_map(parse_any_route);
-    routes.filter_map(|(interface, to)| (to.prefix_len < ROUTE_PREFIX_LEN_MIN).then_some(interface))
+    routes
+        .filter_map(|(interface, to)| (to.prefix_len() < ROUTE_PREFIX_LEN_MIN).then_some(interface))
 }
 
-fn parse_route(line: &str) -> Option<(&str, Subnet)> {
-    parse_any_route(line).filter(|(_, to)| to.prefix_len >= ROUTE_PREFIX_LEN_MIN)
+fn parse_route(line: &str) -> Option<(&str, Ipv4Net)> {
+    parse_any_route(line).filter(|(_, to)| to.prefix_len() >= ROUTE_PREFIX_LEN_MIN)
 }
 
-fn parse_any_route(line: &str) -> Option<(&str, Subnet)> {
+fn parse_any_route(line: &str) -> Option<(&str, Ipv4Net)> {
     let fields: Vec<_> = line.split_whitespace().collect();
     let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok();
-    let to = Subnet {
-        first: number(1)?.to_ne_bytes().into(),
-        prefix_len: number(7)?.count_ones().try_into().ok()?,
-    };
+    let address = |index| Some(Ipv4Addr::from(number(index)?.to_ne_bytes()));
+    let to = Ipv4Net::with_netmask(address(1)?, address(7)?).ok()?;
     Some((fields[0], to))
 }
 
@@ -89,10 +73,7 @@ tun0 000010AC 00000000 0001 0 0 0 0000F0FF";
             ([172, 20, 0, 0], 16, None),
             ([10, 0, 0, 0], 22, Some("10.0.0.0/22")),
         ] {
-            let pool = Subnet {
-                first: first.into(),
-                prefix_len,
-            };
+            let pool = Ipv4Net::new(first.into(), prefix_len).unwrap();
             let free = first_free(ROUTES, pool).map(|subnet| subnet.to_string());
             assert_eq!(free.as_deref(), expected, "{pool}");
         }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::IpNet;
 use serde_json::{Map, Value};
 
 /// Conditions on the fields of a JSON object, all of which must hold.
@@ -29,7 +30,7 @@ enum Rule {
     },
     /// Each bound with the results of the comparison that it accepts.
     Numeric(Vec<(&'static [Ordering], f64)>),
-    Cidr(IpAddr, u32),
+    Cidr(IpNet),
     AnythingBut(Vec<Rule>),
 }
 
@@ -172,8 +173,8 @@ impl Rule {
 
     fn read_cidr(text: &str) -> Option<Self> {
         let (address, bits) = text.split_once('/')?;
-        let (address, bits): (IpAddr, u32) = (address.parse().ok()?, bits.parse().ok()?);
-        (bits <= if address.is_ipv4() { 32 } else { 128 }).then_some(Self::Cidr(address, bits))
+        let network = IpNet::new(address.parse().ok()?, bits.parse().ok()?);
+        network.ok().map(Self::Cidr)
     }
 
     fn matches_field(&self, field: Option<&Value>) -> bool {
@@ -208,15 +209,9 @@ impl Rule {
                 let order = value.as_f64().and_then(|number| number.partial_cmp(bound));
                 order.is_some_and(|order| accepted.contains(&order))
             }),
-            (Self::Cidr(network, bits), Value::String(text)) => match (network, text.parse()) {
-                (IpAddr::V4(one), Ok(IpAddr::V4(other))) => {
-                    (one.to_bits() ^ other.to_bits()).leading_zeros() >= *bits
-                }
-                (IpAddr::V6(one), Ok(IpAddr::V6(other))) => {
-                    (one.to_bits() ^ other.to_bits()).leading_zeros() >= *bits
-                }
-                _ => false,
-            },
+            (Self::Cidr(network), Value::String(text)) => text
+                .parse()
+                .is_ok_and(|address: IpAddr| network.contains(&address)),
             (Self::Glob { .. } | Self::Cidr(..), _) => false,
         }
     }

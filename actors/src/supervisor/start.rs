@@ -107,185 +107,242 @@ pub struct StartError(String);
 /// # Errors
 /// When an actor cannot start.
 pub async fn start(parts: Parts) -> Result<Running, StartError> {
-    let settings = &parts.settings;
-    let (registry, pools) = (
-        Publisher::new(Registry::default()),
-        Publisher::new(Pools::default()),
-    );
-    let routes = Publisher::new(RouteTable::default());
-    let instances_max = u32::try_from(settings.executor.instances_max).unwrap_or(u32::MAX);
-    let budget = Budget::new(parts.memory_max_mb, instances_max);
-    let (actor_table, depths, in_flight) = (
-        ActorTable::default(),
-        Depths::default(),
-        InFlight::default(),
-    );
-    let broken = CancellationToken::new();
-    let announcer = Announcer {
-        base: parts.base.clone(),
-        hints_max: settings.cluster.hints_max,
-        images_max: settings.cluster.images_max,
-        pools: pools.reader(),
-        budget: budget.clone(),
-        launchers: parts.launchers.clone(),
-        in_flight: in_flight.clone(),
-        is_draining: Arc::clone(actor_table.draining()),
-        announce: Arc::clone(&parts.announce),
-    };
-    let secrets = SecretResolver::new(parts.vault.clone(), Arc::clone(&parts.store));
-    let args = Args {
-        registry_cache: registry_cache::Args {
-            source: Source {
-                store: Arc::clone(&parts.store),
-                snapshot_path: parts.snapshot_path.clone(),
-                cluster_id: settings.cluster.id.clone(),
+    let startup = Startup::new(parts);
+    let announcer = startup.announcer();
+    let handle = startup.spawn_supervisor(&announcer).await?;
+    Ok(startup.connect(announcer, handle))
+}
+
+/// The parts, and the state that the actors share with their readers.
+struct Startup {
+    parts: Parts,
+    node_name: Arc<str>,
+    registry: Publisher<Registry>,
+    pools: Publisher<Pools>,
+    routes: Publisher<RouteTable>,
+    budget: Budget,
+    secrets: SecretResolver,
+    actor_table: ActorTable,
+    depths: Depths,
+    in_flight: InFlight,
+}
+
+impl Startup {
+    fn new(parts: Parts) -> Self {
+        let settings = &parts.settings;
+        let instances_max = u32::try_from(settings.executor.instances_max).unwrap_or(u32::MAX);
+        Self {
+            node_name: settings.node.name.as_str().into(),
+            registry: Publisher::new(Registry::default()),
+            pools: Publisher::new(Pools::default()),
+            routes: Publisher::new(RouteTable::default()),
+            budget: Budget::new(parts.memory_max_mb, instances_max),
+            secrets: SecretResolver::new(parts.vault.clone(), Arc::clone(&parts.store)),
+            actor_table: ActorTable::default(),
+            depths: Depths::default(),
+            in_flight: InFlight::default(),
+            parts,
+        }
+    }
+
+    fn announcer(&self) -> Announcer {
+        let (parts, settings) = (&self.parts, &self.parts.settings);
+        Announcer {
+            base: parts.base.clone(),
+            hints_max: settings.cluster.hints_max,
+            images_max: settings.cluster.images_max,
+            pools: self.pools.reader(),
+            budget: self.budget.clone(),
+            launchers: parts.launchers.clone(),
+            in_flight: self.in_flight.clone(),
+            is_draining: Arc::clone(self.actor_table.draining()),
+            announce: Arc::clone(&parts.announce),
+        }
+    }
+
+    fn supervisor_args(&self, announcer: &Announcer) -> Args {
+        let (parts, settings) = (&self.parts, &self.parts.settings);
+        Args {
+            registry_cache: registry_cache::Args {
+                source: Source {
+                    store: Arc::clone(&parts.store),
+                    snapshot_path: parts.snapshot_path.clone(),
+                    cluster_id: settings.cluster.id.clone(),
+                },
+                publisher: self.registry.clone(),
+                tracker: parts.tracker.clone(),
+                depth: self.depths.registry_cache.clone(),
             },
-            publisher: registry.clone(),
-            tracker: parts.tracker.clone(),
-            depth: depths.registry_cache.clone(),
-        },
-        executor: executor::Args {
+            executor: executor::Args {
+                node_id: parts.node_id.clone(),
+                generation: parts.generation,
+                settings: settings.executor.clone(),
+                start_timeout: settings.node.start_timeout,
+                launchers: parts.launchers.clone(),
+                budget: self.budget.clone(),
+                pool_checks: PoolChecks::default(),
+                journal: parts.journal.clone(),
+                outputs: parts.outputs.clone(),
+                remotes: parts.remotes.clone(),
+                secrets: self.secrets.clone(),
+                registry: self.registry.reader(),
+                routes: self.routes.reader(),
+                publisher: self.pools.clone(),
+                tracker: parts.tracker.clone(),
+                depth: self.depths.executor.clone(),
+            },
+            router: router::Args {
+                probe_interval: settings.cluster.probe_interval,
+                gossip_interval: settings.cluster.gossip_interval,
+                misses_max: settings.cluster.probe_misses_max,
+                members: parts.members.clone(),
+                client: Arc::clone(&parts.client),
+                announcer: announcer.clone(),
+                publisher: self.routes.clone(),
+                tracker: parts.tracker.clone(),
+                depth: self.depths.router.clone(),
+            },
+            actor_table: self.actor_table.clone(),
+            broken: CancellationToken::new(),
+        }
+    }
+
+    /// Starts the supervisor, which starts the other actors.
+    async fn spawn_supervisor(&self, announcer: &Announcer) -> Result<Handle, StartError> {
+        let args = self.supervisor_args(announcer);
+        let (actor_table, broken) = (self.actor_table.clone(), args.broken.clone());
+        let (supervisor, supervised) = Actor::spawn(None, Supervisor, args)
+            .await
+            .map_err(|error| StartError(error.to_string()))?;
+        actor_table.set(Name::Supervisor, supervisor.get_cell());
+        // Nothing restarts the supervisor, so the node ends with it.
+        let (actors, node_failure) = (actor_table.clone(), broken.clone());
+        self.parts.tracker.spawn(async move {
+            if let Err(error) = supervised.await {
+                tracing::error!(%error, "supervisor task failed");
+            }
+            if !actors.is_draining() {
+                tracing::error!("supervisor ended, stopping the node");
+                node_failure.cancel();
+            }
+        });
+        Ok(Handle::new(supervisor, actor_table, broken))
+    }
+
+    /// Builds what clients and peers call.
+    fn connect(self, announcer: Announcer, handle: Handle) -> Running {
+        let (parts, settings) = (&self.parts, &self.parts.settings);
+        let (routes, client) = (&self.routes, &parts.client);
+        let invoker = self.invoker();
+        let images = Images::new(
+            parts.launchers.clone(),
+            routes.reader(),
+            Arc::clone(client),
+            settings.docker.resolve_timeout,
+            settings.process.allow,
+        );
+        let output = ClusterOutput::new(parts.outputs.clone(), routes.reader(), Arc::clone(client));
+        let catalog = self.catalog(&images);
+        let backup =
+            Backup::new(Arc::clone(&parts.store), parts.vault.clone()).with_nodes_of(&catalog);
+        let view = self.view(&invoker, announcer, &handle);
+        let queries = PeerQueries {
+            packages: parts.packages.clone(),
+            routes: routes.reader(),
+            client: Arc::clone(client),
+            exposes_sign_up: settings.exposes_sign_up(),
+            handler: Arc::default(),
+        };
+        let scaling = ScalingReports {
+            node_name: Arc::clone(&self.node_name),
+            pools: self.pools.reader(),
+            routes: routes.reader(),
+            client: Arc::clone(client),
+        };
+        let serving = Arc::new(Serving::new(
+            invoker.clone(),
+            images,
+            output.clone(),
+            scaling.clone(),
+            queries.clone(),
+        ));
+        let control = Control {
+            node_name: self.node_name,
+            invoker,
+            registry: self.registry.reader(),
+            catalog,
+            backup,
+            output,
+            scaling,
+            calls: Arc::new(CallMeters::new(self.registry.reader())),
+            queries,
+            quotas: parts.quotas.clone(),
+            view,
+        };
+        Running {
+            control,
+            serving,
+            handle,
+        }
+    }
+
+    fn invoker(&self) -> Invoker {
+        let (parts, settings) = (&self.parts, &self.parts.settings);
+        Invoker::new(invoker::Parts {
+            node_id: parts.node_id.clone(),
+            node_name: Arc::clone(&self.node_name),
+            registry: self.registry.reader(),
+            pools: self.pools.reader(),
+            routes: self.routes.reader(),
+            launchers: parts.launchers.clone(),
+            secrets: self.secrets.clone(),
+            budget: self.budget.clone(),
+            remotes: parts.remotes.clone(),
+            client: Arc::clone(&parts.client),
+            start_timeout: settings.node.start_timeout,
+            refusals_max: settings.limits.refusals_max,
+            pack_until: settings.executor.pack_until,
+            quotas: parts.quotas.clone(),
+            in_flight: self.in_flight.clone(),
+            outputs: parts.outputs.clone(),
+            is_draining: Arc::clone(self.actor_table.draining()),
+            joined_by: (!settings.cluster.seeds.is_empty()).then(|| Instant::now() + JOIN_TIMEOUT),
+            propagate: parts.propagate.clone(),
+        })
+    }
+
+    fn catalog(&self, images: &Images) -> Catalog {
+        let (parts, settings) = (&self.parts, &self.parts.settings);
+        Catalog::new(
+            (Arc::clone(&parts.store), parts.vault.clone()),
+            self.registry.reader(),
+            Arc::new(images.clone()),
+            settings.limits.apply_timeout,
+            (settings.schedules.clone(), settings.secrets.clone()),
+        )
+        .with_access(AccessRules::new(settings))
+        .with_versions(settings.versions.clone())
+        .with_packages(parts.packages.clone())
+        .with_quotas(parts.quotas.clone())
+    }
+
+    fn view(&self, invoker: &Invoker, announcer: Announcer, handle: &Handle) -> View {
+        let (parts, settings) = (&self.parts, &self.parts.settings);
+        View::new(view::Parts {
+            cluster_id: settings.cluster.id.clone(),
+            node_name: Arc::clone(&self.node_name),
             node_id: parts.node_id.clone(),
             generation: parts.generation,
-            settings: settings.executor.clone(),
-            start_timeout: settings.node.start_timeout,
-            launchers: parts.launchers.clone(),
-            budget: budget.clone(),
-            pool_checks: PoolChecks::default(),
-            journal: parts.journal.clone(),
-            outputs: parts.outputs.clone(),
-            remotes: parts.remotes.clone(),
-            secrets: secrets.clone(),
-            registry: registry.reader(),
-            routes: routes.reader(),
-            publisher: pools.clone(),
-            tracker: parts.tracker.clone(),
-            depth: depths.executor.clone(),
-        },
-        router: router::Args {
-            probe_interval: settings.cluster.probe_interval,
-            gossip_interval: settings.cluster.gossip_interval,
-            misses_max: settings.cluster.probe_misses_max,
+            peer_address: parts.peer_address,
+            invoker: invoker.clone(),
+            store: Arc::clone(&parts.store),
             members: parts.members.clone(),
-            client: Arc::clone(&parts.client),
-            announcer: announcer.clone(),
-            publisher: routes.clone(),
-            tracker: parts.tracker.clone(),
-            depth: depths.router.clone(),
-        },
-        actor_table: actor_table.clone(),
-        broken: broken.clone(),
-    };
-    let (supervisor, supervised) = Actor::spawn(None, Supervisor, args)
-        .await
-        .map_err(|error| StartError(error.to_string()))?;
-    actor_table.set(Name::Supervisor, supervisor.get_cell());
-    // Nothing restarts the supervisor, so the node ends with it.
-    let (actors, node_failure) = (actor_table.clone(), broken.clone());
-    parts.tracker.spawn(async move {
-        if let Err(error) = supervised.await {
-            tracing::error!(%error, "supervisor task failed");
-        }
-        if !actors.is_draining() {
-            tracing::error!("supervisor ended, stopping the node");
-            node_failure.cancel();
-        }
-    });
-    let handle = Handle::new(supervisor, actor_table.clone(), broken);
-    let node_name: Arc<str> = settings.node.name.as_str().into();
-    let invoker = Invoker::new(invoker::Parts {
-        node_id: parts.node_id.clone(),
-        node_name: Arc::clone(&node_name),
-        registry: registry.reader(),
-        pools: pools.reader(),
-        routes: routes.reader(),
-        launchers: parts.launchers.clone(),
-        secrets,
-        budget,
-        remotes: parts.remotes,
-        client: Arc::clone(&parts.client),
-        start_timeout: settings.node.start_timeout,
-        refusals_max: settings.limits.refusals_max,
-        pack_until: settings.executor.pack_until,
-        quotas: parts.quotas.clone(),
-        in_flight,
-        outputs: parts.outputs.clone(),
-        is_draining: Arc::clone(actor_table.draining()),
-        joined_by: (!settings.cluster.seeds.is_empty()).then(|| Instant::now() + JOIN_TIMEOUT),
-        propagate: parts.propagate,
-    });
-    let images = Images::new(
-        parts.launchers,
-        routes.reader(),
-        Arc::clone(&parts.client),
-        settings.docker.resolve_timeout,
-        settings.process.allow,
-    );
-    let output = ClusterOutput::new(parts.outputs, routes.reader(), Arc::clone(&parts.client));
-    let catalog = Catalog::new(
-        (Arc::clone(&parts.store), parts.vault.clone()),
-        registry.reader(),
-        Arc::new(images.clone()),
-        settings.limits.apply_timeout,
-        (settings.schedules.clone(), settings.secrets.clone()),
-    )
-    .with_access(AccessRules::new(settings))
-    .with_versions(settings.versions.clone())
-    .with_packages(parts.packages.clone())
-    .with_quotas(parts.quotas.clone());
-    let backup = Backup::new(Arc::clone(&parts.store), parts.vault).with_nodes_of(&catalog);
-    let view = View::new(view::Parts {
-        cluster_id: settings.cluster.id.clone(),
-        node_name: Arc::clone(&node_name),
-        node_id: parts.node_id,
-        generation: parts.generation,
-        peer_address: parts.peer_address,
-        invoker: invoker.clone(),
-        store: parts.store,
-        members: parts.members,
-        registry: registry.reader(),
-        pools: pools.reader(),
-        routes: routes.reader(),
-        announcer,
-        depths,
-        handle: handle.clone(),
-    });
-    let queries = PeerQueries {
-        packages: parts.packages,
-        routes: routes.reader(),
-        client: Arc::clone(&parts.client),
-        exposes_sign_up: settings.exposes_sign_up(),
-        handler: Arc::default(),
-    };
-    let scaling = ScalingReports {
-        node_name: Arc::clone(&node_name),
-        pools: pools.reader(),
-        routes: routes.reader(),
-        client: parts.client,
-    };
-    let serving = Arc::new(Serving::new(
-        invoker.clone(),
-        images,
-        output.clone(),
-        scaling.clone(),
-        queries.clone(),
-    ));
-    let control = Control {
-        node_name,
-        invoker,
-        registry: registry.reader(),
-        catalog,
-        backup,
-        output,
-        scaling,
-        calls: Arc::new(CallMeters::new(registry.reader())),
-        queries,
-        quotas: parts.quotas,
-        view,
-    };
-    Ok(Running {
-        control,
-        serving,
-        handle,
-    })
+            registry: self.registry.reader(),
+            pools: self.pools.reader(),
+            routes: self.routes.reader(),
+            announcer,
+            depths: self.depths.clone(),
+            handle: handle.clone(),
+        })
+    }
 }

@@ -1,0 +1,401 @@
+//! Starts a node, step by step. After a failed step, what the earlier ones made is dropped in reverse order.
+
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::sync::Arc;
+
+use accounts::Accounts;
+use actors::Control;
+use actors::supervisor::Running;
+use cluster::identity::Identity;
+use cluster::listen::PeerSockets;
+use cluster::peer::client::{self, HttpPeerClient};
+use cluster::peer::server::{self, PeerServer};
+use cluster::{LocalState, Membership, PeerClient};
+use config::settings::{QueueBackend, Secret};
+use config::{Keyring, Settings, Store};
+use events::{Destinations, EventSources, Executions, Scheduler, scheduler, sources};
+use gateway::{Access, Edge, InnerListener, Listeners};
+use monitor::Monitor;
+use providers_local::Callers;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use vault::Vault;
+
+use super::{Node, NodeHandle, StartError};
+use crate::events::{Events, Queues};
+use crate::telemetry::Metrics;
+use crate::{open_files, wire};
+
+/// The most bytes of a peer's message besides its payload.
+const HEAD_BYTES: usize = 128 * 1024;
+
+/// The bound ports of a node.
+struct Ports {
+    peer: PeerSockets,
+    inner: InnerListener,
+    clients: Listeners,
+}
+
+/// What the steps share, once the ports are bound and the store is open.
+struct Startup<'a> {
+    settings: &'a Arc<Settings>,
+    identity: &'a Identity,
+    metrics: &'a Metrics,
+    aws: wire::AwsClient,
+    default_engine: Option<String>,
+    base: LocalState,
+    store: Arc<dyn Store>,
+    stop: CancellationToken,
+    tracker: TaskTracker,
+}
+
+impl Node {
+    /// Starts the node. It listens when this returns; `/v1/ready` tells whether it is ready.
+    ///
+    /// # Errors
+    /// [`StartError`]; then no part of the node is left running.
+    pub async fn start(self, metrics: &Metrics) -> Result<NodeHandle, StartError> {
+        let settings = &self.settings;
+        let admin_token = settings.auth.read_admin_token()?;
+        let identity = wire::identity(settings)?;
+        let keyring = Keyring::read(&settings.cluster, &settings.node.data_dir)?;
+        let aws = wire::aws_client(settings)?;
+        let plugins = wire::Plugins::start(&settings.plugins).await?;
+        warn_about_settings(settings);
+        // All ports are bound first, so that nothing has to be undone if one is taken.
+        let ports = Ports::bind(settings, &identity)?;
+        let store = match self.store {
+            Some(store) => store,
+            None => wire::store(settings).await?,
+        };
+        let startup = Startup {
+            settings,
+            identity: &identity,
+            metrics,
+            aws,
+            default_engine: self.default_engine,
+            base: wire::local_state(settings, ports.clients.addresses()),
+            store,
+            stop: CancellationToken::new(),
+            tracker: TaskTracker::new(),
+        };
+        startup.run(admin_token, keyring, plugins, ports).await
+    }
+}
+
+impl Ports {
+    fn bind(settings: &Settings, identity: &Identity) -> Result<Self, StartError> {
+        let clients = Listeners::bind(settings)?.with_files_max(open_files::limit());
+        let inner = InnerListener::bind(settings.listen.inner_port, identity.node_id())
+            .map_err(gateway::ListenError::from)?;
+        let address = settings.listen.peer;
+        let peer = PeerSockets::bind(address)
+            .map_err(|source| StartError::BindPeer { address, source })?;
+        Ok(Self {
+            peer,
+            inner,
+            clients,
+        })
+    }
+}
+
+impl Startup<'_> {
+    async fn run(
+        &self,
+        admin_token: Option<Secret>,
+        keyring: Keyring,
+        plugins: wire::Plugins,
+        ports: Ports,
+    ) -> Result<NodeHandle, StartError> {
+        let (addresses, peer_address) = (ports.clients.addresses(), ports.peer.address);
+        let inner_address = ports.inner.address();
+        let keyring = watch::Sender::new(keyring);
+        let vault = self.follow_store(&keyring);
+        let membership = self.join(ports.peer.gossip, peer_address, keyring).await?;
+        let queues = Queues::open(self.settings, self.identity, &membership).await?;
+        let callers = Callers::new(inner_address, ports.inner.more());
+        let actors = self.start_actors(vault, &membership, &queues, &callers);
+        let (running, accounts, destinations) = actors.await?;
+        let peer_server = self.serve_peers(ports.peer.calls, &membership, &running)?;
+        let control = &running.control;
+        let events = self.start_events(queues, control, &plugins, destinations);
+        let scheduler = self.start_scheduler(control, &membership, &events);
+        let sqs: Arc<dyn sources::SqsApi> = Arc::new(wire::Sqs(self.aws.clone()));
+        let event_sources = self.start_event_sources(control, &membership, &sqs);
+        let monitor = self.start_monitor(control, &events);
+        self.spawn(self.metrics.clone().run_upkeep());
+        let edge = self
+            .edge(ports.clients, control, &events, admin_token, accounts)
+            .with_monitor(monitor)
+            .with_sqs(sqs)
+            .with_inner(ports.inner, Arc::new(wire::Instances(callers)));
+        let edge_shutdown = CancellationToken::new();
+        let edge = edge.serve(edge_shutdown.clone(), &self.tracker);
+        self.log_start(addresses, peer_address, inner_address);
+        Ok(NodeHandle {
+            settings: Arc::clone(self.settings),
+            addresses,
+            peer_address,
+            running,
+            scheduler,
+            event_sources,
+            events,
+            plugins,
+            edge,
+            edge_shutdown,
+            peer_server,
+            membership,
+            stop: self.stop.clone(),
+            tracker: self.tracker.clone(),
+        })
+    }
+
+    /// Follows the store's history and the data key.
+    fn follow_store(&self, keyring: &watch::Sender<Keyring>) -> Vault {
+        let Self {
+            store,
+            stop,
+            tracker,
+            ..
+        } = self;
+        tracker.spawn(store.history().run(Arc::clone(store), stop.clone()));
+        let (cluster_id, data_dir) = (&self.settings.cluster.id, &self.settings.node.data_dir);
+        let vault = Vault::with_copy(Arc::clone(store), cluster_id, keyring.subscribe(), data_dir);
+        tracker.spawn(vault.clone().follow(stop.clone()));
+        vault
+    }
+
+    /// Starts gossip, and watches the file of the cluster's secret.
+    async fn join(
+        &self,
+        socket: UdpSocket,
+        address: SocketAddr,
+        keyring: watch::Sender<Keyring>,
+    ) -> Result<Arc<Membership>, StartError> {
+        let settings = &self.settings.cluster;
+        let advertise = wire::advertise(self.settings, address.port()).await?;
+        let membership = Membership::start(cluster::membership::Args {
+            settings,
+            identity: self.identity,
+            keyring: keyring.subscribe(),
+            local: self.base.clone(),
+            socket,
+            advertise,
+            shutdown: self.stop.clone(),
+        });
+        let membership = membership.await.map_err(wire::cluster_error)?;
+        let watch = Keyring::watch_secret_file(settings.clone(), keyring, self.stop.clone());
+        self.tracker.spawn(watch);
+        Ok(Arc::new(membership))
+    }
+
+    /// Starts the accounts, the limits, the providers and then the actors.
+    async fn start_actors(
+        &self,
+        vault: Vault,
+        membership: &Arc<Membership>,
+        queues: &Queues,
+        callers: &Callers,
+    ) -> Result<(Running, Accounts, Destinations), StartError> {
+        let (settings, tracker, stop) = (self.settings, &self.tracker, &self.stop);
+        let outbound = wire::outbound(settings, membership);
+        let blocked = wire::blocked_destinations(settings, membership, queues.custom()).await?;
+        let destinations = wire::destinations(settings, outbound.clone())?;
+        let client: Arc<dyn PeerClient> = Arc::new(HttpPeerClient::new(client::Args {
+            identity: self.identity,
+            settings: &settings.cluster,
+            members: membership.members(),
+            body_bytes_max: wire::bytes(settings.limits.answer_max) + HEAD_BYTES,
+        }));
+        let accounts = Accounts::start(accounts::Args {
+            store: Arc::clone(&self.store),
+            vault: vault.clone(),
+            settings: settings.auth.clone(),
+            cluster_id: settings.cluster.id.as_str().into(),
+            node: settings.node.name.as_str().into(),
+            data_dir: settings.node.data_dir.clone(),
+            tracker: tracker.clone(),
+            stop: stop.clone(),
+        })
+        .await;
+        let quotas = wire::quotas(
+            settings,
+            &self.store,
+            &accounts,
+            membership,
+            (tracker, stop),
+        );
+        let backends = wire::Backends {
+            settings,
+            identity: self.identity,
+            base: self.base.clone(),
+            store: Arc::clone(&self.store),
+            vault,
+            client,
+            membership,
+            callers: callers.clone(),
+            quotas,
+            outbound,
+            blocked,
+            aws: self.aws.clone(),
+            default_engine: self.default_engine.clone(),
+        };
+        let parts = Box::pin(backends.parts(self.metrics, tracker, stop)).await?;
+        let running = actors::supervisor::start(parts).await?;
+        Ok((running, accounts, destinations))
+    }
+
+    fn serve_peers(
+        &self,
+        listener: TcpListener,
+        membership: &Membership,
+        running: &Running,
+    ) -> Result<PeerServer, StartError> {
+        PeerServer::start(server::Args {
+            listener,
+            identity: self.identity,
+            settings: &self.settings.cluster,
+            members: membership.members(),
+            handler: Arc::clone(&running.serving) as _,
+            body_bytes_max: wire::bytes(self.settings.limits.body_max) + HEAD_BYTES,
+            shutdown: self.stop.clone(),
+        })
+        .map_err(wire::cluster_error)
+    }
+
+    /// Starts the audit of the queue, the delivery of events, and the maintenance of executions.
+    fn start_events(
+        &self,
+        queues: Queues,
+        control: &Control,
+        plugins: &wire::Plugins,
+        destinations: Destinations,
+    ) -> Events {
+        let settings = self.settings;
+        self.spawn(queues.audit(settings));
+        let executions = Executions::new(
+            Arc::clone(&self.store),
+            settings.executions.clone(),
+            settings.node.name.as_str().into(),
+        );
+        let events = queues.start(
+            settings,
+            (control, executions.clone()),
+            plugins,
+            destinations,
+        );
+        self.spawn(executions.run_maintenance(Arc::clone(&events.emitter) as _));
+        events
+    }
+
+    fn start_scheduler(
+        &self,
+        control: &Control,
+        membership: &Membership,
+        events: &Events,
+    ) -> Scheduler {
+        Scheduler::start(scheduler::Args {
+            settings: self.settings.schedules.clone(),
+            node_id: self.identity.node_id().clone(),
+            node_name: self.settings.node.name.as_str().into(),
+            generation: self.identity.generation(),
+            store: Arc::clone(&self.store),
+            registry: control.registry.clone(),
+            members: membership.members(),
+            fire: Arc::clone(&events.emitter) as _,
+            clock: support::clock::now_ms,
+        })
+    }
+
+    fn start_event_sources(
+        &self,
+        control: &Control,
+        membership: &Membership,
+        sqs: &Arc<dyn sources::SqsApi>,
+    ) -> EventSources {
+        EventSources::start(sources::Args {
+            settings: Arc::clone(self.settings),
+            node_id: self.identity.node_id().clone(),
+            generation: self.identity.generation(),
+            store: Arc::clone(&self.store),
+            registry: control.registry.clone(),
+            members: membership.members(),
+            node: Arc::new(control.clone()),
+            sqs: Arc::clone(sqs),
+        })
+    }
+
+    fn start_monitor(&self, control: &Control, events: &Events) -> Arc<Monitor> {
+        let backend = self.settings.queue.backend_for(&self.settings.store);
+        let shares_dead_letters = matches!(backend, QueueBackend::Etcd | QueueBackend::JetStream);
+        let emitter = Arc::clone(&events.emitter);
+        let monitor = Monitor::new(control.clone(), emitter, shares_dead_letters);
+        self.spawn(Arc::clone(&monitor).run_sampler());
+        monitor
+    }
+
+    fn edge(
+        &self,
+        listeners: Listeners,
+        control: &Control,
+        events: &Events,
+        admin_token: Option<Secret>,
+        accounts: Accounts,
+    ) -> Edge {
+        Edge::new(
+            listeners,
+            self.settings,
+            control.clone(),
+            Arc::clone(&events.emitter),
+            Access {
+                admin_token,
+                accounts: Some(accounts),
+            },
+            self.metrics.render(),
+            self.metrics.request_context(),
+        )
+    }
+
+    fn log_start(&self, addresses: gateway::Addresses, peer: SocketAddr, inner: SocketAddr) {
+        let (node, identity) = (&self.settings.node, self.identity);
+        tracing::info!(
+            node = %node.name, id = %identity.node_id(), generation = %identity.generation(),
+            functions = %addresses.functions, events = %addresses.events, config = %addresses.config, %peer, %inner,
+            data_dir = %node.data_dir.display(),
+            "node started"
+        );
+    }
+
+    /// Runs a task until the node stops.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.stop.clone().run_until_cancelled_owned(task);
+        self.tracker.spawn(task);
+    }
+}
+
+fn warn_about_settings(settings: &Settings) {
+    let unused = Settings::unused_variables();
+    if !unused.is_empty() {
+        tracing::warn!(
+            variables = unused.join(", "),
+            "ignoring environment variables that are not settings; Kubernetes sets such variables for each service, unless \
+             enableServiceLinks is false"
+        );
+    }
+    let unencrypted = settings.unencrypted_listeners();
+    if !unencrypted.is_empty() {
+        tracing::warn!(
+            listeners = unencrypted.join(", "),
+            "these listeners are reachable from other hosts without TLS, so requests and tokens can be read in transit: \
+             set tls.cert_file and tls.key_file, unless a proxy with TLS is in front"
+        );
+    }
+    if settings.exposes_sign_up() {
+        tracing::warn!(
+            listener = %settings.listen.functions,
+            "sign-up is open: anyone who reaches this listener can create an account and run containers; set auth.sign_up to \
+             \"admin\", unless that is intended"
+        );
+    }
+}

@@ -141,18 +141,14 @@ impl Engine {
     /// When the program is not installed.
     pub async fn program_image(&self, dir: &Path, program: &str, others: &[&str], image: &str) {
         let file = find_program(program).unwrap_or_else(|| panic!("make deps installs {program}"));
-        let linked = Command::new("ldd").arg(&file).output().expect("run ldd");
-        let linked = String::from_utf8_lossy(&linked.stdout).into_owned();
-        // `libc.so.6 => /lib/… (0x…)`, or the path alone.
-        let words = linked.split_whitespace();
-        let libraries = words.filter(|word| word.starts_with('/'));
         let others = others.iter().copied().filter(|it| Path::new(it).exists());
         let archive = dir.join(format!("{program}.tar"));
         let packed = Command::new("tar")
             .args(["--create", "--dereference", "--absolute-names", "--file"])
             .arg(&archive)
             .arg(&file)
-            .args(libraries.chain(others))
+            .args(libraries(&file))
+            .args(others)
             .status();
         assert!(packed.is_ok_and(|status| status.success()), "tar failed");
         let archive = archive.to_str().expect("temporary directories are UTF-8");
@@ -362,6 +358,20 @@ impl Drop for PrivateEngine {
         // Errors are ignored, as a panic while a failed test unwinds would abort; the script prints them.
         let _ = self.command("remove").status();
     }
+}
+
+/// The paths of the shared libraries that a program links.
+///
+/// # Panics
+/// When `ldd` cannot be run.
+pub fn libraries(program: &Path) -> Vec<String> {
+    let linked = Command::new("ldd").arg(program).output().expect("run ldd");
+    let linked = String::from_utf8_lossy(&linked.stdout);
+    // `libc.so.6 => /lib/… (0x…)`, or the path alone.
+    let paths = linked
+        .split_whitespace()
+        .filter(|word| word.starts_with('/'));
+    paths.map(str::to_owned).collect()
 }
 
 /// Finds a program of this machine on the `PATH`.

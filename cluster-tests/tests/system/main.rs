@@ -5,6 +5,7 @@ mod accounts;
 mod aws_api;
 mod clients;
 mod cloud;
+mod compose;
 mod console;
 mod dev;
 mod edge;

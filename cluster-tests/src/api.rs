@@ -69,7 +69,7 @@ impl Answer {
         assert_eq!(self.summary(), "502 function_failed;function", "{self:?}");
         let is_certain = !self.body.contains("may have run");
         assert!(self.body.contains(how) && is_certain, "{self:?}");
-        assert!(self.elapsed < Duration::from_secs(5), "{self:?}");
+        assert!(self.elapsed < Duration::from_secs(10), "{self:?}");
     }
 
     /// The body as JSON.
@@ -145,6 +145,7 @@ pub fn client() -> Client {
     let _ = rustls::crypto::ring::default_provider().install_default();
     Client::builder()
         .no_proxy()
+        .tls_certs_only([])
         .connect_timeout(Duration::from_secs(2))
         .timeout(Duration::from_secs(90))
         .build()

@@ -360,6 +360,13 @@ fn without_settings(command: &mut Command) {
         }
     }
     disable_aws_metadata(command);
+    // A test build takes 0.2 s to read the machine's root certificates, at each start. The benchmark measures a start with them.
+    if cfg!(debug_assertions) {
+        let root = concat!(env!("CARGO_MANIFEST_DIR"), "/root.pem");
+        command
+            .env("SSL_CERT_FILE", root)
+            .env_remove("SSL_CERT_DIR");
+    }
 }
 
 fn binary() -> PathBuf {

@@ -80,7 +80,8 @@ impl Scene {
     /// Waits until this many events were accepted.
     pub async fn accepts(&self, count: usize) {
         let what = format!("{count} events were accepted");
-        until(&what, PATIENCE, || async { self.accepted().len() >= count }).await;
+        let accepted = || self.accepted.lock().expect("no holder panics").len();
+        until(&what, PATIENCE, || async { accepted() >= count }).await;
     }
 
     /// Waits until the others consider a node dead, and then until they have taken over `count` deliveries; returns the time

@@ -35,8 +35,15 @@ pub enum Does {
 pub struct Webhook {
     url: String,
     does: Arc<Mutex<Does>>,
-    got: Arc<Mutex<Vec<Value>>>,
+    got: Arc<Mutex<Received>>,
     _serving: AbortOnDropHandle<()>,
+}
+
+#[derive(Debug, Default)]
+struct Received {
+    envelopes: Vec<Value>,
+    /// The number of calls by the id of their event.
+    calls: BTreeMap<String, usize>,
 }
 
 impl Webhook {
@@ -48,7 +55,7 @@ impl Webhook {
         let listener = TcpListener::bind("127.0.0.1:0").await;
         let listener = listener.expect("loopback has a free port");
         let address = listener.local_addr().expect("a listener has an address");
-        let got = Arc::new(Mutex::new(Vec::new()));
+        let got = Arc::new(Mutex::default());
         let does = Arc::new(Mutex::new(does));
         let (tasks, stored, mode) = (TaskTracker::new(), Arc::clone(&got), Arc::clone(&does));
         let serving = tasks.clone().spawn(async move {
@@ -79,23 +86,18 @@ impl Webhook {
 
     /// The received envelopes, in their order.
     pub fn envelopes(&self) -> Vec<Value> {
-        self.got.lock().expect("no holder panics").clone()
+        self.got.lock().expect("no holder panics").envelopes.clone()
     }
 
     /// Whether an event was received.
     pub fn has(&self, id: &str) -> bool {
         let got = self.got.lock().expect("no holder panics");
-        got.iter().any(|envelope| envelope["id"] == id)
+        got.calls.contains_key(id)
     }
 
     /// The number of calls with each event, by its id.
     pub fn ids(&self) -> BTreeMap<String, usize> {
-        let mut ids = BTreeMap::new();
-        for envelope in self.envelopes() {
-            let id = envelope["id"].as_str().expect("an envelope has an id");
-            *ids.entry(id.to_owned()).or_default() += 1;
-        }
-        ids
+        self.got.lock().expect("no holder panics").calls.clone()
     }
 
     /// Waits until this many events were received.
@@ -109,16 +111,17 @@ impl Webhook {
 }
 
 /// Stores an envelope, and returns how often its event was received so far.
-fn record_envelope(received: &Mutex<Vec<Value>>, envelope: Value) -> usize {
+fn record_envelope(received: &Mutex<Received>, envelope: Value) -> usize {
     let mut received = received.lock().expect("no holder panics");
-    let before = received.iter().filter(|old| old["id"] == envelope["id"]);
-    let times = before.count() + 1;
-    received.push(envelope);
-    times
+    let id = envelope["id"].as_str().unwrap_or_default().to_owned();
+    received.envelopes.push(envelope);
+    let times = received.calls.entry(id).or_default();
+    *times += 1;
+    *times
 }
 
 /// Reads one request, stores its body, and responds as configured.
-async fn serve(mut stream: TcpStream, does: Does, received: &Mutex<Vec<Value>>) -> io::Result<()> {
+async fn serve(mut stream: TcpStream, does: Does, received: &Mutex<Received>) -> io::Result<()> {
     let mut bytes = Vec::new();
     loop {
         if stream.read_buf(&mut bytes).await? == 0 {

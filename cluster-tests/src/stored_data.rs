@@ -17,7 +17,7 @@ use crate::api::{client, send};
 use crate::engine::find_program;
 use crate::etcd::Etcd;
 use crate::node::{Node, NodeOptions};
-use crate::sandbox::Sandbox;
+use crate::sandbox::{Builder, Sandbox};
 
 /// The commit of the first release, which had neither zip packages nor the native runtime.
 pub const FIRST_RELEASE: &str = "1abd78f";
@@ -115,14 +115,12 @@ impl Fixture<'_> {
         format!("stored-{}-{}", self.release, self.backend_name())
     }
 
-    /// Starts a cluster without nodes.
-    pub async fn cluster(self) -> Sandbox {
+    /// Configures a cluster without nodes.
+    pub fn cluster(self) -> Builder {
         let mut builder = Sandbox::builder()
             .auth_required()
             .env("HEARTH_CLUSTER__ID", &self.cluster_id())
             .env("HEARTH_OUTBOUND__ALLOW", "[\"127.0.0.1\"]")
-            // The next attempt is due after the old node has stopped, and before its data is opened.
-            .env("HEARTH_QUEUE__RETRY_BACKOFF", "30s")
             .env("HEARTH_QUEUE__MAX_AGE", KEPT)
             .env("HEARTH_QUEUE__DEAD_AGE_MAX", KEPT)
             .env("HEARTH_EXECUTIONS__KEEP_AGE_MAX", KEPT)
@@ -134,8 +132,8 @@ impl Fixture<'_> {
                 .env("HEARTH_CONTAINERS__SPARE_SANDBOXES", "0");
         }
         match self.backend {
-            Backend::Embedded => builder.embedded().start().await,
-            Backend::Etcd => builder.start().await,
+            Backend::Embedded => builder.embedded(),
+            Backend::Etcd => builder,
         }
     }
 

@@ -47,7 +47,9 @@ async fn main() -> anyhow::Result<()> {
     };
     for backend in [Backend::Embedded, Backend::Etcd] {
         let fixture = Fixture { release, backend };
-        let cluster = fixture.cluster().await;
+        // The next attempt is due after the old node has stopped, and before its data is opened.
+        let cluster = fixture.cluster().env("HEARTH_QUEUE__RETRY_BACKOFF", "30s");
+        let cluster = cluster.start().await;
         let expected = fill(fixture, &cluster, Path::new(code)).await;
         fixture.save(&cluster, &expected).await;
     }

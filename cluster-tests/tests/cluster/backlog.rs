@@ -140,14 +140,15 @@ impl Function {
         let data = "x".repeat(size.payload_bytes);
         let data = data.as_str();
         let emitted = stream::iter(0..count).map(|number| async move {
-            let event = json!({
-                "specversion": "1.0", "type": self.name, "source": "backlog",
-                "id": format!("{}-{number}", self.name), "data": data,
-            });
+            // Without `json!`, which is slow for so many bytes in a test build.
+            let name = self.name;
+            let event = format!(
+                r#"{{"specversion":"1.0","type":"{name}","source":"backlog","id":"{name}-{number}","data":"{data}"}}"#
+            );
             let request = node.request(Method::POST, &node.events_url("/"));
             let request = request
                 .header("content-type", "application/cloudevents+json")
-                .body(event.to_string());
+                .body(event);
             let answer = cluster_tests::api::send(request).await.unwrap();
             assert_eq!(answer.status, 202, "{answer:?}");
         });

@@ -20,20 +20,23 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Invokes a function asynchronously, retrying through these nodes until it is accepted, and returns the execution's id.
 async fn submit(nodes: &[Node], number: usize, body: &Value) -> String {
-    for attempt in 0.. {
-        let node = &nodes[(number + attempt) % nodes.len()];
+    let mut turns = nodes.iter().cycle().skip(number % nodes.len());
+    eventually("a node accepts it", WAIT_MAX, || {
+        let node = turns.next().unwrap();
         let request = node.request(Method::POST, &node.functions_url("/invoke"));
         let request = request
             .header("prefer", "respond-async")
             .header("idempotency-key", format!("k{number}"));
-        if let Ok(answer) = send(request.json(body)).await
-            && answer.status == 202
-        {
-            return answer.json()["execution"].as_str().unwrap().to_owned();
+        async move {
+            match send(request.json(body)).await {
+                Ok(answer) if answer.status == 202 => {
+                    Ok(answer.json()["execution"].as_str().unwrap().to_owned())
+                }
+                other => Err(format!("{other:?}")),
+            }
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    unreachable!("it is tried until it is accepted")
+    })
+    .await
 }
 
 /// The notified statuses in their order, grouped by the field `name` of the data.
@@ -165,15 +168,14 @@ async fn every_dead_letter_reaches_destination_while_nodes_are_killed() {
         .map(|number| {
             let (node, accepted) = (&node, &accepted);
             async move {
-                loop {
-                    if let Ok(answer) = node.try_emit("tick", &json!(number)).await
-                        && answer.status == 202
-                    {
-                        accepted.lock().unwrap().push(answer.invocation.unwrap());
-                        return;
+                let id = eventually("the node accepts it", WAIT_MAX, || async {
+                    match node.try_emit("tick", &json!(number)).await {
+                        Ok(answer) if answer.status == 202 => Ok(answer.invocation.unwrap()),
+                        other => Err(format!("{other:?}")),
                     }
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
+                })
+                .await;
+                accepted.lock().unwrap().push(id);
             }
         })
         .buffer_unordered(8)

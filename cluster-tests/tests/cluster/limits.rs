@@ -364,7 +364,10 @@ async fn queue_quota_of_space_holds_across_nodes() {
     for node in &all {
         until("the limit is known", WAIT_MAX, || is_known(node.clone())).await;
     }
-    let accepted = submit(45, &all).await;
+    // The surplus at once, as each refusal takes `quotas.wait`.
+    let accepted = submit(24, &all).await;
+    let surplus = (0..21).map(|turn| submit(1, &all[turn % all.len()..]));
+    let accepted = accepted + join_all(surplus).await.iter().sum::<usize>();
     assert!((18..=20).contains(&accepted), "{accepted} were accepted");
     // The other nodes take over the queue of a killed node, and its invocations still count.
     all[0].kill9();

@@ -88,7 +88,9 @@ async fn containers_reach_only_the_node_on_their_host() {
         let own = run(&sandbox, image, "own", &look("$G", "$P")).await;
         assert_eq!(own.trim(), "open", "firewall = {firewall}");
         if firewall == "true" {
-            let scripts: String = addresses().iter().map(|host| look(host, &port)).collect();
+            // At once, as each takes its whole timeout.
+            let in_background = |host: &String| format!("({}) &", look(host, &port));
+            let scripts = addresses().iter().map(in_background).collect::<String>() + " wait";
             let printed = run(&sandbox, image, "others", &scripts).await;
             assert!(
                 !printed.is_empty() && !printed.contains("open"),

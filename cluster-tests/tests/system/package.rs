@@ -1,5 +1,6 @@
 //! The packages that `scripts/package.sh` makes: their files, the example settings and the systemd unit.
 
+use std::fs::Permissions;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
@@ -56,14 +57,12 @@ const PACKED: [&str; 13] = [
 #[test]
 fn packages_contain_program_service_settings_and_help() {
     let dir = tempfile::tempdir().expect("make a directory");
-    // As in a release, which has no symbols either; they are most of the file.
+    // The packages get a script that runs the program: compressing a test build twice takes half a minute.
     let program = dir.path().join("hearth");
-    stdout(
-        Command::new("strip")
-            .arg("-o")
-            .arg(&program)
-            .arg(hearth().get_program()),
-    );
+    let built = hearth().get_program().display().to_string();
+    std::fs::write(&program, format!("#!/bin/sh\nexec '{built}' \"$@\"\n"))
+        .expect("write a script");
+    std::fs::set_permissions(&program, Permissions::from_mode(0o755)).expect("make it executable");
     let version = version_of(&program);
 
     let out = dir.path().join("out");

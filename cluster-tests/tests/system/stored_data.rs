@@ -40,7 +40,7 @@ async fn etcd_keys_with_code_open_whole() {
 async fn check_stored_data(release: &str, backend: Backend) {
     let fixture = Fixture { release, backend };
     let expected = fixture.expected();
-    let cluster = fixture.cluster().await;
+    let cluster = fixture.cluster().start().await;
     fixture.restore(&cluster).await;
     // The function `collect` fails until this directory exists.
     let received = received_dir(&cluster);

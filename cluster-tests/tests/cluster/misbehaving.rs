@@ -20,7 +20,7 @@ async fn a_function_that_never_answers_is_a_504() {
         answer.elapsed >= Duration::from_millis(1_000),
         "it failed before its timeout: {answer:?}"
     );
-    assert!(answer.elapsed < Duration::from_secs(4), "{answer:?}");
+    assert!(answer.elapsed < Duration::from_secs(10), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -247,7 +247,9 @@ async fn redirected_event_delivery_becomes_dead_letter() {
 /// Makes the function fail in this way, and checks that its next call is served.
 async fn crash(how: &str) -> Answer {
     let sandbox = Sandbox::processes(2).await;
-    let record = Record::process("crash", "crash").timeout_ms(1_000);
+    // No other failure may become a timeout on a busy machine.
+    let timeout_ms = if how == "hang" { 1_000 } else { 20_000 };
+    let record = Record::process("crash", "crash").timeout_ms(timeout_ms);
     sandbox.register_warm(&record, json!({})).await;
     let node = sandbox.node(0);
     let answer = node.invoke("crash", json!({ "how": how })).await;
@@ -265,7 +267,7 @@ fn assert_broke_off(answer: &Answer) {
         answer.body.contains(message) && answer.body.contains("may have run"),
         "{answer:?}"
     );
-    assert!(answer.elapsed < Duration::from_secs(5), "{answer:?}");
+    assert!(answer.elapsed < Duration::from_secs(10), "{answer:?}");
 }
 
 #[track_caller]

@@ -8,7 +8,6 @@ use std::time::Duration;
 use cluster_tests::scene::{PATIENCE, Scene};
 use cluster_tests::{Does, Node, Record, Sandbox, Webhook, until};
 use serde_json::json;
-use tokio::time::Instant;
 
 async fn scene() -> Scene {
     Scene::start(Sandbox::builder()).await
@@ -113,17 +112,13 @@ async fn accepted_events_survive_kill_of_etcd() {
     let nodes = scene.sandbox.nodes();
     scene.emit(&nodes, 100).await;
     scene.sandbox.etcd().kill9();
-    let begun = Instant::now();
     for node in &nodes {
         let refused = node.emit("tick", &json!("refused")).await;
         assert_eq!(refused.status, 503, "{refused:?}");
         assert_eq!(refused.component.as_deref(), Some("queue"), "{refused:?}");
+        // The timeout of an operation is 3 s, and a busy machine gets as much again.
+        assert!(refused.elapsed < Duration::from_secs(6), "{refused:?}");
     }
-    assert!(
-        begun.elapsed() < Duration::from_secs(12),
-        "{:?}",
-        begun.elapsed()
-    );
     scene.sandbox.etcd_mut().restart().await;
     scene.emit(&nodes, 100).await;
     scene.checks(&nodes).await;

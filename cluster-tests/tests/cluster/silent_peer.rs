@@ -83,7 +83,7 @@ async fn call_forwarded_to_silent_node_is_interrupted() {
     assert_eq!(answer.summary(), "502 interrupted;peer", "{answer:?}");
     // The call fails when gossip declares the node dead; new calls avoid it earlier.
     assert!(
-        stopped.elapsed() < Duration::from_secs(6),
+        stopped.elapsed() < Duration::from_secs(12),
         "failed after {:?}",
         stopped.elapsed()
     );

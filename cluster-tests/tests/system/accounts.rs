@@ -93,13 +93,9 @@ async fn is_good_at(nodes: &[Node], token: &str) {
 async fn is_refused_in_time(nodes: &[Node], token: &str) {
     let since = Instant::now();
     for node in nodes {
-        while me(node, token).await != 401 {
-            assert!(
-                since.elapsed() < REVOKED_WITHIN,
-                "{} still accepts it",
-                node.name()
-            );
-        }
+        let what = format!("{} refuses it", node.name());
+        let left = REVOKED_WITHIN.saturating_sub(since.elapsed());
+        until(&what, left, || async { me(node, token).await == 401 }).await;
     }
 }
 

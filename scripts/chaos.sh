@@ -7,5 +7,5 @@ export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 
 scripts/deps.sh build test
-cargo build --workspace --bins
+cargo build --workspace --bin hearth --bin chaos
 scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/debug/chaos" "$@"

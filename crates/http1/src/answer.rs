@@ -208,7 +208,7 @@ pub fn take_head(
     let is_parsable = *seen == 0 || ends_head(&buffer[from..]);
     *seen = buffer.len();
     if buffer.is_empty() || !is_parsable {
-        return check_head_size(buffer).map(|()| None);
+        return check_head_size(buffer.len()).map(|()| None);
     }
     let mut fields = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut []);
@@ -219,9 +219,10 @@ pub fn take_head(
     );
     let length = match parsed {
         Ok(httparse::Status::Complete(length)) => length,
-        Ok(httparse::Status::Partial) => return check_head_size(buffer).map(|()| None),
+        Ok(httparse::Status::Partial) => return check_head_size(buffer.len()).map(|()| None),
         Err(error) => return Err(Error::Malformed(error.to_string())),
     };
+    check_head_size(length)?;
     let read = read_head(&response, options)?;
     buffer.advance(length);
     Ok(Some(read))
@@ -233,8 +234,8 @@ pub(crate) fn ends_head(bytes: &[u8]) -> bool {
         || bytes.windows(3).any(|three| three == b"\n\r\n")
 }
 
-fn check_head_size(buffer: &BytesMut) -> Result<(), Error> {
-    if buffer.len() > HEAD_BYTES_MAX {
+fn check_head_size(len: usize) -> Result<(), Error> {
+    if len > HEAD_BYTES_MAX {
         let why = format!("the head has more than {HEAD_BYTES_MAX} bytes");
         return Err(Error::Malformed(why));
     }
@@ -299,6 +300,9 @@ fn framing(
     length: Option<usize>,
     options: AnswerOptions,
 ) -> Result<Framing, Error> {
+    if head.status < 100 {
+        return Err(Error::Malformed(format!("its status is {}", head.status)));
+    }
     if head.status == 101 {
         let why = "it switches to another protocol";
         return Err(Error::Malformed(why.to_owned()));

@@ -127,6 +127,7 @@ fn invalid_http_is_malformed() {
     };
     malformed("SSH-2.0-OpenSSH_9\r\n");
     malformed("HTTP/2 200\r\n\r\n");
+    malformed("HTTP/1.1 099 Low\r\n\r\n");
     malformed("HTTP/1.1 101 Switching Protocols\r\n\r\n");
     for field in [
         "content-length: x",
@@ -157,6 +158,7 @@ fn invalid_http_is_malformed() {
     }
     let long = "x".repeat(HEAD_BYTES_MAX);
     malformed(&format!("HTTP/1.1 200 OK\r\na: {long}"));
+    malformed(&format!("HTTP/1.1 200 OK\r\na: {long}\r\n\r\n"));
     let chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
     malformed(&format!("{chunked}1;{}", &long[..SIZE_LINE_BYTES_MAX]));
     malformed(&format!("{chunked}0\r\n{}", "a: b\r\n".repeat(20_000)));

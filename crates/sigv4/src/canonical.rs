@@ -1,6 +1,8 @@
 //! The canonical forms of a request's path, query and header values.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{
+    AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode,
+};
 
 /// All but the unreserved characters of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -46,7 +48,7 @@ pub(crate) fn canonical_path(path: &str) -> String {
 
 /// The parameters in canonical encoding, sorted by name and value, without the signature itself.
 pub(crate) fn canonical_query(query: &str) -> String {
-    let pairs = pairs(query).filter(|(name, _)| name != "X-Amz-Signature");
+    let pairs = pairs(query).filter(|(name, _)| name != b"X-Amz-Signature");
     let mut pairs: Vec<(String, String)> = pairs
         .map(|(name, value)| (encoded(&name), encoded(&value)))
         .collect();
@@ -55,7 +57,8 @@ pub(crate) fn canonical_query(query: &str) -> String {
     pairs.collect::<Vec<_>>().join("&")
 }
 
-pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (String, String)> {
+/// The decoded names and values, which need not be UTF-8.
+pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     pairs.map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -63,13 +66,10 @@ pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// Decodes a part of a query. What is not UTF-8 stays encoded, and matches no signature.
-fn decoded(part: &str) -> String {
-    let spaced = part.replace('+', " ");
-    let text = percent_decode_str(&spaced).decode_utf8();
-    text.map_or_else(|_| part.to_owned(), String::from)
+fn decoded(part: &str) -> Vec<u8> {
+    percent_decode_str(&part.replace('+', " ")).collect()
 }
 
-fn encoded(part: &str) -> String {
-    utf8_percent_encode(part, RESERVED).collect()
+fn encoded(part: &[u8]) -> String {
+    percent_encode(part, RESERVED).collect()
 }

@@ -171,8 +171,8 @@ impl Claim {
 
     fn of_query(query: &str) -> Result<Self, Error> {
         let find = |name: &str| {
-            let pair = pairs(query).find(|(key, _)| key == name);
-            let value = pair.map(|(_, value)| value);
+            let pair = pairs(query).find(|(key, _)| key == name.as_bytes());
+            let value = pair.map(|(_, value)| String::from_utf8_lossy(&value).into_owned());
             value.ok_or_else(|| Incomplete(format!("the query requires '{name}'")))
         };
         let algorithm = find("X-Amz-Algorithm")?;

@@ -366,7 +366,8 @@ fn a_path_with_escapes_is_encoded_twice() {
         canonical_query("Qualifier=%24LATEST&A=b+c"),
         "A=b%20c&Qualifier=%24LATEST"
     );
-    assert_eq!(canonical_query("a=%ff&%zz"), "%25zz=&a=%25ff");
+    assert_eq!(canonical_query("a=%ff&%zz"), "%25zz=&a=%FF");
+    assert_eq!(canonical_query("a=%25ff"), "a=%25ff");
 }
 
 #[test]

@@ -30,6 +30,8 @@ mod seeds;
 use gossip::Gossip;
 use keys::Bounds;
 use sealed::SealedTransport;
+#[cfg(feature = "test-util")]
+pub use sealed::test_util;
 use seeds::Seeds;
 
 #[cfg(test)]

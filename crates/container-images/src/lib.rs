@@ -11,6 +11,8 @@ mod registry;
 mod store;
 #[cfg(test)]
 mod system;
+#[cfg(feature = "test-util")]
+pub mod test_util;
 
 pub use error::Error;
 pub use oci_spec::image::Config;

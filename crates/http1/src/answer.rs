@@ -75,7 +75,7 @@ impl AnswerOptions {
 
 /// An answer that is being read.
 #[derive(Debug)]
-pub(super) struct Parser {
+pub struct Parser {
     options: AnswerOptions,
     state: State,
     /// Whether the interim answers before it leave the connection reusable.
@@ -109,7 +109,7 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 pub(crate) const HEADERS_MAX: usize = 100;
 
 impl Parser {
-    pub(super) fn new(options: AnswerOptions) -> Self {
+    pub fn new(options: AnswerOptions) -> Self {
         Self {
             options,
             state: State::Head { seen: 0 },
@@ -119,7 +119,7 @@ impl Parser {
 
     /// Takes the bytes of the answer from the buffer. Returns the answer once it is whole, or once its head is there and its body
     /// is to be streamed. Bytes that are left behind a whole answer do not belong to it.
-    pub(super) fn take(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, Error> {
+    pub fn take(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, Error> {
         while let State::Head { seen } = &mut self.state {
             match take_head(buffer, seen, self.options)? {
                 None => return Ok(None),
@@ -153,7 +153,7 @@ impl Parser {
     }
 
     /// Ends the answer when the connection is closed; to be called when `take` had all bytes and returned no answer.
-    pub(super) fn end(&mut self, buffer: &mut BytesMut) -> Result<Answer, Error> {
+    pub fn end(&mut self, buffer: &mut BytesMut) -> Result<Answer, Error> {
         match &mut self.state {
             State::Body(head, Framing::UntilClose) => {
                 let body = buffer.split().freeze();

@@ -7,6 +7,8 @@ mod record;
 mod remote;
 mod runtimes;
 mod store;
+#[cfg(feature = "test-util")]
+pub mod test_util;
 mod unused;
 
 pub use archive::CheckedArchive;

@@ -28,6 +28,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 mod parts;
 mod seal;
 mod sessions;
+#[cfg(feature = "test-util")]
+pub mod test_util;
 mod window;
 
 use parts::DATAGRAM_BYTES_MAX;

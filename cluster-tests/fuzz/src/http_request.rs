@@ -157,3 +157,6 @@ pub(crate) async fn read_body(mut body: impl Body<Data = Bytes> + Unpin) -> Opti
     }
     Some(whole)
 }
+
+#[cfg(test)]
+mod tests;

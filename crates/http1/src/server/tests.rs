@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 
-mod differential;
 mod runtime;
 
 const OPTIONS: Options = Options {

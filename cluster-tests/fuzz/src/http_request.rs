@@ -46,6 +46,8 @@ const SEEDS: &[(bool, &str)] = &[
     (true, "~0POST / HTTP/1.1|host: h|transfer-encoding: chunked||0|{99*a:|}b: {15900*b}||"),
     (false, "~0POST / HTTP/1.1|host: h|transfer-encoding: chunked||0|b: {16384*b}||"),
     (false, "~0POST / HTTP/1.1|host: h|transfer-encoding: chunked||0|{101*a:|}|"),
+    // Inputs that found a bug.
+    (true, "~0GET / HTTP/1.0|connection: é,keep-alive||GET / HTTP/1.0||"),
 ];
 
 /// Which server reads the bytes.

@@ -169,7 +169,9 @@ fn read_fields(
             }
             CONNECTION => {
                 is_last |= has_option(field.value, b"close");
-                is_kept = is_kept || has_option(field.value, b"keep-alive");
+                // A list with other characters is invalid, and does not keep the connection.
+                is_kept =
+                    is_kept || (field.value.is_ascii() && has_option(field.value, b"keep-alive"));
             }
             EXPECT => expects_continue = field.value.eq_ignore_ascii_case(b"100-continue"),
             _ => {}

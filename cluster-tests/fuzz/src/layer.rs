@@ -37,6 +37,8 @@ const SEEDS: &[(bool, &str)] = &[
     (false, "0 .wh.a|0 a/b|0 .wh.c|1 d ../outside/file"),
     (false, "2 a a|0 a/b"),
     (false, "L {257*a/}b|0 deep"),
+    // Inputs that found a bug.
+    (false, "x SCHILY.xattr.user.{300*a}=bc|0 a b"),
 ];
 
 /// Lets the calls that need root succeed without effect: a change of owner, and the one-byte attribute of an opaque directory.

@@ -13,6 +13,7 @@ use std::os::unix::fs::{FileTypeExt, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lsetxattr, mknodat};
+use rustix::io::Errno;
 use tar::EntryType;
 
 use self::attributes::Attributes;
@@ -205,6 +206,8 @@ fn in_entry(name: &Path, error: Error) -> Error {
 }
 
 fn is_caused_by_input(error: &io::Error) -> bool {
+    // The name of an extended attribute is too long. This error has no kind of its own.
+    let is_long_attribute = Errno::from_io_error(error) == Some(Errno::RANGE);
     matches!(
         error.kind(),
         ErrorKind::NotFound
@@ -212,5 +215,5 @@ fn is_caused_by_input(error: &io::Error) -> bool {
             | ErrorKind::InvalidFilename
             | ErrorKind::TooManyLinks
             | ErrorKind::ArgumentListTooLong
-    )
+    ) || is_long_attribute
 }

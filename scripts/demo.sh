@@ -193,7 +193,7 @@ case ${1:-} in
     announce
     scripts/deps.sh build demo
     step "Building"
-    cargo build --profile demo --package hearth --no-default-features --features native,process
+    cargo build --profile demo --package hearth --no-default-features --features native-standalone,process
     scripts/examples.sh hello
     isolate
     ;;

@@ -68,9 +68,9 @@ for (const file of readdirSync(`${deploy}/grafana/dashboards`)) {
 
 await step('every alert is evaluated, uses documented metrics, and links to a runbook that exists', () =>
   eventually(async () => {
-    const headings = read('../docs/troubleshooting.md').match(/(?<=^#+ ).*/gm);
+    const headings = read('../docs/operate/troubleshooting.md').match(/(?<=^#+ ).*/gm);
     const anchors = headings.map((heading) => heading.toLowerCase().replaceAll(' ', '-'));
-    const manual = read('../docs/operations.md');
+    const manual = read('../docs/reference/metrics.md');
     const rules = (await ask('rules')).groups.flatMap((group) => group.rules);
     for (const { name, health, query, annotations } of rules) {
       assert.equal(health, 'ok', name);

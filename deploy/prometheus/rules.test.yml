@@ -19,11 +19,11 @@ tests:
           - exp_labels: { severity: warning, space: shop, function: pay }
             exp_annotations:
               summary: Over 5% of the calls of shop/pay fail
-              runbook_url: docs/troubleshooting.md#errors
+              runbook_url: docs/operate/troubleshooting.md#errors
       - alertname: HearthEngineDown
         eval_time: 15m
         exp_alerts:
           - exp_labels: { severity: critical, instance: n1 }
             exp_annotations:
               summary: The container engine of n1 has stopped answering
-              runbook_url: docs/troubleshooting.md#a-dependency-is-unavailable
+              runbook_url: docs/operate/troubleshooting.md#a-dependency-is-unavailable

@@ -8,7 +8,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Node {{ $labels.instance }} does not answer"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-dependency-is-unavailable"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-dependency-is-unavailable"
 
       - alert: HearthStoreUnreachable
         expr: hearth_store_staleness_seconds > 30
@@ -16,7 +16,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Node {{ $labels.instance }} cannot reach the config store"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-dependency-is-unavailable"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-dependency-is-unavailable"
 
       - alert: HearthEngineDown
         expr: hearth_engine_up == 0 and max_over_time(hearth_engine_up[1d]) == 1
@@ -24,7 +24,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The container engine of {{ $labels.instance }} has stopped answering"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-dependency-is-unavailable"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-dependency-is-unavailable"
 
       - alert: HearthFunctionFailing
         expr: |
@@ -34,14 +34,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Over 5% of the calls of {{ $labels.space }}/{{ $labels.function }} fail"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#errors"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#errors"
 
       - alert: HearthInstancesLost
         expr: increase(hearth_instances_lost_total[10m]) > 5
         labels: { severity: warning }
         annotations:
           summary: "Instances on {{ $labels.instance }} keep dying"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#why-a-function-ended"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#why-a-function-ended"
 
       - alert: HearthQueueBehind
         expr: |
@@ -51,21 +51,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The queue of {{ $labels.space }}/{{ $labels.function }} is old and growing"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#events-do-not-arrive"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#events-do-not-arrive"
 
       - alert: HearthEventsRefused
         expr: increase(gateway_events_dropped_total{type="custom"}[5m]) > 0
         labels: { severity: critical }
         annotations:
           summary: "The queue of {{ $labels.instance }} refuses events"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#events-do-not-arrive"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#events-do-not-arrive"
 
       - alert: HearthDeadLetters
         expr: sum by (job) (increase(hearth_queue_deliveries_total{change="dead_lettered"}[15m])) > 0
         labels: { severity: warning }
         annotations:
           summary: "Deliveries were given up"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#events-do-not-arrive"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#events-do-not-arrive"
 
       - alert: HearthQueueDrift
         expr: hearth_queue_drift != 0
@@ -73,7 +73,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The queue of {{ $labels.instance }} differs from its counts"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#queue-drift"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#queue-drift"
 
       - alert: HearthQueueNotAudited
         expr: increase(hearth_queue_audits_total{outcome="done"}[10m]) == 0
@@ -81,14 +81,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The queue of {{ $labels.instance }} cannot be checked"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-dependency-is-unavailable"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-dependency-is-unavailable"
 
       - alert: HearthScheduleMissed
         expr: increase(hearth_schedule_slots_total{outcome="missed"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "A schedule did not fire"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#a-schedule-does-not-fire"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-schedule-does-not-fire"
 
       - alert: HearthWrongClusterSecret
         expr: increase(hearth_gossip_dropped_total{reason="key"}[5m]) > 0
@@ -96,18 +96,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.instance }} gets gossip with another secret"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#other-nodes"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#other-nodes"
 
       - alert: HearthActorRestarted
         expr: increase(hearth_actor_restarts_total[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "An actor of {{ $labels.instance }} was restarted"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#log-messages"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#log-messages"
 
       - alert: HearthCertificateExpires
         expr: hearth_tls_certificate_end_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 14 days"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/troubleshooting.md#clients"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#clients"

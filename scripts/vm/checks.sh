@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs inside the virtual machine of scripts/test-vm.sh: sets Hearth up as docs/operations.md and docs/runtimes.md say, and reports
+# Runs inside the virtual machine of scripts/test-vm.sh: sets Hearth up as docs/get-started/install.md and docs/concepts/runtimes.md say, and reports
 # each check on the second serial port. A failed check does not stop the others.
 # shellcheck disable=SC2016,SC2317,SC2329 # The function expands its own variables, and `check` calls functions by name.
 set -uo pipefail

@@ -1,6 +1,6 @@
 //! Benchmarks Hearth against nginx and the container engine. Each figure is compared with a reference from the same run.
 //!
-//! [`run`] is the entry point; `docs/bench.md` explains the output.
+//! [`run`] is the entry point; `docs/internals/bench.md` explains the output.
 
 mod alias;
 mod aws;

@@ -11,7 +11,7 @@ FRAMEWORKS = {
 }
 BINARY = "application/octet-stream"
 
-# What the frameworks lose by themselves; docs/lambda-http.md explains each.
+# What the frameworks lose by themselves; docs/lambda/http.md explains each.
 LIMITS = {
     ("powertools-python", "alb"): {"cookies": ["b=2"]},
     ("serverless-http", "alb"): {"cookies": []},

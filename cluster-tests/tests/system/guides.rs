@@ -1,4 +1,4 @@
-//! The commands of README.md and docs/get-started.md run as they stand, one after the other, as a new user types them.
+//! The commands of README.md and docs/get-started/tour.md run as they stand, one after the other, as a new user types them.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -7,9 +7,8 @@ use std::process::Command;
 use cluster_tests::node::hearth;
 
 /// Sections whose commands are not run, and why.
-const NOT_RUN: [(&str, &str); 4] = [
+const NOT_RUN: [(&str, &str); 3] = [
     ("Install", "builds a release"),
-    ("Change the code", "runs this test suite"),
     ("13. Add users and API keys", "asks for passwords"),
     ("14. Use AWS clients", "needs the AWS CLI"),
 ];
@@ -46,7 +45,7 @@ fn commands_of_readme_run_as_they_stand() {
 
 #[test]
 fn commands_of_the_tour_run_as_they_stand() {
-    check("docs/get-started.md", 12);
+    check("docs/get-started/tour.md", 12);
 }
 
 /// Runs the shell blocks of a page, and looks for its `text` blocks in the output of their sections.

@@ -118,7 +118,7 @@ fn advice(message: &str) -> Option<&'static str> {
         ),
         (
             "space exceeded",
-            "etcd is out of space: see docs/troubleshooting.md",
+            "etcd is out of space: see docs/operate/troubleshooting.md",
         ),
     ];
     let entry = known.iter().find(|(text, _)| message.contains(text));

@@ -119,7 +119,7 @@ mod tests {
     /// The page in the documentation must match this table. `HEARTH_REGENERATE=1` writes it.
     #[test]
     fn the_documentation_has_the_table() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/settings.md");
         if std::env::var_os("HEARTH_REGENERATE").is_some() {
             std::fs::create_dir_all(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs")).unwrap();
             std::fs::write(path, table()).unwrap();
@@ -127,7 +127,7 @@ mod tests {
         let written = std::fs::read_to_string(path).unwrap_or_default();
         assert!(
             written == table(),
-            "docs/settings.md is old: run this test with HEARTH_REGENERATE=1"
+            "docs/reference/settings.md is old: run this test with HEARTH_REGENERATE=1"
         );
     }
 

@@ -94,7 +94,7 @@ pub async fn run(args: Args) {
         match drift_log.observe(drift) {
             Some(DriftChange::Drifted) => tracing::error!(
                 %node, backend, drift, pending, held, books = %audit.books,
-                "queue drift detected: {} (see docs/troubleshooting.md)",
+                "queue drift detected: {} (see docs/operate/troubleshooting.md)",
                 advice(drift)
             ),
             Some(DriftChange::Balanced) => {

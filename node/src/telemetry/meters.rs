@@ -1,7 +1,7 @@
 //! All metrics of a node, with their descriptions. Their series are registered at the start, so that an alert on a rate also sees
 //! the first increment.
 //!
-//! The code that updates a metric repeats its name; a test checks that this list, docs/operations.md and that code agree.
+//! The code that updates a metric repeats its name; a test checks that this list, docs/reference/metrics.md and that code agree.
 
 use metrics::Label;
 
@@ -85,7 +85,7 @@ impl Meter {
         series
     }
 
-    /// Its row in the table of docs/operations.md.
+    /// Its row in the table of docs/reference/metrics.md.
     pub fn row(&self) -> String {
         let labels = match self.labels {
             [(name, values)] if !values.is_empty() => format!("{name}: {}", values.join(", ")),

@@ -1,4 +1,4 @@
-//! The recovery of docs/operations.md, on three running nodes with secrets, zip functions, a user, an API key and an access key.
+//! The recovery of docs/operate/backup.md, on three running nodes with secrets, zip functions, a user, an API key and an access key.
 
 use std::time::Duration;
 

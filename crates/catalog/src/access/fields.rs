@@ -11,7 +11,7 @@ enum Decision {
     /// It acts only within the record's space and container, or only the node sets it.
     Harmless,
     /// It reaches the machine, other spaces or a credential of the node. The text begins its row in the table of privileged fields
-    /// in docs/security.md.
+    /// in docs/operate/security.md.
     Checked(&'static str),
 }
 
@@ -216,7 +216,7 @@ fn every_field_of_every_record_has_a_decision() {
 
 #[test]
 fn checked_fields_are_documented() {
-    let page = fs::read_to_string(project_file("docs/security.md")).unwrap();
+    let page = fs::read_to_string(project_file("docs/operate/security.md")).unwrap();
     for (path, decision, fields) in DECISIONS {
         if let Checked(row) = decision {
             let is_listed = page.contains(&format!("\n| {row}"));

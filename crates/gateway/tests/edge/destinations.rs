@@ -115,9 +115,9 @@ fn failing(sandbox: &Sandbox) {
     });
 }
 
-/// The example of a notification in docs/api.md: the JSON that follows the head of the request.
+/// The example of a notification in docs/guides/executions.md: the JSON that follows the head of the request.
 fn example() -> Value {
-    let docs = include_str!("../../../../docs/api.md");
+    let docs = include_str!("../../../../docs/guides/executions.md");
     let (_, docs) = docs.split_once("ce-hearthdepth: 1").unwrap();
     let (_, docs) = docs.split_once("```json").unwrap();
     let (json, _) = docs.split_once("```").unwrap();

@@ -54,7 +54,7 @@ async fn dead_letters_are_read_and_purged_while_etcd_is_out_of_space_and_then_al
         assert!(queue.find_in_dlq(purged).await.unwrap().is_none());
     }
 
-    // The way back, as in docs/troubleshooting.md.
+    // The way back, as in docs/operate/troubleshooting.md.
     let fillers = etcd_client::DeleteOptions::new().with_prefix();
     let deleted = client.delete("filler/", Some(fillers)).await.unwrap();
     let revision = deleted.header().unwrap().revision();

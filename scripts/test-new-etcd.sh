@@ -27,4 +27,4 @@ export PATH="$dir/usr/bin:$PWD/target/tools/bin:$PATH"
 etcd --version
 [ "${1:-}" != --fetch-only ] || exit 0
 scripts/deps.sh build test
-cargo nextest run --workspace --profile all --test etcd
+cargo nextest run --workspace --profile all -E 'binary_id(config::etcd) | (package(queue) & test(/^etcd::|a_queue_in_etcd/))'

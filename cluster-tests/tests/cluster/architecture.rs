@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 /// Our crates from left to right: each may depend on those in earlier groups, but not on those in its own.
-const GROUPS: [&[&str]; 11] = [
-    &["protocol"],
+const GROUPS: &[&[&str]] = &[
+    &["protocol", "sigv4", "test-servers"],
     &["support"],
     &["config", "http1"],
     &[
@@ -29,12 +29,14 @@ const GROUPS: [&[&str]; 11] = [
     &["actors"],
     &["events"],
     &["monitor"],
+    &["gateway-core"],
+    &["gateway-admin", "gateway-events", "gateway-lambda"],
     &["gateway"],
     &["hearth"],
 ];
 
 /// Dependencies to the left that are forbidden nevertheless.
-const NEVER: [(&str, &str); 8] = [
+const NEVER: &[(&str, &str)] = &[
     ("catalog", "cluster"),
     ("catalog", "providers"),
     ("catalog", "queue"),
@@ -42,43 +44,98 @@ const NEVER: [(&str, &str); 8] = [
     ("actors", "queue"),
     ("actors", "plugins"),
     ("events", "providers"),
+    ("gateway-core", "providers"),
+    ("gateway-admin", "providers"),
+    ("gateway-events", "providers"),
+    ("gateway-lambda", "providers"),
     ("gateway", "providers"),
 ];
 
 /// The allowed dependencies of our crates outside that order.
-const BESIDE: [(&str, &[&str]); 2] = [
+const BESIDE: &[(&str, &[&str])] = &[
     ("cli", &["protocol", "scaling", "support"]),
     (
+        "providers-local",
+        &[
+            "protocol",
+            "support",
+            "config",
+            "http1",
+            "vault",
+            "container-images",
+            "zip-packages",
+            "container-runtime",
+            "providers",
+        ],
+    ),
+    (
+        "providers-remote",
+        &["protocol", "support", "config", "http1", "providers"],
+    ),
+    (
         "cluster-tests",
-        &["container-runtime", "hearth", "protocol"],
+        &["container-runtime", "protocol", "test-servers"],
+    ),
+    (
+        "benchmark",
+        &["cluster-tests", "container-runtime", "protocol"],
+    ),
+    (
+        "fuzz",
+        &[
+            "protocol",
+            "config",
+            "http1",
+            "sigv4",
+            "container-images",
+            "zip-packages",
+            "cluster",
+        ],
     ),
 ];
 
-/// Further allowed dependencies of crates in that order.
-const BESIDES: [(&str, &str); 1] = [("hearth", "cli")];
+/// Further allowed dependencies of crates in that order. Only the node names backends, so that a change to one rebuilds nothing else.
+const BESIDES: &[(&str, &str)] = &[
+    ("hearth", "cli"),
+    ("hearth", "providers-local"),
+    ("hearth", "providers-remote"),
+];
 
 /// Third-party crates, and our crates that may depend on them.
-const OWNERS: [(&str, &[&str]); 15] = [
+const OWNERS: &[(&str, &[&str])] = &[
     ("oci-client", &["container-images"]),
     ("seccompiler", &["container-runtime"]),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
     ("etcd-client", &["config", "queue"]),
     ("chitchat", &["cluster"]),
-    ("bollard", &["providers"]),
-    ("aws-config", &["providers"]),
-    ("aws-credential-types", &["providers"]),
-    ("aws-sigv4", &["providers"]),
-    ("axum", &["gateway"]),
+    ("backon", &["support"]),
+    ("bollard", &["providers-local"]),
+    ("aws-config", &["providers-remote"]),
+    ("aws-credential-types", &["providers-remote"]),
+    ("aws-sigv4", &["providers-remote"]),
+    (
+        "axum",
+        &["gateway", "gateway-core", "gateway-admin", "gateway-lambda"],
+    ),
     (
         "http",
         &[
             "http1",
+            "sigv4",
             "cluster",
             "providers",
+            "providers-local",
+            "providers-remote",
             "gateway",
+            "gateway-core",
+            "gateway-admin",
+            "gateway-events",
+            "gateway-lambda",
             "hearth",
             "cluster-tests",
+            "benchmark",
+            "fuzz",
         ],
     ),
     ("wasmtime", &["plugins"]),
@@ -114,7 +171,7 @@ fn third_party_crates_are_used_only_by_owners() {
     let metadata = metadata();
     let mut wrong = Vec::new();
     for (name, named) in ours(&metadata) {
-        for (dependency, owners) in OWNERS {
+        for &(dependency, owners) in OWNERS {
             if named.contains(dependency) && !owners.contains(&name.as_str()) {
                 wrong.push(format!(
                     "{name} -> {dependency}, which belongs under {owners:?}"
@@ -129,7 +186,8 @@ fn third_party_crates_are_used_only_by_owners() {
 fn every_crate_is_listed_in_dependency_order() {
     let metadata = metadata();
     let placed: BTreeSet<_> = GROUPS
-        .into_iter()
+        .iter()
+        .copied()
         .flatten()
         .copied()
         .chain(BESIDE.iter().map(|(name, _)| *name))
@@ -166,7 +224,7 @@ fn only_node_enables_backend_features() {
             .dependencies
             .iter()
             .filter(|dependency| dependency.kind == DependencyKind::Normal);
-        let has_backends = ["providers", "plugins", "queue"];
+        let has_backends = ["providers-local", "providers-remote", "plugins", "queue"];
         for dependency in runtime.filter(|it| has_backends.contains(&it.name.as_str())) {
             let on: Vec<_> = dependency
                 .features

@@ -16,7 +16,9 @@ use protocol::{
 };
 use queue::delivery::RetryOverride;
 use queue::{Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased, Origin, Outcome};
+use support::Backoff;
 use support::clock::now_ms;
+use tokio::time::Instant;
 
 use crate::destinations::{self, CompletionEvent, CompletionNotice};
 use crate::emit::Emitter;
@@ -26,6 +28,9 @@ use crate::{content, loops};
 
 /// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
 const NOTIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long a delivery waits for a node that has just started to load its functions.
+const LOAD_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The most characters of a function's answer that an error quotes.
 const ANSWER_CHARS_MAX: usize = 512;
@@ -43,12 +48,25 @@ impl Invocations {
         Self { emitter, guarantee }
     }
 
+    /// A durable queue has deliveries before the node has its functions. To refuse one would postpone it for about as long as it
+    /// has waited already.
+    async fn wait_for_functions(&self) {
+        let is_loaded = || self.emitter.node().registry().is_loaded;
+        if is_loaded() {
+            return;
+        }
+        let deadline = Instant::now() + LOAD_WAIT_MAX;
+        let mut backoff = Backoff::capped(Duration::from_millis(5), Duration::from_millis(200));
+        while !is_loaded() && Instant::now() < deadline {
+            backoff.sleep().await;
+        }
+    }
+
     /// The function of a delivery.
     fn function(&self, space: &Space, function_id: &FunctionId) -> Result<Arc<Function>, Failure> {
         let registry = self.emitter.node().registry();
         match registry.function(space, function_id) {
             Some(registered) => Ok(Arc::clone(&registered.function)),
-            // Deliveries of a queue on disk are available before the functions are loaded.
             None if !registry.is_loaded => Err(Failure::new(
                 ErrorCode::StoreUnavailable,
                 Component::Store,
@@ -352,6 +370,7 @@ impl Deliver for Invocations {
     }
 
     async fn deliver(&self, leased: &Leased) -> Result<Settled, Failure> {
+        self.wait_for_functions().await;
         let delivery = &leased.delivery;
         match delivery.origin {
             Origin::Execution(id) => {

@@ -1,8 +1,7 @@
 //! `[containers]`: the runtime that runs functions of type `container`, and what it prepares ahead of a start.
 
-use std::net::Ipv4Addr;
-
 use bytesize::ByteSize;
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -62,13 +61,11 @@ impl Setting for ContainerRuntime {
 const SPARES_MAX: usize = 128;
 
 impl ContainersSettings {
-    /// The first address and the prefix length of `address_pool`; `None` if it is invalid.
-    pub fn parse_address_pool(&self) -> Option<(Ipv4Addr, u8)> {
+    /// The network of `address_pool`; `None` if it is invalid.
+    pub fn parse_address_pool(&self) -> Option<Ipv4Net> {
         let (address, prefix_len) = self.address_pool.split_once('/')?;
-        let (address, prefix_len): (Ipv4Addr, u8) =
-            (address.parse().ok()?, prefix_len.parse().ok()?);
-        let is_valid = (8..=22).contains(&prefix_len) && address.to_bits() << prefix_len == 0;
-        is_valid.then_some((address, prefix_len))
+        let pool = Ipv4Net::new(address.parse().ok()?, prefix_len.parse().ok()?).ok()?;
+        ((8..=22).contains(&pool.prefix_len()) && pool == pool.trunc()).then_some(pool)
     }
 
     pub(super) fn check(&self) -> Result<(), Error> {

@@ -16,7 +16,6 @@ use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns, unshare};
 
 use self::netlink::Netlink;
-pub use self::subnet::Subnet;
 use crate::error::{Context, if_exists};
 use crate::{Error, wait};
 
@@ -44,7 +43,7 @@ impl Bridge {
     ///
     /// # Errors
     /// When that is not permitted, or the pool has no free subnet.
-    pub fn open(name: &str, pool: Subnet) -> Result<Self, Error> {
+    pub fn open(name: &str, pool: Ipv4Net) -> Result<Self, Error> {
         // All nodes that share the routes lock the same file, so no two choose the same subnet.
         let lock = File::open(OWN_NAMESPACE).context("opening the network namespace")?;
         wait::until(LOCK_TIMEOUT, || Ok(lock.try_lock().is_ok()))
@@ -68,8 +67,7 @@ impl Bridge {
     ///
     /// # Errors
     /// When the pool has no free subnet.
-    pub fn choose_subnet(name: &str, pool: Subnet) -> Result<Ipv4Net, Error> {
-        let pool = Ipv4Net::new_assert(pool.first, pool.prefix_len);
+    pub fn choose_subnet(name: &str, pool: Ipv4Net) -> Result<Ipv4Net, Error> {
         let routes = routes()?;
         subnet::of_interface(&routes, name).or_else(|| subnet::first_free(&routes, pool)).ok_or_else(|| {
             Error::Unsupported(format!(

@@ -6,15 +6,6 @@ use ipnet::Ipv4Net;
 
 use super::PREFIX_LEN;
 
-/// The IPv4 network from which bridges take their subnets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Subnet {
-    /// Its first address.
-    pub first: Ipv4Addr,
-    /// The length of its prefix in bits.
-    pub prefix_len: u8,
-}
-
 /// Shorter prefixes are default routes, or the halves into which a VPN splits them.
 const ROUTE_PREFIX_LEN_MIN: u8 = 8;
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use container::{Bridge, Subnet};
+use container::Bridge;
+use ipnet::Ipv4Net;
 use protocol::function::Contract;
 use protocol::{Function, InstanceKey};
 use tokio::sync::Mutex;
@@ -39,7 +40,7 @@ impl Network {
 pub(super) struct Networks {
     open: CachedBridge,
     internal: CachedBridge,
-    pool: Subnet,
+    pool: Ipv4Net,
     firewall: Firewall,
     tasks: TaskTracker,
 }
@@ -63,11 +64,10 @@ impl Networks {
             }
         };
         let pool = setup.containers.parse_address_pool();
-        let (first, prefix_len) = pool.ok_or("containers.address_pool is invalid")?;
         let networks = Self {
             open: cached("open"),
             internal: cached("internal"),
-            pool: Subnet { first, prefix_len },
+            pool: pool.ok_or("containers.address_pool is invalid")?,
             firewall: Firewall::new(setup),
             tasks: setup.tasks.clone(),
         };

@@ -87,13 +87,11 @@ impl Outlier {
     }
 
     fn eject(&mut self, now: Instant) {
-        let factor = 2_u32
-            .saturating_pow(self.ejections)
-            .min(EJECTION_FACTOR_MAX);
-        self.ejections = self.ejections.saturating_add(1);
+        let backoff = support::Backoff::new(self.ejection, self.ejection * EJECTION_FACTOR_MAX);
         self.state = State::Ejected {
-            until: now + self.ejection * factor,
+            until: now + backoff.exact_pause_at(self.ejections),
         };
+        self.ejections = self.ejections.saturating_add(1);
         metrics::counter!("hearth_webhook_ejections_total").increment(1);
     }
 }

@@ -10,4 +10,5 @@ scripts/deps.sh build check
 scripts/lint.sh format shell clippy
 # The programs are built with the tests, which run them.
 cargo build --workspace --bins --tests
+scripts/examples.sh
 cargo nextest run --workspace --profile check "$@"

@@ -104,7 +104,7 @@ const BESIDES: &[(&str, &str)] = &[
 /// Third-party crates, and our crates that may depend on them.
 const OWNERS: &[(&str, &[&str])] = &[
     ("oci-client", &["container-images"]),
-    ("seccompiler", &["container-runtime"]),
+    ("seccompiler", &["container-runtime", "fuzz"]),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
     ("etcd-client", &["config", "queue"]),

@@ -22,7 +22,6 @@ pub mod sandbox;
 pub mod scene;
 pub mod stored_data;
 pub mod tap;
-pub mod wait;
 pub mod webhook;
 
 pub use api::{Answer, Lost, client};
@@ -36,6 +35,6 @@ pub use node::{Node, NodeOptions};
 pub use record::{Record, example};
 pub use sandbox::{Builder, Sandbox, full_length};
 pub use tap::Tap;
-pub use test_servers::{etcd, link, nats, ports};
+pub use test_servers::{etcd, link, nats, ports, wait};
 pub use wait::{eventually, outage, until};
 pub use webhook::{Does, Webhook};

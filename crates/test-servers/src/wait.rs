@@ -1,4 +1,4 @@
-//! Waits for conditions with a timeout.
+//! Waits for conditions with a timeout. A test sleeps only to pace a client or a function, or in [`outage`].
 
 use std::fmt::Display;
 use std::future::Future;
@@ -7,13 +7,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How often a condition is checked.
-const POLL: Duration = Duration::from_millis(20);
+/// The bounds of the pause between two probes. It is twice as long as the last probe, so that costly ones leave the processor to
+/// the nodes.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// How long after the bound a probe may still end, on a busy machine.
+const PROBE_GRACE: Duration = Duration::from_secs(5);
 
 /// Polls until `probe` yields a value, and returns it.
 ///
 /// # Panics
-/// When it has not within `bound`; the message has the last error of `probe`.
+/// When a probe that began after `bound` fails, or one hangs; the message has the last error of `probe`.
 #[track_caller]
 pub fn eventually<T, E, P, F>(what: &str, bound: Duration, mut probe: P) -> impl Future<Output = T>
 where
@@ -26,17 +31,21 @@ where
         let give_up = Instant::now() + bound;
         let mut last_error = "nothing, as the probe did not complete".to_owned();
         loop {
+            let begun = Instant::now();
             // The probe itself may hang, for example on a stopped node.
-            match tokio::time::timeout_at(give_up, probe()).await {
+            let is_late = match tokio::time::timeout_at(give_up + PROBE_GRACE, probe()).await {
                 Ok(Ok(value)) => return value,
-                Ok(Err(error)) => last_error = error.to_string(),
-                Err(_) => {}
-            }
+                Ok(Err(error)) => {
+                    last_error = error.to_string();
+                    begun >= give_up
+                }
+                Err(_) => true,
+            };
             assert!(
-                Instant::now() < give_up,
+                !is_late,
                 "{caller}: not within {bound:?}: {what}; last seen: {last_error}"
             );
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep((begun.elapsed() * 2).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }
     }
 }

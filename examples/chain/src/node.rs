@@ -43,7 +43,10 @@ impl Node {
         for (name, value) in headers {
             head += &format!("{name}: {value}\r\n");
         }
-        head += &format!("content-length: {}\r\nconnection: close\r\n\r\n", json.len());
+        head += &format!(
+            "content-length: {}\r\nconnection: close\r\n\r\n",
+            json.len()
+        );
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(&[head.as_bytes(), json].concat())?;

@@ -45,7 +45,10 @@ async fn run(event: LambdaEvent<Value>) -> Result<FunctionResponse<Value, Body>,
         return Ok(stream(lines, number("pause_ms").unwrap_or(0)));
     }
     if let Some(count) = number("bytes") {
-        let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(usize::try_from(count)?).collect();
+        let bytes: Vec<u8> = (0..=u8::MAX)
+            .cycle()
+            .take(usize::try_from(count)?)
+            .collect();
         return Ok(FunctionResponse::StreamingResponse(StreamResponse::from(
             Body::from(bytes),
         )));
@@ -72,7 +75,11 @@ fn stream(lines: u64, pause_ms: u64) -> FunctionResponse<Value, Body> {
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             }
             // The client has closed the connection.
-            if sender.send_data(format!("line {line}\n").into()).await.is_err() {
+            if sender
+                .send_data(format!("line {line}\n").into())
+                .await
+                .is_err()
+            {
                 return;
             }
         }

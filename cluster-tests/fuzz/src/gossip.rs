@@ -35,6 +35,7 @@ const SEEDS: &[(bool, &str)] = &[
     (true, "f\x01\x01\x01\x02\x05first|f\x01\x02\x01\x02\x06rest|n2{2000*a}|n2{65507*a}|f\x01\x00\x01\x02\x06again"),
     (true, "f\x02\x04\x01\x01\x08\x01\x02b|f\x02\x04\x01\x01\x07\x00\x02a|n3held|h\x03\x01"),
     (false, "r\x01{60*a}|r|f\x01\x00\x00\x01\x00unknown|f\x01\x09\x01\x03\x00kind|s"),
+    (true, "n\x00b|f1b!ck|a"),
     (true, r#"kabout {"name":"n1","version":"1","protocol":1,"features":["a"],"fingerprint":"{64*7}"}|kaddresses {"functions":"127.0.0.1:1","config":"[::1]:2"}|kstatus {"draining":true,"secrets":["a"]}|kload {"in_flight":3}|khint:{32*0} 5/2|kfrozen:{32*0} 1|kimg:sha256:aa"#),
 ];
 
@@ -169,7 +170,9 @@ impl Network {
     fn forge(&mut self, session: u16, counter: u64, kind: u8, is_for_node: bool, payload: &[u8]) {
         let mut to = [0; 16];
         if is_for_node {
-            to.copy_from_slice(&self.ends[NODE].send(address(0), b"")[0][1..17]);
+            // Each datagram of the node begins with its session. The node may repeat this message later.
+            self.sent[PEER].push(b"probe".to_vec());
+            to.copy_from_slice(&self.ends[NODE].send(address(0), b"probe")[0][1..17]);
         }
         let mut nonce = [0xaa; 24];
         nonce[..2].copy_from_slice(&session.to_be_bytes());

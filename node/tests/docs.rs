@@ -171,7 +171,9 @@ fn every_metric_is_explained() {
     let mut page = read(&path);
     let head = "| metric | labels | what it says |\n|---|---|---|\n";
     let start = page.find(head).unwrap() + head.len();
-    let end = start + page[start..].find("\n\n").unwrap() + 1;
+    let end = page[start..]
+        .find("\n\n")
+        .map_or(page.len(), |len| start + len + 1);
     let table: String = METERS.iter().map(Meter::row).collect();
     if std::env::var_os(REGENERATE).is_some() {
         page.replace_range(start..end, &table);

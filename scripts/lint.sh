@@ -40,7 +40,7 @@ lint_clippy() {
 
 # With the examples, cargo chooses the same features as for clippy, and checks no dependency again.
 lint_rustdoc() {
-  RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items --lib --examples
+  RUSTDOCFLAGS='-D warnings' cargo doc --keep-going --workspace --no-deps --document-private-items --lib --examples
 }
 
 lint_features() {
@@ -48,10 +48,12 @@ lint_features() {
 }
 
 lint_examples() {
-  local manifest folder
+  local manifest folder host
+  # Named, as in scripts/examples.sh, so that procedural macros are not linked statically.
+  host=$(rustc --print host-tuple)
   for manifest in examples/*/Cargo.toml; do
     folder=$(dirname "$manifest")
-    (cd "$folder" && cargo clippy --quiet --release --target-dir "$root/target/examples" -- -D warnings)
+    (cd "$folder" && cargo clippy --quiet --release --target "$host" --target-dir "$root/target/examples" -- -D warnings)
     # Each folder stands alone, so the server is in several; it is one file all the same.
     [ ! -e "$folder/src/http.rs" ] || cmp examples/hello/src/http.rs "$folder/src/http.rs"
   done

@@ -16,7 +16,7 @@ use crate::{jwt, secrets};
 /// Records by their keys in the store.
 type Records = BTreeMap<String, Value>;
 
-/// The field of [`key::Record::sealed_secret`].
+/// The field of `key::Record::sealed_secret`.
 pub const SEALED_SECRET: &str = "sealedSecret";
 
 /// Why the users of a document cannot be imported.

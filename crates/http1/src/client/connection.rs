@@ -13,7 +13,7 @@ use tokio::time::{Duration, Instant};
 use crate::Timer;
 use crate::answer::{self, Answer, AnswerOptions, Parser, Rest};
 
-/// A connection. No task watches it while it is idle; [`Connection::is_open`] checks whether the other side has closed it.
+/// A connection. No task watches it while it is idle; `Connection::is_open` checks whether the other side has closed it.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,

@@ -57,7 +57,7 @@ struct Buffer {
 struct OutputObserver(Arc<Telemetry>, Source);
 
 impl Telemetry {
-    /// Adds a subscriber, whose events the caller must [`deliver`]. `None` if the extension has subscribed before.
+    /// Adds a subscriber, whose events the caller must [`deliver()`]. `None` if the extension has subscribed before.
     pub(super) fn subscribe(
         &self,
         name: String,

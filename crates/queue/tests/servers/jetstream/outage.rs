@@ -80,8 +80,9 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
         accept_more().await;
         nats.kill9();
         if outlasts_session {
-            until("an event timed out", async || {
-                let (batch, began) = (conformance::deliveries("probe", 1), Instant::now());
+            let began = Instant::now();
+            until("events were refused for a whole session", async || {
+                let batch = conformance::deliveries("probe", 1);
                 book.lock().unwrap().sent.insert(batch[0].id);
                 queue.enqueue(batch).await.unwrap_err();
                 began.elapsed() >= SHORT_SESSION

@@ -1,11 +1,12 @@
 //! Counts the calls of each function on the node where they enter the cluster, until a sampler takes the counts.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use catalog::{Reader, Registry};
 use foldhash::HashMap;
+use parking_lot::{Mutex, RwLock};
 use protocol::invocation::StartKind;
 use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
 use support::clock::now_ms;
@@ -92,7 +93,7 @@ impl CallMeters {
     pub fn of(&self, space: &Space, id: &FunctionId) -> Option<Arc<CallMeter>> {
         let key = (space.clone(), id.clone());
         {
-            let meters = self.meters.read().unwrap_or_else(PoisonError::into_inner);
+            let meters = self.meters.read();
             if let Some(meter) = meters.get(&key) {
                 return Some(Arc::clone(meter));
             }
@@ -101,13 +102,13 @@ impl CallMeters {
                 return Some(Arc::clone(&self.overflow));
             }
         }
-        let mut meters = self.meters.write().unwrap_or_else(PoisonError::into_inner);
+        let mut meters = self.meters.write();
         Some(Arc::clone(meters.entry(key).or_default()))
     }
 
     /// Takes the counts of all functions that were called since the last time. Those over [`FUNCTIONS_MAX`] have no key.
     pub fn take(&self) -> Vec<(Option<FunctionKey>, Sample)> {
-        let meters = self.meters.read().unwrap_or_else(PoisonError::into_inner);
+        let meters = self.meters.read();
         let named = meters.iter().map(|(key, meter)| (Some(key), meter));
         named
             .chain([(None, &self.overflow)])
@@ -117,7 +118,7 @@ impl CallMeters {
 
     /// Removes the meters that are not wanted, unless a call uses them or their counts were not taken yet.
     pub fn retain(&self, is_wanted: impl Fn(&FunctionKey) -> bool) {
-        let mut meters = self.meters.write().unwrap_or_else(PoisonError::into_inner);
+        let mut meters = self.meters.write();
         meters.retain(|key, meter| {
             is_wanted(key) || Arc::strong_count(meter) > 1 || meter.has_calls()
         });
@@ -177,11 +178,11 @@ impl CallMeter {
     }
 
     fn count_forward(&self, peer: Arc<str>) {
-        *self.details().forwards.entry(peer).or_default() += 1;
+        *self.details.lock().forwards.entry(peer).or_default() += 1;
     }
 
     fn count_failure(&self, call: FailedCall) {
-        let mut details = self.details();
+        let mut details = self.details.lock();
         details.errors += 1;
         if details.failures.len() == FAILURES_MAX {
             details.failures.pop_front();
@@ -195,7 +196,7 @@ impl CallMeter {
 
     fn take(&self) -> Option<Sample> {
         self.has_calls().then(|| Sample {
-            details: std::mem::take(&mut self.details()),
+            details: std::mem::take(&mut self.details.lock()),
             cold_starts: self.cold_starts.swap(0, Relaxed).into(),
             durations: (0..)
                 .zip(&self.durations)
@@ -203,10 +204,6 @@ impl CallMeter {
                 .filter(|(_, count)| *count > 0)
                 .collect(),
         })
-    }
-
-    fn details(&self) -> MutexGuard<'_, CallDetails> {
-        self.details.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Functions, instances, peers and whole nodes for the tests of this crate.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,6 +14,7 @@ use cluster::peer::scripted::ScriptedPeer;
 use cluster::{Members, PeerClient};
 use config::store::MemoryStore;
 use config::{Revision, Settings, Store};
+use parking_lot::Mutex;
 use protocol::invocation::TraceContext;
 use protocol::{
     Function, Generation, InstanceId, InstanceKey, Invocation, NodeId, Phases, Reply, Space,
@@ -109,7 +110,7 @@ struct RecordedState(Mutex<Option<LocalState>>);
 
 impl Announce for RecordedState {
     fn publish(&self, state: LocalState) {
-        *self.0.lock().unwrap() = Some(state);
+        *self.0.lock() = Some(state);
     }
 
     fn secrets(&self) -> Vec<String> {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -139,12 +140,12 @@ impl Load {
 
     /// Removes and returns the calls that have ended, for runs with too many calls to keep.
     pub fn take(&self) -> Vec<Call> {
-        std::mem::take(&mut *self.shared.calls.lock().expect("no holder panics"))
+        std::mem::take(&mut *self.shared.calls.lock())
     }
 
     /// Returns the calls that have ended and were not removed by [`Load::take`].
     pub fn calls(&self) -> Vec<Call> {
-        self.shared.calls.lock().expect("no holder panics").clone()
+        self.shared.calls.lock().clone()
     }
 
     /// Waits until `count` more calls have ended, with any outcome.
@@ -206,7 +207,7 @@ impl Shared {
                 ended: Instant::now(),
                 outcome,
             };
-            self.calls.lock().expect("no holder panics").push(call);
+            self.calls.lock().push(call);
             self.ended.fetch_add(1, Ordering::Relaxed);
             if was_refused {
                 // A dead node refuses thousands of connections per second, which would outnumber the other calls.

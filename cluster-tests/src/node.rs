@@ -3,10 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use reqwest::{Client, Method, RequestBuilder};
 
 use crate::ports::Ports;
@@ -198,7 +199,7 @@ impl Node {
     /// is ready.
     pub fn restart(&self) {
         self.process().kill9();
-        *self.0.process.lock().expect("no holder panics") = Arc::new(self.0.launch.spawn());
+        *self.0.process.lock() = Arc::new(self.0.launch.spawn());
     }
 
     /// Waits until the node is ready.
@@ -236,7 +237,7 @@ impl Node {
     }
 
     pub(crate) fn process(&self) -> Arc<Process> {
-        self.0.process.lock().expect("no holder panics").clone()
+        self.0.process.lock().clone()
     }
 
     fn url(&self, port: u16, path: &str) -> String {

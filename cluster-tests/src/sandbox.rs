@@ -2,10 +2,10 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use reqwest::{Client, Method};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -281,7 +281,7 @@ impl Sandbox {
 
     /// All nodes, in the order of their names n1, n2, …
     pub fn nodes(&self) -> Vec<Node> {
-        self.nodes.lock().expect("no holder panics").clone()
+        self.nodes.lock().clone()
     }
 
     /// A node by its index, from 0.
@@ -360,7 +360,7 @@ impl Sandbox {
     /// When there is a tap between the nodes.
     pub fn add_node(&self, options: NodeOptions) -> Node {
         assert!(self.tap.is_none(), "a tap allows no further nodes");
-        let mut nodes = self.nodes.lock().expect("no holder panics");
+        let mut nodes = self.nodes.lock();
         let mut launch = self.launch(nodes.len(), options);
         launch.seeds = nodes.iter().take(3).map(Node::peer_address).collect();
         let node = Node::start(launch, self.client.clone());

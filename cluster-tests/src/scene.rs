@@ -4,10 +4,10 @@
 //! Webhooks in the test process record the deliveries, as it outlives all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::{StreamExt, future, stream};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -67,20 +67,20 @@ impl Scene {
                 }
             });
             let id = id.await.expect("an event has an id");
-            self.accepted.lock().expect("no holder panics").insert(id);
+            self.accepted.lock().insert(id);
         });
         emitted.buffer_unordered(16).collect::<()>().await;
     }
 
     /// The ids of the events accepted so far.
     pub fn accepted(&self) -> BTreeSet<String> {
-        self.accepted.lock().expect("no holder panics").clone()
+        self.accepted.lock().clone()
     }
 
     /// Waits until this many events were accepted.
     pub async fn accepts(&self, count: usize) {
         let what = format!("{count} events were accepted");
-        let accepted = || self.accepted.lock().expect("no holder panics").len();
+        let accepted = || self.accepted.lock().len();
         until(&what, PATIENCE, || async { accepted() >= count }).await;
     }
 

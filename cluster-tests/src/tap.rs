@@ -10,8 +10,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -58,7 +59,7 @@ impl Tap {
 
     /// All datagrams so far, in their order.
     pub fn datagrams(&self) -> Vec<Vec<u8>> {
-        self.recorded.lock().expect("no holder panics").clone()
+        self.recorded.lock().clone()
     }
 }
 
@@ -67,10 +68,7 @@ async fn carry(port: u16, ends: Arc<Ends>, recorded: Arc<Mutex<Vec<Vec<u8>>>>) {
     let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
     while let Ok((bytes, from)) = ends[&port].recv_from(&mut datagram).await {
         let datagram = &datagram[..bytes];
-        recorded
-            .lock()
-            .expect("no holder panics")
-            .push(datagram.to_vec());
+        recorded.lock().push(datagram.to_vec());
         if let Some(end) = ends.get(&from.port()) {
             // The next gossip round replaces a lost datagram.
             let _ = end.send_to(datagram, (Ipv4Addr::LOCALHOST, port)).await;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -60,7 +61,7 @@ impl Webhook {
         let (tasks, stored, mode) = (TaskTracker::new(), Arc::clone(&got), Arc::clone(&does));
         let serving = tasks.clone().spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (stored, does) = (Arc::clone(&stored), *mode.lock().expect("no holder panics"));
+                let (stored, does) = (Arc::clone(&stored), *mode.lock());
                 tasks.spawn(async move {
                     let _ = serve(stream, does, &stored).await;
                 });
@@ -81,23 +82,23 @@ impl Webhook {
 
     /// Changes the response to further requests.
     pub fn now(&self, does: Does) {
-        *self.does.lock().expect("no holder panics") = does;
+        *self.does.lock() = does;
     }
 
     /// The received envelopes, in their order.
     pub fn envelopes(&self) -> Vec<Value> {
-        self.got.lock().expect("no holder panics").envelopes.clone()
+        self.got.lock().envelopes.clone()
     }
 
     /// Whether an event was received.
     pub fn has(&self, id: &str) -> bool {
-        let got = self.got.lock().expect("no holder panics");
+        let got = self.got.lock();
         got.calls.contains_key(id)
     }
 
     /// The number of calls with each event, by its id.
     pub fn ids(&self) -> BTreeMap<String, usize> {
-        self.got.lock().expect("no holder panics").calls.clone()
+        self.got.lock().calls.clone()
     }
 
     /// Waits until this many events were received.
@@ -112,7 +113,7 @@ impl Webhook {
 
 /// Stores an envelope, and returns how often its event was received so far.
 fn record_envelope(received: &Mutex<Received>, envelope: Value) -> usize {
-    let mut received = received.lock().expect("no holder panics");
+    let mut received = received.lock();
     let id = envelope["id"].as_str().unwrap_or_default().to_owned();
     received.envelopes.push(envelope);
     let times = received.calls.entry(id).or_default();

@@ -4,11 +4,12 @@
 //! member that answered last, and moves on to the next one when that fails, until the operation's timeout.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use etcd_client::{Certificate, Client, ConnectOptions, GetOptions, Identity, TlsOptions};
+use parking_lot::Mutex;
 use protocol::Effect;
 use tokio::time::Instant;
 
@@ -111,19 +112,12 @@ impl Members {
 
     /// Records that a member answered.
     pub(crate) fn record_answer(&self) {
-        *self
-            .answered_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.answered_at.lock() = Instant::now();
     }
 
     /// Whether a member has answered since then.
     pub(crate) fn has_answered_since(&self, moment: Instant) -> bool {
-        *self
-            .answered_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            > moment
+        *self.answered_at.lock() > moment
     }
 
     /// Starts the attempts of one operation.

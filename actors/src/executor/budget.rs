@@ -1,8 +1,9 @@
 //! The node's memory and instance limits, from which each start and run reserves a share.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use protocol::InstanceKey;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -57,7 +58,7 @@ impl Budget {
 
     /// Reserves a share for one instance of a pool, which ends the pool's claim; `None` when there is no room for it.
     pub(crate) fn reserve_for(&self, key: InstanceKey, memory_mb: u32) -> Option<Reservation> {
-        let mut claims = self.shared.claims();
+        let mut claims = self.shared.claims.lock();
         let reservation = self.reserve_beside(claimed_against(&claims, key), memory_mb)?;
         claims.remove(&key);
         Some(reservation)
@@ -65,7 +66,7 @@ impl Budget {
 
     /// Keeps room for one instance of a pool, as soon as it is free.
     pub(crate) fn claim(&self, key: InstanceKey, memory_mb: u32) {
-        if self.shared.claims().insert(key, memory_mb).is_none() {
+        if self.shared.claims.lock().insert(key, memory_mb).is_none() {
             // The pool may now take room that other claims kept from it.
             self.shared.freed.notify_waiters();
         }
@@ -73,7 +74,7 @@ impl Budget {
 
     /// Ends the claims of all other pools than these.
     pub(crate) fn retain_claims(&self, is_kept: impl Fn(&InstanceKey) -> bool) {
-        let mut claims = self.shared.claims();
+        let mut claims = self.shared.claims.lock();
         let before = claims.len();
         claims.retain(|key, _| is_kept(key));
         if claims.len() < before {
@@ -83,7 +84,10 @@ impl Budget {
 
     /// What is reserved, and what a pool must leave free for others.
     pub(crate) fn unavailable_to(&self, key: InstanceKey) -> Used {
-        let (claimed, used) = (claimed_against(&self.shared.claims(), key), self.used());
+        let (claimed, used) = (
+            claimed_against(&self.shared.claims.lock(), key),
+            self.used(),
+        );
         Used {
             memory_mb: used.memory_mb + claimed.memory_mb,
             instances: used.instances + claimed.instances,
@@ -92,7 +96,7 @@ impl Budget {
 
     fn reserve_beside(&self, claimed: Used, memory_mb: u32) -> Option<Reservation> {
         let memory_mb = u64::from(memory_mb);
-        let mut used = self.shared.used();
+        let mut used = self.shared.used.lock();
         let fits = used.memory_mb + claimed.memory_mb + memory_mb <= self.shared.memory_max_mb
             && used.instances + claimed.instances < self.shared.instances_max;
         fits.then(|| {
@@ -108,7 +112,7 @@ impl Budget {
 
     /// Reserves a share for an instance that already runs, even beyond the limit.
     pub fn adopt(&self, memory_mb: u32) -> Reservation {
-        let mut used = self.shared.used();
+        let mut used = self.shared.used.lock();
         used.memory_mb += u64::from(memory_mb);
         used.instances += 1;
         Reservation {
@@ -137,7 +141,7 @@ impl Budget {
 
     /// What is reserved now.
     pub fn used(&self) -> Used {
-        *self.shared.used()
+        *self.shared.used.lock()
     }
 
     /// Memory that instances may have in all, in MiB.
@@ -162,16 +166,6 @@ fn claimed_against(claims: &HashMap<InstanceKey, u32>, key: InstanceKey) -> Used
     }
 }
 
-impl Shared {
-    fn claims(&self) -> MutexGuard<'_, HashMap<InstanceKey, u32>> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn used(&self) -> MutexGuard<'_, Used> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Reservation {
     /// The memory that is reserved now, in MiB.
     pub(crate) fn memory_mb(&self) -> u64 {
@@ -186,7 +180,7 @@ impl Reservation {
     /// Gives back all memory above `memory_mb`. The instance must not run before [`Self::restore`] has succeeded.
     pub(crate) fn shrink_to(&mut self, memory_mb: u64) {
         let returned_mb = self.memory_mb.saturating_sub(memory_mb);
-        self.shared.used().memory_mb -= returned_mb;
+        self.shared.used.lock().memory_mb -= returned_mb;
         self.memory_mb -= returned_mb;
         self.returned_mb += returned_mb;
         self.shared.freed.notify_waiters();
@@ -195,12 +189,12 @@ impl Reservation {
     /// Whether [`Self::restore`] would succeed now.
     pub(crate) fn can_restore(&self) -> bool {
         !self.is_shrunk()
-            || self.shared.used().memory_mb + self.returned_mb <= self.shared.memory_max_mb
+            || self.shared.used.lock().memory_mb + self.returned_mb <= self.shared.memory_max_mb
     }
 
     /// Reserves the instance's whole limit again; false when there is no room.
     pub(crate) fn restore(&mut self) -> bool {
-        let mut used = self.shared.used();
+        let mut used = self.shared.used.lock();
         if self.is_shrunk() && used.memory_mb + self.returned_mb > self.shared.memory_max_mb {
             return false;
         }
@@ -212,7 +206,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut used = self.shared.used();
+        let mut used = self.shared.used.lock();
         used.memory_mb = used.memory_mb.saturating_sub(self.memory_mb);
         used.instances = used.instances.saturating_sub(1);
         drop(used);

@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use protocol::api::ScalingDecision;
 use protocol::time::unix_ms;
 use protocol::{InstanceId, Version};
@@ -62,7 +63,7 @@ impl History {
         if reason.len() > REASON_CHARS_MAX {
             reason = reason.chars().take(REASON_CHARS_MAX).collect();
         }
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         if entries.len() == ENTRIES_MAX {
             let is_routine = |entry: &Entry| matches!(entry.step, Step::Freeze | Step::Thaw);
             let routine = entries.iter().filter(|entry| is_routine(entry)).count();
@@ -87,20 +88,16 @@ impl History {
             version: entry.version,
             reason: entry.reason.to_string(),
         };
-        self.lock().iter().map(decision).collect()
+        self.entries.lock().iter().map(decision).collect()
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().clear();
+        self.entries.lock().clear();
     }
 
     /// Whether there is another handle.
     pub(crate) fn is_shared(&self) -> bool {
         Arc::strong_count(&self.entries) > 1
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,9 +13,10 @@ use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use protocol::{InstanceId, InstanceKey};
 use tokio::sync::Notify;
@@ -156,7 +157,8 @@ impl Journal {
     /// The calls of the last incarnation on an instance, if any were in flight.
     pub(crate) fn inherited(&self, id: &InstanceId) -> Option<InheritedCalls> {
         self.shared
-            .records()
+            .records
+            .lock()
             .inherited
             .get(&hash(id))
             .map(|(_, inherited)| *inherited)
@@ -165,7 +167,7 @@ impl Journal {
     /// Opens the record of an instance; a record of the last incarnation is continued.
     pub(crate) fn open(&self, id: &InstanceId) -> Entry {
         let hash = hash(id);
-        let mut records = self.shared.records();
+        let mut records = self.shared.records.lock();
         if let Some((offset, inherited)) = records.inherited.remove(&hash) {
             let calls = Calls {
                 inherited: inherited.busy,
@@ -195,7 +197,7 @@ impl Journal {
 
     /// Frees the record of an instance that is gone; calls that still hold its entry no longer write to it.
     pub(crate) fn close(&self, entry: &Entry) {
-        let mut calls = entry.calls();
+        let mut calls = entry.calls.lock();
         if !std::mem::replace(&mut calls.is_closed, true) {
             self.shared.free(entry.offset);
         }
@@ -211,9 +213,9 @@ impl Journal {
     }
 
     fn lower(&self) {
-        let entries = std::mem::take(&mut *self.shared.to_lower());
+        let entries = std::mem::take(&mut *self.shared.to_lower.lock());
         for entry in entries {
-            let mut calls = entry.calls();
+            let mut calls = entry.calls.lock();
             if std::mem::take(&mut calls.is_busy) {
                 entry.lower_later();
                 continue;
@@ -227,7 +229,7 @@ impl Journal {
 
     /// Frees the record that the last incarnation left of an instance that is not adopted.
     pub(crate) fn forget(&self, id: &InstanceId) {
-        let record = self.shared.records().inherited.remove(&hash(id));
+        let record = self.shared.records.lock().inherited.remove(&hash(id));
         if let Some((offset, _)) = record {
             self.shared.free(offset);
         }
@@ -235,17 +237,9 @@ impl Journal {
 }
 
 impl Shared {
-    fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn to_lower(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.to_lower.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn free(&self, offset: u64) {
         self.write(&[0; RECORD_BYTES], offset);
-        self.records().free.push(offset);
+        self.records.lock().free.push(offset);
     }
 
     fn write(&self, bytes: &[u8], offset: u64) {
@@ -260,7 +254,7 @@ impl Entry {
     /// Notes that a payload is about to be handed over.
     pub(crate) fn begin(&self) {
         let now = now();
-        let mut calls = self.calls();
+        let mut calls = self.calls.lock();
         calls.in_flight += 1;
         calls.is_busy = calls.is_to_be_lowered;
         if calls.count() <= calls.written && now <= calls.covered_until {
@@ -276,7 +270,7 @@ impl Entry {
 
     /// Notes that a call ended.
     pub(crate) fn end(&self) {
-        let mut calls = self.calls();
+        let mut calls = self.calls.lock();
         calls.in_flight = calls.in_flight.saturating_sub(1);
         if calls.is_to_be_lowered || !calls.is_written_high() {
             return;
@@ -290,13 +284,13 @@ impl Entry {
     }
 
     fn lower_later(&self) {
-        self.shared.to_lower().push(self.clone());
+        self.shared.to_lower.lock().push(self.clone());
         self.shared.lower.notify_one();
     }
 
     /// Notes that all calls of earlier incarnations have ended.
     pub(crate) fn settle(&self) {
-        let mut calls = self.calls();
+        let mut calls = self.calls.lock();
         calls.inherited = 0;
         self.write_count(&mut calls);
     }
@@ -311,10 +305,6 @@ impl Entry {
         if !calls.is_closed {
             self.shared.write(bytes, self.offset + 16);
         }
-    }
-
-    fn calls(&self) -> MutexGuard<'_, Calls> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -446,7 +436,7 @@ mod tests {
         }
         journal.lower();
         let is_kept = busy(&Journal::open_file(&path).unwrap(), "quick") == Some(1);
-        assert_eq!(is_kept, entry.calls().is_to_be_lowered);
+        assert_eq!(is_kept, entry.calls.lock().is_to_be_lowered);
         journal.lower();
         assert_eq!(busy(&Journal::open_file(&path).unwrap(), "quick"), None);
     }

@@ -1,9 +1,10 @@
 //! The slots of one instance key. Taking one needs no message to an actor; the invocation that waits longest gets the next one.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use protocol::api::ScalingForecast;
 use protocol::{Failure, InstanceId, InstanceKey, Phases};
 use providers::Invoke;
@@ -153,7 +154,7 @@ impl Pool {
     /// Takes a free slot of the instance that has been up longest, so that younger ones fall idle and stop. A frozen instance
     /// is taken only when no running one has a free slot.
     pub fn try_checkout(self: &Arc<Self>) -> Option<Checkout> {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         if slots.is_closed || !self.is_queue_empty(&mut slots) {
             return None;
         }
@@ -171,7 +172,7 @@ impl Pool {
     /// Dropping the future gives up the place in the queue; a slot that was granted meanwhile is passed on.
     pub async fn checkout(self: &Arc<Self>, until: Instant) -> Result<Checkout, WaitError> {
         let receiver = {
-            let mut slots = self.lock();
+            let mut slots = self.slots.lock();
             if slots.is_closed {
                 return Err(WaitError::Closed);
             }
@@ -197,19 +198,19 @@ impl Pool {
             Ok(Ok(Grant::Slot(checkout))) => Ok(*checkout),
             Ok(Ok(Grant::Failed(failure))) => Err(WaitError::Failed(failure)),
             Ok(Ok(Grant::Closed) | Err(_)) => Err(WaitError::Closed),
-            Err(_) => Err(self.lock().timeout_error()),
+            Err(_) => Err(self.slots.lock().timeout_error()),
         }
     }
 
     /// Why the last start failed, unless an instance takes work.
     pub fn start_failure(&self) -> Option<Failure> {
-        self.lock().start_failure()
+        self.slots.lock().start_failure()
     }
 
     /// Notes why a start failed, as the error for invocations that wait in vain. Ignored while an instance takes work: the
     /// failure would be out of date when that instance stops.
     pub(crate) fn note_start_failure(&self, failure: Failure) {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         if !slots.has_open() {
             slots.start_failure = Some(failure);
         }
@@ -217,7 +218,7 @@ impl Pool {
 
     /// How many instances invocations need, and needed at most since the last call of this.
     pub(crate) fn take_need(&self) -> Need {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         slots.drop_abandoned_waiters();
         let now = slots.need();
         let peak = std::mem::replace(&mut slots.needed, now).max(now);
@@ -229,21 +230,21 @@ impl Pool {
 
     /// Counts this number of instances as needed, for invocations that this pool did not see.
     pub(crate) fn note_need(&self, instances: u32) {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         let needed = instances.saturating_mul(self.concurrency);
         slots.needed = slots.needed.max(needed);
     }
 
     /// When the longest waiting invocation began to wait.
     pub(crate) fn waited_since(&self) -> Option<Instant> {
-        let slots = self.lock();
+        let slots = self.slots.lock();
         let mut waiting = (slots.waiters.iter()).filter(|waiter| !waiter.grant.is_closed());
         waiting.next().map(|waiter| waiter.since)
     }
 
     /// Whether one more invocation may wait.
     pub fn may_wait(&self) -> bool {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         if slots.waiters.len() >= self.waiters_max {
             slots.drop_abandoned_waiters();
         }
@@ -252,7 +253,8 @@ impl Pool {
 
     /// The ids of the instances that are up.
     pub fn instance_ids(&self) -> Vec<InstanceId> {
-        self.lock()
+        self.slots
+            .lock()
             .instances
             .iter()
             .map(|instance| instance.id.clone())
@@ -268,7 +270,7 @@ impl Pool {
         inherited: Option<(u32, Instant)>,
         reservation: Reservation,
     ) {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         slots.start_failure = None;
         let entry = self.journal.open(&id);
         if inherited.is_none() {
@@ -293,7 +295,7 @@ impl Pool {
 
     /// Drains an instance if nothing runs on it; true if it drains now.
     pub(crate) fn drain_if_idle(&self, id: &InstanceId, reason: &'static str) -> bool {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         let idle = |instance: &&mut PooledInstance| {
             instance.id == *id && instance.busy == 0 && instance.state == PooledInstanceState::Open
         };
@@ -308,14 +310,20 @@ impl Pool {
 
     /// Drains an instance: it takes no more work, and stops when its calls have ended.
     pub(crate) fn drain(&self, id: &InstanceId, reason: &'static str) {
-        if let Some(instance) = self.lock().instances.iter_mut().find(|it| it.id == *id) {
+        if let Some(instance) = self
+            .slots
+            .lock()
+            .instances
+            .iter_mut()
+            .find(|it| it.id == *id)
+        {
             instance.drain(reason);
         }
     }
 
     /// Removes an instance, even a busy one, and returns its share of the budget.
     pub(crate) fn remove(&self, id: &InstanceId) -> Option<Reservation> {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         let index = slots
             .instances
             .iter()
@@ -328,7 +336,7 @@ impl Pool {
 
     /// Stops taking work: waiting invocations look the function up again, and instances drain.
     pub(crate) fn close(&self) {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         slots.is_closed = true;
         for instance in &mut slots.instances {
             instance.state = PooledInstanceState::Draining;
@@ -341,24 +349,24 @@ impl Pool {
 
     /// Whether the function was replaced or deleted.
     pub(crate) fn is_closed(&self) -> bool {
-        self.lock().is_closed
+        self.slots.lock().is_closed
     }
 
     /// Takes work again, as the function's earlier record was restored. Draining instances continue to drain.
     pub(crate) fn reopen(&self) {
-        self.lock().is_closed = false;
+        self.slots.lock().is_closed = false;
     }
 
     /// Fails all waiting invocations.
     pub(crate) fn fail_waiters(&self, failure: &Failure) {
-        for waiter in self.lock().waiters.drain(..) {
+        for waiter in self.slots.lock().waiters.drain(..) {
             let _ = waiter.grant.send(Grant::Failed(failure.clone()));
         }
     }
 
     /// Gives free slots to waiting invocations. No event does this when slots held for an earlier generation expire.
     pub(crate) fn grant_waiters(self: &Arc<Self>) {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         let now = Instant::now();
         for instance in &mut slots.instances {
             if instance
@@ -452,7 +460,7 @@ impl Pool {
 
     fn release(self: &Arc<Self>, id: &InstanceId, is_healthy: bool) {
         let needs_executor = {
-            let mut slots = self.lock();
+            let mut slots = self.slots.lock();
             let is_draining = give_back(&mut slots, id, is_healthy);
             if !slots.waiters.is_empty() {
                 self.grant(&mut slots, None);
@@ -462,10 +470,6 @@ impl Pool {
         if needs_executor {
             self.request_check();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,8 +1,9 @@
 //! How pools ask the executor to check them: a set of keys, so that many requests for one pool are one check.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use protocol::InstanceKey;
 use tokio::sync::Notify;
 
@@ -21,11 +22,7 @@ struct Shared {
 impl PoolChecks {
     /// Requests a check of a pool.
     pub(crate) fn request(&self, key: InstanceKey) {
-        self.shared
-            .keys
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(key);
+        self.shared.keys.lock().insert(key);
         self.shared.notify.notify_one();
     }
 
@@ -35,13 +32,7 @@ impl PoolChecks {
     /// Safe: keys are taken only when the future completes.
     pub(crate) async fn next(&self) -> HashSet<InstanceKey> {
         loop {
-            let keys = std::mem::take(
-                &mut *self
-                    .shared
-                    .keys
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner),
-            );
+            let keys = std::mem::take(&mut *self.shared.keys.lock());
             if !keys.is_empty() {
                 return keys;
             }

@@ -1,14 +1,15 @@
 //! [`RouteTable`]: what this node knows of its peers, for `pick`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use catalog::registry::Registered;
 use cluster::membership::{LocalState, Member};
 use cluster::peer::Peer;
 use foldhash::{HashMap, HashSet};
+use parking_lot::{Mutex, RwLock};
 use protocol::time::duration_ms;
 use protocol::{Feature, Generation, InstanceKey, NodeId};
 use support::failure_log::{FailureLog, FailureSummary};
@@ -178,7 +179,7 @@ impl RouteTable {
 impl PeerRoute {
     fn new(member: &Arc<Member>, known: Option<&Arc<Self>>, misses_max: u32, now: Instant) -> Self {
         let mut known_slots = known
-            .map(|known| known.read_slots().clone())
+            .map(|known| known.slots.read().clone())
             .unwrap_or_default();
         let gossiped = member.state.hints.iter().map(|hint| {
             let known = known_slots.remove(&hint.key);
@@ -213,7 +214,7 @@ impl PeerRoute {
 
     /// Free slots of a key; `None` when the peer has not reported it.
     pub fn slots(&self, key: InstanceKey) -> Option<Arc<Slots>> {
-        self.read_slots().get(&key).cloned()
+        self.slots.read().get(&key).cloned()
     }
 
     /// Whether all its instances of a key are frozen. A recent call has thawed one, though gossip may not say so yet.
@@ -234,7 +235,7 @@ impl PeerRoute {
     /// Takes over the counts in a peer's reply, even for a key that it has not gossiped yet.
     pub fn note_reply(&self, key: InstanceKey, free: u32, instances: u32) {
         let slots = self.slots(key).or_else(|| {
-            let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
+            let mut slots = self.slots.write();
             (instances > 0).then(|| {
                 Arc::clone(
                     slots
@@ -246,10 +247,6 @@ impl PeerRoute {
         if let Some(slots) = slots {
             slots.note_reply(free, instances);
         }
-    }
-
-    fn read_slots(&self) -> std::sync::RwLockReadGuard<'_, HashMap<InstanceKey, Arc<Slots>>> {
-        self.slots.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether invocations may go there: it is reachable, answers probes and does not drain.
@@ -305,7 +302,7 @@ impl Health {
 
     /// Notes a call that failed in transport; returns a summary when it should be logged.
     pub fn note_failed_call(&self) -> Option<FailureSummary> {
-        let mut failed_calls = (self.failed_calls.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut failed_calls = self.failed_calls.lock();
         failed_calls.record(Instant::now())
     }
 

@@ -1,9 +1,10 @@
 //! The node's current actors, for diagnostics and drain.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use ractor::{ActorCell, ActorRef};
 
 use super::SharedFlag;
@@ -61,7 +62,7 @@ impl Name {
 impl ActorTable {
     /// Notes an actor's newest incarnation.
     pub(crate) fn set(&self, name: Name, cell: ActorCell) {
-        let mut entries = self.lock();
+        let mut entries = self.shared.entries.lock();
         let restarts = entries
             .actors
             .get(&name)
@@ -70,27 +71,29 @@ impl ActorTable {
     }
 
     pub(crate) fn set_executor(&self, executor: ActorRef<executor::Message>) {
-        self.lock().executor = Some(executor);
+        self.shared.entries.lock().executor = Some(executor);
     }
 
     pub(crate) fn executor(&self) -> Option<ActorRef<executor::Message>> {
-        self.lock().executor.clone()
+        self.shared.entries.lock().executor.clone()
     }
 
     pub(crate) fn cell(&self, name: Name) -> Option<ActorCell> {
-        self.lock()
+        self.shared
+            .entries
+            .lock()
             .actors
             .get(&name)
             .map(|entry| entry.cell.clone())
     }
 
     pub(crate) fn entries(&self) -> BTreeMap<Name, Entry> {
-        self.lock().actors.clone()
+        self.shared.entries.lock().actors.clone()
     }
 
     /// The actor whose current incarnation this is.
     pub(crate) fn name_of(&self, cell: &ActorCell) -> Option<Name> {
-        let entries = self.lock();
+        let entries = self.shared.entries.lock();
         let actor = entries
             .actors
             .iter()
@@ -110,13 +113,6 @@ impl ActorTable {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.shared.is_stopping.load(Ordering::Acquire)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.shared
-            .entries
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

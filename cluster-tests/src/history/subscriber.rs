@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
@@ -163,7 +164,7 @@ impl Served {
 
     /// Returns how often the event was received before.
     fn count(&self, id: &str) -> u64 {
-        let mut calls = self.calls.lock().expect("no holder panics");
+        let mut calls = self.calls.lock();
         let count = calls.entry(id.to_owned()).or_default();
         *count += 1;
         *count - 1

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -127,11 +128,11 @@ impl Function {
 
     /// The number of delivered events.
     fn took(&self) -> usize {
-        self.served.took.lock().unwrap().len()
+        self.served.took.lock().len()
     }
 
     fn repeated(&self) -> usize {
-        let took = self.served.took.lock().unwrap();
+        let took = self.served.took.lock();
         took.values().map(|times| times - 1).sum()
     }
 
@@ -189,7 +190,7 @@ impl Served {
         }
         let envelope: Value = serde_json::from_slice(&body.to_bytes()).unwrap();
         let id = envelope["id"].as_str().unwrap().to_owned();
-        *self.took.lock().unwrap().entry(id).or_default() += 1;
+        *self.took.lock().entry(id).or_default() += 1;
         answer
     }
 }

@@ -6,12 +6,12 @@
 #![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster_tests::api::send;
 use cluster_tests::{Does, Node, Record, Sandbox, Webhook, eventually, until};
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -100,7 +100,7 @@ async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
             let (nodes, body, accepted) = (&nodes, &body, &accepted);
             async move {
                 let id = submit(nodes, number, body).await;
-                accepted.lock().unwrap().push(id);
+                accepted.lock().push(id);
             }
         })
         .buffer_unordered(16)
@@ -109,17 +109,14 @@ async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
         for (place, node) in nodes.iter().enumerate() {
             let count = 100 * (place + 1);
             let what = format!("{count} are accepted");
-            until(&what, WAIT_MAX, || async {
-                accepted.lock().unwrap().len() >= count
-            })
-            .await;
+            until(&what, WAIT_MAX, || async { accepted.lock().len() >= count }).await;
             node.kill9();
             node.restart();
             node.wait_ready(WAIT_MAX).await;
         }
     };
     tokio::join!(submitting, killing);
-    let accepted = accepted.into_inner().unwrap();
+    let accepted = accepted.into_inner();
     // The function fails the first notification of each execution.
     for (what, hook, times) in [("called back", &back, 1), ("sent to function", &inbox, 2)] {
         let what = format!("all {} were {what}", accepted.len());
@@ -175,7 +172,7 @@ async fn every_dead_letter_reaches_destination_while_nodes_are_killed() {
                     }
                 })
                 .await;
-                accepted.lock().unwrap().push(id);
+                accepted.lock().push(id);
             }
         })
         .buffer_unordered(8)
@@ -184,7 +181,7 @@ async fn every_dead_letter_reaches_destination_while_nodes_are_killed() {
         for kills in 1..=3 {
             let what = format!("{} are accepted", kills * 70);
             until(&what, WAIT_MAX, || async {
-                accepted.lock().unwrap().len() >= kills * 70
+                accepted.lock().len() >= kills * 70
             })
             .await;
             node.kill9();
@@ -193,7 +190,7 @@ async fn every_dead_letter_reaches_destination_while_nodes_are_killed() {
         }
     };
     tokio::join!(emitting, killing);
-    let accepted = accepted.into_inner().unwrap();
+    let accepted = accepted.into_inner();
     eventually(
         "each was notified and is a dead letter",
         WAIT_MAX,

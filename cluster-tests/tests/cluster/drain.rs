@@ -1,13 +1,13 @@
 //! SIGTERM drains a node: nothing that was admitted fails.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_tests::load::assert_all_ok;
 use cluster_tests::{Does, Load, Node, Record, Sandbox, Targets, Webhook, until};
 use futures_util::future::{self, join};
+use parking_lot::Mutex;
 use serde_json::json;
 
 /// How long a drain may take with short calls in flight: the delay, the calls, the instances' grace.
@@ -106,7 +106,7 @@ impl Emitted {
                 Err(_) => continue,
             };
             assert!(matches!(status, 202 | 503), "{number}: {status}");
-            set.lock().expect("no holder panics").insert(number);
+            set.lock().insert(number);
         }
     }
 
@@ -130,7 +130,7 @@ impl Emitted {
     }
 
     fn accepted(&self) -> BTreeSet<u64> {
-        self.accepted.lock().expect("no holder panics").clone()
+        self.accepted.lock().clone()
     }
 
     /// Waits until all accepted events were delivered and none is queued, and checks that no refused one was delivered.
@@ -153,7 +153,7 @@ impl Emitted {
             future::join_all(waiting).await.iter().sum::<f64>() == 0.0
         })
         .await;
-        let refused = self.refused.lock().expect("no holder panics");
+        let refused = self.refused.lock();
         assert!(came().is_disjoint(&refused), "{refused:?}");
     }
 }

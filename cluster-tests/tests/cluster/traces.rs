@@ -1,10 +1,11 @@
 //! Traces: one tree from the caller's context through forwarding to the function's start and run.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_tests::{Record, Sandbox, eventually};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -47,7 +48,7 @@ async fn trace_covers_forward_cold_start_and_run() {
         "all spans are exported",
         Duration::from_secs(20),
         || async {
-            let all = spans.lock().unwrap().clone();
+            let all = spans.lock().clone();
             let traced: Vec<Span> = all.into_iter().filter(|span| span.trace == TRACE).collect();
             let seen: Vec<&str> = traced.iter().map(|span| span.name.as_str()).collect();
             match names.iter().all(|name| seen.contains(name)) {
@@ -107,7 +108,7 @@ async fn receive(connection: TcpStream, collected: &Mutex<Vec<Span>>) -> std::io
         // ExportTraceServiceRequest.resource_spans = 1, ResourceSpans.scope_spans = 2, ScopeSpans.spans = 2.
         for resource in fields(&body, 1) {
             for scope in fields(resource, 2) {
-                collected.lock().unwrap().extend(fields(scope, 2).map(span));
+                collected.lock().extend(fields(scope, 2).map(span));
             }
         }
         let answer =

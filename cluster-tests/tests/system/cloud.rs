@@ -2,13 +2,13 @@
 //! Cloud, Azure and OpenWhisk simulated by servers that check tokens and keys.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster_tests::api::send;
 use cluster_tests::{
     Answer, Moto, Node, Platforms, Record, Sandbox, eventually, full_length, outage,
 };
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -419,7 +419,7 @@ async fn long_events_reach_sqs_after_aws_outage() {
             .iter()
             .filter_map(|message| serde_json::from_str::<Value>(message["text"].as_str()?).ok())
             .filter_map(|event| event["data"]["order"].as_u64());
-        let mut orders = orders.lock().expect("no holder panics");
+        let mut orders = orders.lock();
         orders.extend(read);
         match orders.len() == events {
             true => Ok(()),

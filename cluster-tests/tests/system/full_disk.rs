@@ -1,10 +1,10 @@
 //! A single node whose disk is temporarily full: it reports that, loses nothing, and recovers without a restart.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster_tests::disk::Disk;
 use cluster_tests::{Answer, Does, Node, NodeOptions, Record, Sandbox, Webhook, until};
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -68,11 +68,11 @@ async fn node_recovers_from_full_disk_without_restart() {
         let answer = node.emit("tick", &json!("after")).await;
         let id = answer.invocation.filter(|_| answer.status == 202);
         let is_accepted = id.is_some();
-        *accepted.lock().unwrap() = id;
+        *accepted.lock() = id;
         is_accepted
     })
     .await;
-    let id = accepted.into_inner().unwrap().unwrap();
+    let id = accepted.into_inner().unwrap();
     until("it is delivered", WAIT_MAX, || async {
         hook.ids().contains_key(&id)
     })

@@ -5,10 +5,11 @@
 //! commits are refused and reads still work. Commits succeed again as soon as there is room.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use protocol::Effect;
 
 use self::file::File;
@@ -80,7 +81,7 @@ impl Store for EmbeddedStore {
         let (file, queue) = (Arc::clone(&self.file), Arc::clone(&self.queue));
         // One blocking task, which completes even when the caller is dropped, so that memory and disk never differ.
         let writing = self.records.tasks().spawn_blocking(move || {
-            let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut file = file.lock();
             queue.write(ticket, &mut file, &writer);
         });
         let aborted = |error: &dyn std::fmt::Display| Error::Unavailable {

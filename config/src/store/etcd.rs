@@ -4,12 +4,13 @@
 //! happen exactly once in `commit`, the watch in `watcher`, and the comparison of histories in `checkpoint`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use etcd_client::{GetOptions, KeyValue, ResponseHeader};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -221,7 +222,7 @@ impl Cluster {
 
     fn new_watch(&self) -> Arc<LastAnswer> {
         let last_answer = Arc::new(LastAnswer::default());
-        let mut watches = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watches = self.watches.lock();
         watches.retain(|last_answer| last_answer.strong_count() > 0);
         watches.push(Arc::downgrade(&last_answer));
         last_answer
@@ -229,7 +230,7 @@ impl Cluster {
 
     /// How long ago the watch that waits longest got an answer; zero without a watch.
     fn staleness(&self) -> Duration {
-        let watches = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
+        let watches = self.watches.lock();
         watches
             .iter()
             .filter_map(Weak::upgrade)

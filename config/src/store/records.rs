@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -211,13 +212,6 @@ struct Shared {
     changed: watch::Sender<Revision>,
 }
 
-impl Shared {
-    fn records(&self) -> MutexGuard<'_, Records> {
-        // No code panics between two changes of the records, so they are consistent even if the lock is poisoned.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// A store's records within this process, and the watches on them.
 #[derive(Debug)]
 pub(super) struct LocalRecords {
@@ -234,29 +228,29 @@ pub(super) struct Writer(Arc<Shared>);
 impl Writer {
     /// See [`Records::prepare`].
     pub(super) fn prepare(&self, transaction: Transaction, ahead: u64) -> Result<Commit, Error> {
-        self.0.records().prepare(transaction, ahead)
+        self.0.records.lock().prepare(transaction, ahead)
     }
 
     /// The revision of the last commit.
     pub(super) fn revision(&self) -> Revision {
-        self.0.records().revision()
+        self.0.records.lock().revision()
     }
 
     /// All records.
     pub(super) fn all(&self) -> Listing {
-        self.0.records().list("")
+        self.0.records.lock().list("")
     }
 
     pub(super) fn apply(&self, commit: Commit) -> Revision {
         let revision = commit.revision;
-        self.0.records().apply(commit);
+        self.0.records.lock().apply(commit);
         self.0.changed.send_replace(revision);
         revision
     }
 
     /// Prepares and applies under one lock.
     pub(super) fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
-        let mut records = self.0.records();
+        let mut records = self.0.records.lock();
         let commit = records.prepare(transaction, 0)?;
         let revision = commit.revision;
         records.apply(commit);
@@ -290,15 +284,15 @@ impl LocalRecords {
     }
 
     pub(super) fn get(&self, key: &str) -> Option<Entry> {
-        self.shared.records().get(key)
+        self.shared.records.lock().get(key)
     }
 
     pub(super) fn list(&self, prefix: &str) -> Listing {
-        self.shared.records().list(prefix)
+        self.shared.records.lock().list(prefix)
     }
 
     pub(super) fn list_page(&self, prefix: &str, after: Option<&str>, max: usize) -> Vec<Entry> {
-        self.shared.records().list_page(prefix, after, max)
+        self.shared.records.lock().list_page(prefix, after, max)
     }
 
     /// Starts a watch; its task ends with the receiver or the store.
@@ -326,7 +320,7 @@ async fn follow(
     let mut changed = shared.changed.subscribe();
     loop {
         let newest = *changed.borrow_and_update();
-        let (events, seen) = shared.records().events_since(&prefix, after);
+        let (events, seen) = shared.records.lock().events_since(&prefix, after);
         after = seen;
         for event in events {
             if sender.send(event).await.is_err() {

@@ -1,13 +1,14 @@
 //! The accounts of a cluster, as one node has them.
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::{AuthSettings, Secret};
 use config::store::{self, Entry, Transaction, Write};
 use config::{Revision, Store};
+use parking_lot::{RwLock, RwLockReadGuard};
 use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -137,14 +138,12 @@ impl Accounts {
     }
 
     pub(crate) fn replica(&self) -> RwLockReadGuard<'_, Replica> {
-        let replica = self.inner.replica.read();
-        replica.unwrap_or_else(PoisonError::into_inner)
+        self.inner.replica.read()
     }
 
     /// Changes the replica.
     pub(crate) fn update_replica<T>(&self, change: impl FnOnce(&mut Replica) -> T) -> T {
-        let replica = self.inner.replica.write();
-        change(&mut replica.unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.inner.replica.write())
     }
 
     /// Whether the replica was loaded from the store or the disk.

@@ -1,9 +1,10 @@
 //! Caches checked credentials by their hash, so that the next call with one costs only a lookup.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use foldhash::HashMap;
+use parking_lot::Mutex;
 
 use crate::Caller;
 use crate::records::Millis;
@@ -74,9 +75,9 @@ impl Cache {
     fn shard(
         &self,
         digest: &Digest,
-    ) -> std::sync::MutexGuard<'_, HashMap<Digest, VerifiedCredential>> {
+    ) -> parking_lot::MutexGuard<'_, HashMap<Digest, VerifiedCredential>> {
         let shard = &self.shards[usize::from(digest[0]) % SHARDS];
-        shard.lock().unwrap_or_else(PoisonError::into_inner)
+        shard.lock()
     }
 }
 
@@ -118,11 +119,7 @@ mod tests {
             cache.insert(digest(number), checked(u64::MAX), 0);
             assert!(cache.find(&digest(number), 0).is_some());
         }
-        let held: usize = cache
-            .shards
-            .iter()
-            .map(|shard| shard.lock().unwrap().len())
-            .sum();
+        let held: usize = cache.shards.iter().map(|shard| shard.lock().len()).sum();
         assert!(held <= 64, "{held}");
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::store::{self, Listing, Precondition, Transaction, Write};
+use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use support::clock::now_ms;
@@ -51,7 +52,7 @@ impl Accounts {
             active_key(&replica.signing, now_ms()).map(|(number, record)| (number, record.clone()))
         };
         let (number, record) = active.ok_or(Error::NoSigningKey)?;
-        if let Some(pair) = self.cached_keys().get(&number)
+        if let Some(pair) = self.inner.signing_keys.0.lock().get(&number)
             // A number is used again when the records were replaced, for example by a restored backup.
             && jwt::encode(pair.public_key().as_ref()) == record.public
         {
@@ -64,15 +65,10 @@ impl Accounts {
         let seed = self.inner.vault.open_record(&key, &sealed).await?;
         let pair = Ed25519KeyPair::from_seed_and_public_key(seed.expose(), &public);
         let pair = Arc::new(pair.map_err(|_| invalid("has halves that do not match"))?);
-        let mut cache = self.cached_keys();
+        let mut cache = self.inner.signing_keys.0.lock();
         cache.retain(|number, _| self.replica().signing.contains_key(number));
         cache.insert(number, Arc::clone(&pair));
         Ok((number, pair))
-    }
-
-    fn cached_keys(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Ed25519KeyPair>>> {
-        let cache = self.inner.signing_keys.0.lock();
-        cache.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates the next key that signs tokens. It signs as soon as every node knows it. Tokens of earlier keys stay valid until

@@ -3,10 +3,11 @@
 //! A value comes from the command line, from an environment variable, from the context, or from the defaults, in this order.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use parking_lot::Mutex;
 use protocol::Space;
 use url::Url;
 
@@ -225,7 +226,7 @@ pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
 impl Warnings {
     /// Adds a warning, unless it is there already.
     pub(crate) fn add(&self, text: &str) {
-        let mut kept = self.lock();
+        let mut kept = self.0.lock();
         if !kept.iter().any(|kept| kept == text) {
             kept.push(text.to_owned());
         }
@@ -233,11 +234,7 @@ impl Warnings {
 
     /// Removes and returns all warnings.
     pub(crate) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.lock())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut *self.0.lock())
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Once};
 use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
+use parking_lot::Mutex;
 
 use crate::command::{Command, execute};
 use crate::console::Console;
@@ -151,7 +152,7 @@ impl Server {
                 let Some(request) = read_request(&stream) else {
                     continue;
                 };
-                kept.lock().unwrap().push(request);
+                kept.lock().push(request);
                 match answers[at.min(answers.len() - 1)].as_str() {
                     "" => silent.push(stream),
                     answer => stream.write_all(answer.as_bytes()).unwrap(),
@@ -168,7 +169,7 @@ impl Server {
 
     /// The requests so far.
     pub(crate) fn requests(&self) -> Vec<Request> {
-        self.requests.lock().unwrap().clone()
+        self.requests.lock().clone()
     }
 
     /// The only request.

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
+use parking_lot::Mutex;
 
 static COUNTERS: LazyLock<Mutex<HashMap<String, Arc<AtomicU64>>>> = LazyLock::new(Mutex::default);
 
@@ -17,7 +18,6 @@ pub(crate) fn install() {
 pub(crate) fn value(name: &str) -> u64 {
     COUNTERS
         .lock()
-        .unwrap()
         .get(name)
         .map_or(0, |counter| counter.load(Ordering::Relaxed))
 }
@@ -39,9 +39,7 @@ impl Recorder for Counters {
         } else {
             format!("{}{{{}}}", key.name(), labels.join(","))
         };
-        Counter::from_arc(Arc::clone(
-            COUNTERS.lock().unwrap().entry(name).or_default(),
-        ))
+        Counter::from_arc(Arc::clone(COUNTERS.lock().entry(name).or_default()))
     }
 
     fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {

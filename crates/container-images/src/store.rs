@@ -11,7 +11,9 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 pub use self::import::{Imported, Origin};
 use self::index::Index;
@@ -121,7 +123,7 @@ impl Store {
 
     /// Leases the image with this id or digest, and marks it as used. Does no I/O.
     pub fn lease(&self, digest: &str) -> Option<Arc<Image>> {
-        let state = &mut *self.state();
+        let state = &mut *self.0.state.lock();
         let id = state
             .index
             .digests
@@ -149,16 +151,16 @@ impl Store {
     /// Looks up the name of an imported image.
     pub fn tag(&self, name: &str) -> Option<Tag> {
         // The first parse compiles a large regular expression, which most nodes can do without here.
-        if self.state().index.tags.is_empty() {
+        if self.0.state.lock().index.tags.is_empty() {
             return None;
         }
         let name = manifest::full_tag(name).ok()?;
-        self.state().index.tags.get(&name).cloned()
+        self.0.state.lock().index.tags.get(&name).cloned()
     }
 
     /// The ids and digests of all images, most recently used first. It is the same `Arc` until they change.
     pub fn present(&self) -> Arc<Vec<String>> {
-        let State { index, present, .. } = &mut *self.state();
+        let State { index, present, .. } = &mut *self.0.state.lock();
         Arc::clone(present.get_or_insert_with(|| Arc::new(index.by_last_use())))
     }
 
@@ -168,14 +170,6 @@ impl Store {
 
     fn scratch_dir(&self) -> PathBuf {
         self.0.dir.join(SCRATCH)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.0.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

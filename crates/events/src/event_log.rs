@@ -1,8 +1,7 @@
 //! The last steps of events on this node, from their arrival to the end of their deliveries. Their number is fixed: the space that has
 //! most loses its oldest.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use protocol::retention::Retained;
 use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use queue::{Delivery, DeliveryId};
@@ -63,7 +62,7 @@ impl EventLog {
     pub fn read(&self, space: &Space, event_id: Option<&str>, len_max: usize) -> Vec<Step> {
         let event_id = event_id.map(truncate);
         let is_wanted = |step: &&Step| event_id.as_ref().is_none_or(|id| *id == step.event_id);
-        let steps = self.lock();
+        let steps = self.0.lock();
         steps
             .retained
             .of(space)
@@ -82,17 +81,13 @@ impl EventLog {
     }
 
     pub(crate) fn extend(&self, added: impl IntoIterator<Item = Step>) {
-        let mut steps = self.lock();
+        let mut steps = self.0.lock();
         for step in added {
             steps.last_number += 1;
             let (space, number) = (step.space.clone(), steps.last_number);
             steps.retained.insert(&space, number, step, 0);
             steps.retained.pop_excess(STEPS_MAX, u64::MAX);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Steps> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

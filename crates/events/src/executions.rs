@@ -7,7 +7,7 @@
 //! `cancelled/<id>`, which every node watches to cancel its runs. See docs/adr/0023.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use config::settings::ExecutionsSettings;
 use config::store::retry::{OUTAGE_BACKOFF, pause_after_conflict};
 use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use config::{Revision, Store};
+use parking_lot::Mutex;
 use protocol::execution::Status;
 use protocol::{
     Component, Effect, ErrorCode, Execution, ExecutionId, Failure, FunctionId, Space, api,
@@ -306,7 +307,7 @@ impl Executions {
         if is_written {
             count(Status::Cancelled);
             // Cancels a run on this node without waiting for the watch.
-            self.running().cancel(id);
+            self.running.lock().cancel(id);
         }
         Ok((execution, notification))
     }
@@ -383,10 +384,6 @@ impl Executions {
         };
         self.store.commit(transaction).await?;
         Ok(Some((record, true)))
-    }
-
-    fn running(&self) -> std::sync::MutexGuard<'_, LocalRuns> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,11 +1,12 @@
 //! A node for the tests of this crate.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actors::invoker::{Completed, Failed, Request};
 use async_trait::async_trait;
 use catalog::{Quotas, Registry};
+use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
 use protocol::{Phases, Reply};
 use tokio::time::Instant;
@@ -26,12 +27,12 @@ pub(crate) struct TestNode {
 #[async_trait]
 impl Node for TestNode {
     fn registry(&self) -> Arc<Registry> {
-        Arc::clone(&self.registry.lock().unwrap())
+        Arc::clone(&self.registry.lock())
     }
 
     async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
         let body = Body::Whole(request.payload.clone());
-        self.requests.lock().unwrap().push(request);
+        self.requests.lock().push(request);
         Ok(Completed {
             reply: Reply {
                 status: 200,

@@ -180,7 +180,7 @@ impl Run {
             queue_timeout: settings.takeover_after,
             counted_max: settings.counted_max,
             meters: Meters::new(),
-            trouble: std::sync::Mutex::default(),
+            trouble: parking_lot::Mutex::default(),
         };
         let (ended, ends) = mpsc::channel(settings.firing_max);
         let (published, publications) = mpsc::channel(1);

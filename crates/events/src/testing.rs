@@ -2,12 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "for tests only")]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use config::Settings;
 use config::settings::ExecutionsSettings;
 use config::store::MemoryStore;
+use parking_lot::Mutex;
 use plugins::Hooks;
 use protocol::Failure;
 use queue::backend::memory;
@@ -42,11 +43,11 @@ pub struct Posts {
 #[async_trait]
 impl Post for Posts {
     async fn post(&self, url: &str, letter: WebhookRequest) -> Result<(), Failure> {
-        if let Some(failure) = self.refusals.lock().unwrap().pop() {
+        if let Some(failure) = self.refusals.lock().pop() {
             return Err(failure);
         }
         let letter = (url.to_owned(), letter);
-        self.letters.lock().unwrap().push(letter);
+        self.letters.lock().push(letter);
         Ok(())
     }
 }

@@ -1,11 +1,11 @@
 //! The metrics of events and invocations. Handles that the warm path uses are looked up once.
 
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use actors::invoker::{Completed, Failed};
 use foldhash::HashMap;
 use metrics::{Counter, Histogram};
+use parking_lot::RwLock;
 use protocol::Space;
 use protocol::invocation::StartKind;
 
@@ -34,16 +34,12 @@ impl EventMeters {
     /// Counts an `http` event that a function of this space handled.
     pub fn processed_http(&self, space: &Space) {
         let counters = &self.processed_http;
-        if let Some(counter) = counters
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(space)
-        {
+        if let Some(counter) = counters.read().get(space) {
             return counter.increment(1);
         }
         let counter = metrics::counter!("gateway_events_processed_total", "space" => space.to_string(), "type" => "http");
         counter.increment(1);
-        let mut counters = counters.write().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = counters.write();
         counters.insert(space.clone(), counter);
     }
 

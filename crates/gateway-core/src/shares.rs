@@ -1,11 +1,12 @@
 //! Bounds the part that one user or space has of the requests in progress, and keeps a part for admins, who are not counted.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use accounts::Caller;
 use config::settings::LimitsSettings;
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 
 use crate::answer_body::AnswerBody;
 use crate::error::Error;
@@ -99,7 +100,7 @@ impl SharedLimit {
         let Some(holder) = holder else {
             return Ok(SharePermit::default());
         };
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         if counts
             .holders
             .get(&holder)
@@ -117,10 +118,6 @@ impl SharedLimit {
         counts.total += 1;
         *counts.holders.entry(holder.clone()).or_default() += 1;
         Ok(SharePermit(Some(Box::new((Arc::clone(self), holder)))))
-    }
-
-    fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -159,7 +156,7 @@ impl Drop for SharePermit {
         let Some((limit, holder)) = self.0.as_deref() else {
             return;
         };
-        let mut counts = limit.counts();
+        let mut counts = limit.counts.lock();
         counts.total -= 1;
         match counts.holders.get_mut(holder) {
             Some(count) if *count > 1 => *count -= 1,
@@ -185,6 +182,6 @@ mod tests {
         assert_eq!(enter(1).unwrap_err().code(), ErrorCode::Overloaded);
         assert!(live.enter(Holder::of(&Caller::operator())).is_ok());
         drop(held);
-        assert!(live.counts().holders.is_empty() && live.counts().total == 0);
+        assert!(live.counts.lock().holders.is_empty() && live.counts.lock().total == 0);
     }
 }

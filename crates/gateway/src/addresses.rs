@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// How many connections of a listener each address has.
 #[derive(Debug, Clone)]
@@ -34,7 +36,7 @@ impl Addresses {
         replace: impl FnOnce() -> bool,
     ) -> Option<AddressPermit> {
         let address = counted_address(from);
-        let mut open = self.open();
+        let mut open = self.open.lock();
         let count = open.entry(address).or_default();
         if *count >= self.connections_max && !replace() {
             return None;
@@ -46,15 +48,11 @@ impl Addresses {
             address,
         })
     }
-
-    fn open(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for AddressPermit {
     fn drop(&mut self) {
-        let mut open = self.addresses.open();
+        let mut open = self.addresses.open.lock();
         match open.get_mut(&self.address) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {
@@ -89,6 +87,10 @@ mod tests {
         drop((second, third));
         let _six = [admit("2001:db8::1").unwrap(), admit("2001:db8::2").unwrap()];
         assert!(admit("2001:db8::3").is_none());
-        assert_eq!(addresses.open().len(), 2, "unused addresses are removed");
+        assert_eq!(
+            addresses.open.lock().len(),
+            2,
+            "unused addresses are removed"
+        );
     }
 }

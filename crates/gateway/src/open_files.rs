@@ -8,9 +8,10 @@ use std::fmt;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -165,7 +166,7 @@ impl OpenFiles {
         idle: Arc<dyn Idle>,
         close: CancellationToken,
     ) -> Entry {
-        let mut connections = self.connections();
+        let mut connections = self.shared.connections.lock();
         let id = connections.next_id;
         connections.next_id += 1;
         let from = counted_address(from);
@@ -187,7 +188,7 @@ impl OpenFiles {
 
     /// Closes the connections that have been idle longest. Returns how many are about to end.
     pub(crate) fn close_idle(&self) -> usize {
-        let mut connections = self.connections();
+        let mut connections = self.shared.connections.lock();
         let now = Instant::now();
         let is_recent = |at| now.duration_since(at) < ROOM_TIMEOUT;
         if connections.closing > 0 && connections.last_close_at.is_some_and(is_recent) {
@@ -215,7 +216,7 @@ impl OpenFiles {
     /// have had a request. Returns whether there was one.
     pub(crate) fn replace_idle(&self, listener: Listener, from: Option<IpAddr>) -> bool {
         let (now, from) = (Instant::now(), from.map(counted_address));
-        let mut connections = self.connections();
+        let mut connections = self.shared.connections.lock();
         let open = connections.open.iter();
         let open = open
             .filter(|(_, it)| it.listener == listener && from.is_none_or(|from| it.from == from));
@@ -232,11 +233,6 @@ impl OpenFiles {
         connections.closing += 1;
         true
     }
-
-    fn connections(&self) -> MutexGuard<'_, Connections> {
-        let connections = self.shared.connections.lock();
-        connections.unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Moves a connection to the lowest descriptor number that is free now.
@@ -252,7 +248,7 @@ fn reserve(files_max: usize) -> usize {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let mut connections = self.files.connections();
+        let mut connections = self.files.shared.connections.lock();
         if connections.open.remove(&self.id).is_none() {
             connections.closing -= 1;
             self.files.shared.closed.notify_one();

@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::Store;
 use config::settings::QuotasSettings;
 use config::store::{Change, Follower, WatchEvent};
 use foldhash::fast::RandomState;
+use parking_lot::RwLock;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout_at};
@@ -442,7 +443,7 @@ impl<K, T> Default for Table<K, T> {
 
 impl<K: Clone + Eq + Hash, T> Table<K, T> {
     fn get(&self, key: &K) -> Option<Arc<T>> {
-        let table = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.0.read();
         table.get(key).cloned()
     }
 
@@ -454,7 +455,7 @@ impl<K: Clone + Eq + Hash, T> Table<K, T> {
         is_usable: impl Fn(&T) -> bool,
         new: impl FnOnce() -> T,
     ) -> Option<(Arc<T>, bool)> {
-        let mut table = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.write();
         match table.get(key) {
             Some(existing) if is_usable(existing) => return Some((Arc::clone(existing), false)),
             None if table.len() >= len_max => return None,
@@ -471,7 +472,7 @@ impl<K: Clone + Eq + Hash, T> Table<K, T> {
 
     /// Removes an item that only the table and its task have; returns whether it did.
     fn forget(&self, key: &K, item: &Arc<T>) -> bool {
-        let mut table = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.write();
         let is_unused = Arc::strong_count(item) == 2;
         if is_unused {
             table.remove(key);

@@ -52,7 +52,7 @@ impl Monitor {
         for (key, placement) in self.placements() {
             functions.entry(key).or_default().placement = placement;
         }
-        let sampled = self.sampled();
+        let sampled = self.sampled.lock();
         for (key, series) in &sampled.history.functions {
             let report = functions.entry(key.clone()).or_default();
             report.now = sampled.history.now(series);

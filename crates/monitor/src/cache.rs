@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 /// The most values of one tick. Further ones are computed for each caller.
@@ -26,7 +27,7 @@ impl<K: Hash + Eq, V: Clone> TickCache<K, V> {
     }
 
     fn cell(&self, tick: u32, key: K) -> Arc<OnceCell<V>> {
-        let (latest, cells) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (latest, cells) = &mut *self.0.lock();
         if tick > *latest {
             *latest = tick;
             cells.clear();

@@ -176,7 +176,7 @@ impl HistoryRange {
 
 impl Monitor {
     pub(crate) fn history_here(&self, scope: &Scope, range: HistoryRange) -> HistoryPart {
-        self.sampled().history.part(scope, range)
+        self.sampled.lock().history.part(scope, range)
     }
 }
 

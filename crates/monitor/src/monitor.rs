@@ -1,11 +1,12 @@
 //! The monitor of one node: its state, and the task that samples it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actors::Control;
 use actors::calls::FunctionKey;
 use events::Emitter;
+use parking_lot::Mutex;
 use protocol::{FunctionId, Space};
 use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ pub struct Monitor {
     pub(crate) shares_dead_letters: bool,
     pub(crate) searches: Semaphore,
     pub(crate) live: Live,
-    sampled: Mutex<Sampled>,
+    pub(crate) sampled: Mutex<Sampled>,
 }
 
 /// What the sampler keeps.
@@ -81,16 +82,16 @@ impl Monitor {
             interval.tick().await;
             let samples = self.control.calls.take();
             exporter.count_calls(&samples);
-            self.sampled().history.add(now_ms(), samples);
+            self.sampled.lock().history.add(now_ms(), samples);
             let queue = self.emitter.queue();
             if round - last_sum > queue.stats().waiting / DELIVERIES_PER_SAMPLE {
                 last_sum = round;
                 let backlogs = queue.backlogs();
-                self.sampled().backlogs = backlogs;
+                self.sampled.lock().backlogs = backlogs;
             }
             if round.is_multiple_of(SAMPLES_PER_SWEEP) {
                 let placements = self.placements();
-                let mut sampled = self.sampled();
+                let mut sampled = self.sampled.lock();
                 exporter.set_gauges(&placements, &sampled.backlogs);
                 let registry = self.control.registry.get();
                 let history = &mut sampled.history;
@@ -98,10 +99,6 @@ impl Monitor {
                 self.control.calls.retain(|key| history.has(key));
             }
         }
-    }
-
-    pub(crate) fn sampled(&self) -> MutexGuard<'_, Sampled> {
-        self.sampled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,9 +7,10 @@ use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use protocol::function::{TOKEN_VARIABLE, URL_VARIABLE};
 use protocol::invocation::Chain;
 use protocol::{Function, FunctionId, Space};
@@ -87,7 +88,7 @@ impl Callers {
 
     /// Finds the running instance that a token was made for.
     pub fn find(&self, token: &[u8]) -> Option<Arc<Instance>> {
-        self.instances().get(&digest(token)).cloned()
+        self.0.instances.lock().get(&digest(token)).cloned()
     }
 
     /// Makes the token of a new process.
@@ -129,11 +130,7 @@ impl Callers {
     /// Returns the URL for containers on a network with this gateway, and listens there from the first call on. `None` if
     /// listening fails, which is logged once.
     pub(crate) fn listen_at(&self, gateway: IpAddr) -> Option<String> {
-        let mut is_listening = self
-            .0
-            .is_listening
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut is_listening = self.0.is_listening.lock();
         let address = SocketAddr::new(gateway, self.0.local.port());
         let is_listening = *is_listening.entry(gateway).or_insert_with(|| {
             let listening = listen(address).and_then(|listener| {
@@ -153,10 +150,8 @@ impl Callers {
 
     /// Forgets the gateways where listening failed, so that it is tried again.
     pub(crate) fn forget_failures(&self) {
-        let is_listening = self.0.is_listening.lock();
-        is_listening
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|_, is_listening| *is_listening);
+        let mut is_listening = self.0.is_listening.lock();
+        is_listening.retain(|_, is_listening| *is_listening);
     }
 
     fn url(&self, host: IpAddr) -> String {
@@ -181,7 +176,10 @@ impl Callers {
             address: SetOnce::new(),
             running: SetOnce::new(),
         });
-        self.instances().insert(digest, Arc::clone(&instance));
+        self.0
+            .instances
+            .lock()
+            .insert(digest, Arc::clone(&instance));
         InstanceToken {
             callers: self.clone(),
             url,
@@ -189,13 +187,6 @@ impl Callers {
             digest,
             instance,
         }
-    }
-
-    fn instances(&self) -> MutexGuard<'_, HashMap<TokenDigest, Arc<Instance>>> {
-        self.0
-            .instances
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -248,7 +239,7 @@ impl InstanceToken {
 impl Drop for InstanceToken {
     fn drop(&mut self) {
         let key = self.digest;
-        let mut instances = self.callers.instances();
+        let mut instances = self.callers.0.instances.lock();
         // An adopted instance has a new entry for the same token, which must stay.
         if instances
             .get(&key)

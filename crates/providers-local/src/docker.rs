@@ -135,7 +135,7 @@ impl Docker {
 
     async fn remove_orphaned_sandboxes(&self) {
         let shared = &self.shared;
-        let is_owned = |name: &str| shared.instances.sandboxes().contains(name);
+        let is_owned = |name: &str| shared.instances.sandboxes.lock().contains(name);
         if let Err(error) = sandbox::remove_orphans(&shared.engine, &shared.setup, is_owned).await {
             tracing::debug!(%error, "unused network sandboxes could not be removed yet");
         }
@@ -226,9 +226,9 @@ impl Launch for Docker {
     async fn list(&self) -> Result<Vec<FoundInstance>, Error> {
         let setup = &self.shared.setup;
         let secrets = setup.secrets.names();
-        let mut starting = self.shared.instances.starting().clone();
+        let mut starting = self.shared.instances.starting.lock().clone();
         let containers = leftovers::list(&self.shared.engine, setup).await?;
-        starting.extend(self.shared.instances.starting().iter().cloned());
+        starting.extend(self.shared.instances.starting.lock().iter().cloned());
         let is_not_starting = |container: &ContainerSummary| {
             let names = container.names.iter().flatten();
             !names

@@ -14,12 +14,13 @@ mod spares;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use container::Runtime;
 use futures_util::stream::BoxStream;
+use parking_lot::{Mutex, MutexGuard};
 use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
 use tokio::sync::mpsc;
 
@@ -134,7 +135,7 @@ impl Native {
     }
 
     fn instances(&self) -> MutexGuard<'_, HashMap<InstanceId, Arc<Instance>>> {
-        lock(&self.0.instances)
+        self.0.instances.lock()
     }
 
     fn instance(&self, id: &InstanceId) -> Result<Arc<Instance>, Error> {
@@ -241,10 +242,6 @@ impl Launch for Native {
     ) -> Result<BTreeMap<String, String>, Failure> {
         self.0.images.import(archive, name).await
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn start_error(why: impl ToString) -> Error {

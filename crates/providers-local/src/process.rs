@@ -7,11 +7,12 @@ mod run;
 
 use std::collections::HashMap;
 use std::ffi::OsString;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use protocol::function::Contract;
 use protocol::{
     Function, FunctionId, Generation, InstanceId, InstanceKey, Invocation, Phases, Reply, Space,
@@ -99,7 +100,7 @@ impl Process {
         setup.tasks.spawn(async move {
             stopped.await;
             // Dropping the handles closes the links, and the guards kill the processes that still run.
-            provider.instances().clear();
+            provider.shared.instances.lock().clear();
         });
         process
     }
@@ -109,13 +110,6 @@ impl Process {
         let id = format!("process-{}-{number}", self.shared.setup.generation);
         id.parse()
             .expect("an instance id of letters, digits and '-'")
-    }
-
-    fn instances(&self) -> std::sync::MutexGuard<'_, HashMap<InstanceId, RunningProcess>> {
-        self.shared
-            .instances
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -137,7 +131,7 @@ impl Launch for Process {
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
-        let instance = self.instances().remove(id);
+        let instance = self.shared.instances.lock().remove(id);
         if let Some(instance) = instance {
             instance.handle.stop(self.shared.setup.stop_grace).await;
         }
@@ -145,7 +139,7 @@ impl Launch for Process {
     }
 
     async fn list(&self) -> Result<Vec<FoundInstance>, Error> {
-        let instances = self.instances();
+        let instances = self.shared.instances.lock();
         let found = instances.iter().map(|(id, instance)| FoundInstance {
             id: id.clone(),
             space: instance.space.clone(),

@@ -1,7 +1,6 @@
 //! Sends changes that the node did not ask for to whoever watches a provider.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -26,7 +25,7 @@ const EVENTS_MAX: usize = 256;
 impl Watchers {
     pub(crate) fn subscribe(&self) -> mpsc::Receiver<ProviderEvent> {
         let (sender, receiver) = mpsc::channel(EVENTS_MAX);
-        *self.lock() = Watcher {
+        *self.watcher.lock() = Watcher {
             sender: Some(sender),
             needs_relist: false,
         };
@@ -35,7 +34,7 @@ impl Watchers {
 
     /// Sends an event without waiting. A watcher that has no room for it gets [`ProviderEvent::Restored`] later.
     pub(crate) fn notify(&self, event: ProviderEvent) {
-        let mut watcher = self.lock();
+        let mut watcher = self.watcher.lock();
         let Some(sender) = watcher.sender.clone() else {
             return;
         };
@@ -49,15 +48,11 @@ impl Watchers {
 
     /// Tries again to send a slow watcher the [`ProviderEvent::Restored`] that it needs.
     pub(crate) fn retry_notification(&self) {
-        let mut watcher = self.lock();
+        let mut watcher = self.watcher.lock();
         if watcher.needs_relist
             && let Some(sender) = watcher.sender.clone()
         {
             watcher.needs_relist = sender.try_send(ProviderEvent::Restored).is_err();
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Watcher> {
-        self.watcher.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,12 +1,13 @@
 //! A provider for the tests of other crates: it starts nothing and follows a script.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream;
+use parking_lot::Mutex;
 use protocol::invocation::{Body, BodyStream};
 use protocol::{
     Failure, Function, FunctionId, Generation, InstanceId, Invocation, Phases, Reply, Space,
@@ -293,11 +294,8 @@ impl FakeProvider {
         }
     }
 
-    fn script(&self) -> std::sync::MutexGuard<'_, Script> {
-        self.shared
-            .script
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn script(&self) -> parking_lot::MutexGuard<'_, Script> {
+        self.shared.script.lock()
     }
 }
 

@@ -9,12 +9,13 @@ mod store;
 mod writer;
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use config::settings::LogsSettings;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
 use protocol::{Function, FunctionId, InstanceId, InvocationId, Space};
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +96,7 @@ impl Outputs {
 
     /// Opens a function's output for a writer.
     fn open(&self, space: &Space, function_id: &FunctionId) -> Epoch {
-        self.store().open(space, function_id)
+        self.shared.store.lock().open(space, function_id)
     }
 
     /// Adds a line to a function's output and drops the oldest ones over the limits. A writer that was opened before the function
@@ -117,7 +118,10 @@ impl Outputs {
         };
         let line = render(&line);
         let bytes = line.len();
-        self.store().push(space, function_id, epoch, line);
+        self.shared
+            .store
+            .lock()
+            .push(space, function_id, epoch, line);
         bytes
     }
 
@@ -149,7 +153,7 @@ impl Outputs {
         function_id: &FunctionId,
         follow: bool,
     ) -> BoxStream<'static, io::Result<Bytes>> {
-        let (stored, live) = self.store().read(space, function_id, follow);
+        let (stored, live) = self.shared.store.lock().read(space, function_id, follow);
         let stored = stream::iter(stored).map(Ok);
         let Some(live) = live else {
             return stored.boxed();
@@ -164,7 +168,7 @@ impl Outputs {
 
     /// Drops the stored output of a function, and all that its instances write from now on; followers end.
     pub fn forget(&self, space: &Space, function_id: &FunctionId) {
-        self.store().forget(space, function_id);
+        self.shared.store.lock().forget(space, function_id);
     }
 
     /// The text without line ends, and cut at the limit of a line.
@@ -187,13 +191,6 @@ impl Outputs {
             text,
         })
     }
-
-    fn store(&self) -> std::sync::MutexGuard<'_, OutputStore> {
-        self.shared
-            .store
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The name of an instance in lines: of a container's id, the first 12 digits, as engines show it.
@@ -207,7 +204,7 @@ async fn next_line(follower: &mut Follower, outputs: &Outputs) -> Option<Bytes> 
     // A follower that always finds a line would never let other tasks run.
     tokio::task::coop::consume_budget().await;
     loop {
-        let next = outputs.store().next(follower);
+        let next = outputs.shared.store.lock().next(follower);
         match next {
             Some(Next::Line(line)) => return Some(line),
             Some(Next::Missed(lines)) => {

@@ -4,7 +4,8 @@ use std::fs::{self, File, Permissions};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 /// Ports per block. All blocks are below the ephemeral ports of outgoing connections (from 32768 on Linux).
 const BLOCK_LEN: u16 = 64;
@@ -52,7 +53,7 @@ impl Ports {
     /// # Panics
     /// When no port of the block is free.
     pub fn take(&self) -> u16 {
-        let mut next = self.next.lock().expect("no holder panics");
+        let mut next = self.next.lock();
         while *next < BLOCK_LEN {
             let port = FIRST + self.number * BLOCK_LEN + *next;
             *next += 1;

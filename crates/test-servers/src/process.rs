@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use crate::wait::eventually;
 
@@ -52,7 +52,7 @@ impl Process {
 
     /// The process id.
     pub fn id(&self) -> i32 {
-        let child = self.child.lock().expect("no holder panics");
+        let child = self.child.lock();
         i32::try_from(child.id()).expect("Linux keeps process ids below 2^22")
     }
 
@@ -76,7 +76,7 @@ impl Process {
 
     /// Kills it with SIGKILL, and waits until it has ended.
     pub fn kill9(&self) {
-        let mut child = self.child.lock().expect("no holder panics");
+        let mut child = self.child.lock();
         let _ = child.kill();
         let _ = child.wait();
     }
@@ -94,7 +94,6 @@ impl Process {
     pub fn status(&self) -> Option<ExitStatus> {
         self.child
             .lock()
-            .expect("no holder panics")
             .try_wait()
             .expect("wait for a child of ours")
     }

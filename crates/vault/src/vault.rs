@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{self, Entry, Epoch, Precondition};
 use config::{Keyring, Store};
+use parking_lot::RwLock;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -225,8 +226,7 @@ impl Vault {
                 Some(key) => key,
                 None => self.unchanged_key().await?,
             };
-            let known = self.0.known.write();
-            *known.unwrap_or_else(PoisonError::into_inner) = Some((key.clone(), epoch));
+            *self.0.known.write() = Some((key.clone(), epoch));
             return Ok((key, entry));
         }
         let key = RECORD.to_owned();
@@ -265,8 +265,7 @@ impl Vault {
     }
 
     fn known(&self) -> Option<(DataKey, Epoch)> {
-        let known = self.0.known.read();
-        known.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.known.read().clone()
     }
 
     /// The key that the store had last, or that of the copy until the store has returned one.

@@ -5,9 +5,10 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use protocol::package::Digest;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
@@ -50,7 +51,7 @@ impl Directory {
     }
 
     pub(crate) fn lease(&self, name: &str) -> Arc<Lease> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.unused.reset(name);
         state
             .leases
@@ -102,7 +103,7 @@ impl Directory {
     /// Removes the entries that were neither wanted nor leased for longer than `keep`.
     pub(crate) fn remove_unused(&self, wanted: &HashSet<String>, keep: Duration) -> io::Result<()> {
         let mut names = self.names()?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.leases.retain(|_, lease| lease.strong_count() > 0);
         names.retain(|name| !wanted.contains(name) && !state.leases.contains_key(name));
         let mut removed = Vec::new();
@@ -116,10 +117,6 @@ impl Directory {
         }
         drop(state);
         removed.iter().try_for_each(|path| remove(path))
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

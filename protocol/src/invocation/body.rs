@@ -152,9 +152,10 @@ impl<F: FnOnce(Result<(), &mut Failure>)> Stream for OnEnd<F> {
 #[cfg(test)]
 #[expect(clippy::disallowed_types, reason = "nothing waits for the deadline")]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use futures_util::{FutureExt, StreamExt, stream};
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::code::{Component, Effect, ErrorCode};
@@ -170,7 +171,7 @@ mod tests {
                 failure.node = Some("n1".to_owned());
                 failure.message.clone()
             });
-            reporter.lock().unwrap().push(message);
+            reporter.lock().push(message);
         });
         (body, reported)
     }
@@ -189,10 +190,10 @@ mod tests {
         let chunk = || Ok(Bytes::from_static(b"a"));
         let (mut body, reported) = stream_of(vec![chunk()]);
         assert_eq!(body.next().now_or_never(), Some(Some(chunk())));
-        assert!(reported.lock().unwrap().is_empty());
+        assert!(reported.lock().is_empty());
         assert_eq!(body.next().now_or_never(), Some(None));
         assert_eq!(body.next().now_or_never(), Some(None));
-        assert_eq!(*reported.lock().unwrap(), [None]);
+        assert_eq!(*reported.lock(), [None]);
 
         let (mut body, reported) = stream_of(vec![chunk(), Err(failure()), chunk()]);
         assert!(matches!(body.next().now_or_never(), Some(Some(Ok(_)))));
@@ -207,7 +208,7 @@ mod tests {
             Some(None),
             "it is the last item"
         );
-        assert_eq!(*reported.lock().unwrap(), [Some("it broke".to_owned())]);
+        assert_eq!(*reported.lock(), [Some("it broke".to_owned())]);
     }
 
     #[test]
@@ -215,7 +216,7 @@ mod tests {
         let (mut body, reported) = stream_of(vec![Ok(Bytes::new()), Ok(Bytes::new())]);
         assert!(body.next().now_or_never().is_some());
         drop(body);
-        assert!(reported.lock().unwrap().is_empty());
+        assert!(reported.lock().is_empty());
         assert_eq!(
             Arc::strong_count(&reported),
             1,

@@ -90,7 +90,7 @@ impl Pool {
                     .freeze_failed_at
                     .is_none_or(|at| now.duration_since(at) >= FREEZE_BACKOFF)
         };
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         let due = slots.instances.iter_mut().filter(is_due).take(count_max);
         due.map(|instance| self.begin(instance, FreezeState::Freezing))
             .collect()
@@ -98,7 +98,7 @@ impl Pool {
 
     /// Marks a frozen instance as giving its memory back; `None` if a call has taken it.
     pub(crate) fn begin_reclaim(self: &Arc<Self>, id: &InstanceId) -> Option<Transition> {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         let instance = slots.find(id)?;
         (instance.freeze_state() == FreezeState::Frozen)
             .then(|| self.begin(instance, FreezeState::Reclaiming))
@@ -107,7 +107,7 @@ impl Pool {
     /// Takes a slot of an idle instance that the executor should thaw: one whose caller left during the thaw, or any frozen one
     /// unless they `may_stay_frozen`.
     pub(crate) fn take_to_thaw(self: &Arc<Self>, may_stay_frozen: bool) -> Option<Checkout> {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         let index = slots.instances.iter_mut().position(|instance| {
             let is_due = !may_stay_frozen || instance.freeze_state() == FreezeState::Thawing;
             is_due && instance.is_idle() && instance.claim()
@@ -142,7 +142,11 @@ impl Transition {
     /// Freezes the instance.
     pub(crate) async fn freeze(mut self, launch: &dyn Launch) {
         let (pool, id) = (&self.pool, &self.id);
-        let invoke = pool.lock().find(id).map(|found| Arc::clone(&found.invoke));
+        let invoke = pool
+            .slots
+            .lock()
+            .find(id)
+            .map(|found| Arc::clone(&found.invoke));
         if let Some(invoke) = invoke {
             invoke.close_idle_connections();
         }
@@ -155,7 +159,7 @@ impl Transition {
             }
             Ok(Err(error)) => {
                 pool.record_failure(id, "freeze", &error.to_string());
-                if let Some(instance) = pool.lock().find(id) {
+                if let Some(instance) = pool.slots.lock().find(id) {
                     instance.frozen = None;
                     instance.freeze_failed_at = Some(Instant::now());
                 }
@@ -175,7 +179,7 @@ impl Transition {
         };
         self.has_ended = true;
         if let Some(bytes) = resident
-            && let Some(instance) = pool.lock().find(id)
+            && let Some(instance) = pool.slots.lock().find(id)
             && instance
                 .frozen
                 .as_ref()
@@ -194,7 +198,7 @@ impl Transition {
 impl Drop for Transition {
     fn drop(&mut self) {
         const UNKNOWN: &str = "a freeze or a reclaim of the instance did not end";
-        if let Some(instance) = self.pool.lock().find(&self.id) {
+        if let Some(instance) = self.pool.slots.lock().find(&self.id) {
             if let Some(frozen) = &mut instance.frozen {
                 frozen.state = match frozen.state {
                     FreezeState::Reclaiming => FreezeState::Reclaimed,
@@ -249,7 +253,7 @@ impl Checkout {
         let result = timeout(limit, thawed)
             .await
             .unwrap_or_else(|_| Err("timed out".into()));
-        if let Some(instance) = pool.lock().find(id) {
+        if let Some(instance) = pool.slots.lock().find(id) {
             match result {
                 Ok(()) => instance.frozen = None,
                 Err(_) => instance.drain("the instance could not be thawed"),

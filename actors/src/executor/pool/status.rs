@@ -45,7 +45,7 @@ pub(crate) struct InstanceStatus {
 impl Pool {
     /// The pool at this moment.
     pub fn status(&self) -> PoolStatus {
-        let slots = self.lock();
+        let slots = self.slots.lock();
         let now = Instant::now();
         let mut status = PoolStatus {
             waiters: slots
@@ -86,7 +86,12 @@ impl Pool {
             is_reclaimed: instance.reservation.is_shrunk(),
             stop_reason: instance.stop_reason,
         };
-        self.lock().instances.iter().map(instance_status).collect()
+        self.slots
+            .lock()
+            .instances
+            .iter()
+            .map(instance_status)
+            .collect()
     }
 
     /// The last decisions for the pool's function.
@@ -96,10 +101,10 @@ impl Pool {
 
     /// What the executor expected at its last decision.
     pub(crate) fn forecast(&self) -> Option<ScalingForecast> {
-        self.lock().forecast.clone()
+        self.slots.lock().forecast.clone()
     }
 
     pub(crate) fn set_forecast(&self, forecast: ScalingForecast) {
-        self.lock().forecast = Some(forecast);
+        self.slots.lock().forecast = Some(forecast);
     }
 }

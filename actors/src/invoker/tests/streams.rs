@@ -1,8 +1,7 @@
 //! Streaming answers: which resources are in use until their end.
 
-use std::sync::Mutex;
-
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use protocol::invocation::{Body, BodyStream};
 use protocol::peer::{ReplyHead, ReplyOutcome, StreamHead};
 
@@ -128,7 +127,7 @@ fn streaming_peer() -> (
                 remaining_ms: 1_000,
             }),
         };
-        let pieces = receiver.lock().unwrap().take().expect("it is called once");
+        let pieces = receiver.lock().take().expect("it is called once");
         let pieces = futures_util::stream::unfold(pieces, |mut pieces| async move {
             let piece: Result<Bytes, Failure> = pieces.recv().await?;
             Some((piece, pieces))

@@ -1,9 +1,10 @@
 //! Searches for secret values in places that must not contain them.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use cluster_tests::{Record, Sandbox, Tap, eventually, until};
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -26,9 +27,7 @@ async fn collector() -> (String, Arc<Mutex<Vec<u8>>>) {
             inner.spawn(async move {
                 let mut piece = vec![0; 64 * 1024];
                 while let Ok(bytes @ 1..) = connection.read(&mut piece).await {
-                    all.lock()
-                        .expect("no holder panics")
-                        .extend_from_slice(&piece[..bytes]);
+                    all.lock().extend_from_slice(&piece[..bytes]);
                     // The response may come before the end of the request, which exporters accept.
                     let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
                     let _ = connection.write_all(answer).await;
@@ -196,14 +195,11 @@ async fn secret_value_appears_only_in_its_instances() {
         .collect();
     assert!(leaked.is_empty(), "{leaked:?}");
     until("spans are exported", WAIT_MAX, || async {
-        has(&traced.lock().expect("no holder panics"), "start_instance")
+        has(&traced.lock(), "start_instance")
     })
     .await;
     for text in &hidden {
-        assert!(
-            !has(&traced.lock().expect("no holder panics"), text),
-            "in a trace"
-        );
+        assert!(!has(&traced.lock(), text), "in a trace");
     }
     check_gossip(&sandbox, &hidden).await;
     for node in &nodes {

@@ -7,8 +7,9 @@ use std::fs::OpenOptions;
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
@@ -32,16 +33,12 @@ pub(super) struct Failure {
 impl Failures {
     /// Takes the failure, so that the next one is recorded anew.
     pub(super) fn take(&self) -> Option<Failure> {
-        self.first().take()
-    }
-
-    fn first(&self) -> MutexGuard<'_, Option<Failure>> {
-        self.first.lock().unwrap_or_else(PoisonError::into_inner)
+        self.first.lock().take()
     }
 
     fn record(&self, result: io::Result<()>, is_sync: bool) -> io::Result<()> {
         result.inspect_err(|error| {
-            let mut first = self.first();
+            let mut first = self.first.lock();
             let failure = first.get_or_insert_with(|| Failure {
                 error: copy(error),
                 is_sync,

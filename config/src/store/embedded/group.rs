@@ -1,8 +1,8 @@
 //! Group commit: concurrent callers share one sync of the disk.
 
 use std::collections::{HashSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::file::File;
@@ -41,7 +41,7 @@ impl CommitQueue {
         transaction: Transaction,
     ) -> (Ticket, oneshot::Receiver<Result<Revision, Error>>) {
         let (answer, answered) = oneshot::channel();
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let ticket = Ticket(state.next);
         state.next += 1;
         state.waiters.push_back(Waiter {
@@ -60,7 +60,7 @@ impl CommitQueue {
     }
 
     fn is_pending(&self, ticket: Ticket) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         state
             .waiters
             .front()
@@ -102,7 +102,7 @@ impl CommitQueue {
     }
 
     fn take_batch(&self) -> Vec<Waiter> {
-        let waiting = &mut self.state().waiters;
+        let waiting = &mut self.0.lock().waiters;
         let (mut keys, mut batch) = (HashSet::new(), Vec::new());
         while batch.len() < BATCH_LEN_MAX {
             let Some(next) = waiting.front() else { break };
@@ -115,10 +115,6 @@ impl CommitQueue {
             batch.extend(waiting.pop_front());
         }
         batch
-    }
-
-    fn state(&self) -> MutexGuard<'_, QueueState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,10 @@
 //! Reads that callers can do without, while etcd hangs: the first ones fail soon, and further ones at once, until it answers
 //! again.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::EtcdStore;
@@ -23,7 +24,7 @@ impl Silence {
     /// # Errors
     /// While etcd answers no requests.
     pub(super) fn check(&self, members: &Members) -> Result<Instant, Error> {
-        let since = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.0.lock();
         match since.filter(|since| !members.has_answered_since(*since)) {
             None => Ok(Instant::now()),
             Some(since) => Err(refused(format!(
@@ -35,12 +36,12 @@ impl Silence {
 
     /// Records that etcd hangs. False when that was known already.
     fn begin(&self, since: Instant) -> bool {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.replace(since).is_none()
     }
 
     fn end(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.lock() = None;
     }
 }
 

@@ -4,10 +4,11 @@
 //! or its history is another one), all records are read again and reported as a [`WatchEvent::Reset`]. A silent server is asked
 //! for a progress message; without an answer, the watch moves on to the next member.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{WatchOptions, WatchResponse, WatchResponseStream, WatchStream};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout, timeout_at};
 
@@ -43,15 +44,12 @@ impl Default for LastAnswer {
 
 impl LastAnswer {
     fn renew(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.0.lock() = Instant::now();
     }
 
     /// How long ago that was.
     pub(super) fn elapsed(&self) -> Duration {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .elapsed()
+        self.0.lock().elapsed()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Lists the stored records that the access rules would refuse today. They keep working until an admin changes them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use protocol::function::Provider;
 use protocol::{ErrorCode, Function, Space, Subscription};
 use tokio::time::{Instant, timeout_at};
@@ -44,12 +45,6 @@ pub enum Finding {
 /// Recent lookups by image reference: whether all spaces may use it, and until when that result holds.
 #[derive(Debug, Default)]
 pub(crate) struct ImageChecks(Mutex<HashMap<String, (bool, Instant)>>);
-
-impl ImageChecks {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, (bool, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl Catalog {
     /// Checks the records of this node's registry. `member_spaces` are the spaces that users who are not admins can change.
@@ -104,6 +99,7 @@ impl Catalog {
         }
         let now = Instant::now();
         self.image_checks
+            .0
             .lock()
             .retain(|image, (_, until)| now < *until && users.contains_key(image));
         let lookups = stream::iter(users).map(|(image, functions)| async move {
@@ -127,7 +123,7 @@ impl Catalog {
 
     /// Whether a space that is not in `docker.spaces` may use an image. The result is the same for all such spaces.
     async fn is_usable(&self, space: &Space, image: &str) -> Result<bool, Error> {
-        let known = self.image_checks.lock().get(image).map(|(is, _)| *is);
+        let known = self.image_checks.0.lock().get(image).map(|(is, _)| *is);
         if known == Some(true) || self.name_for_all(image).await?.is_some() {
             return Ok(true);
         }
@@ -140,7 +136,7 @@ impl Catalog {
             Err(error) => return Err(error),
         };
         let check = (is_usable, Instant::now() + ttl);
-        self.image_checks.lock().insert(image.to_owned(), check);
+        self.image_checks.0.lock().insert(image.to_owned(), check);
         Ok(is_usable)
     }
 }

@@ -173,7 +173,8 @@ fn an_id_goes_into_the_url_as_it_is() {
 
     let server = Server::new(&[]);
     for id in ["http", "http,GET,/a", "a,b?", ".."] {
-        let outcome = std::panic::catch_unwind(|| server.run(&format!("subscription get {id}")));
+        let run = std::panic::AssertUnwindSafe(|| server.run(&format!("subscription get {id}")));
+        let outcome = std::panic::catch_unwind(run);
         assert!(outcome.is_err(), "{id} is refused by the command line");
     }
 }

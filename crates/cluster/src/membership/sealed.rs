@@ -13,7 +13,6 @@
 use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -21,6 +20,7 @@ use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport, UdpTransport};
 use config::Keyring;
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -63,11 +63,7 @@ impl SealedTransport {
     }
 
     async fn open_sealed(&self) -> anyhow::Result<SealedSocket> {
-        let outside = self
-            .outside
-            .lock()
-            .ok()
-            .and_then(|mut outside| outside.take());
+        let outside = self.outside.lock().take();
         let outside = outside.context("the gossip socket is already open")?;
         outside
             .set_nonblocking(true)

@@ -3,13 +3,14 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
 use protocol::api::NodeScaling;
 use protocol::invocation::{Body, BodyStream};
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome};
@@ -138,14 +139,15 @@ impl ScriptedPeer {
 
     /// Sets what a peer does with its next invocations.
     pub fn script(&self, peer: &NodeId, steps: impl IntoIterator<Item = Step>) {
-        self.lock()
+        self.0
+            .lock()
             .steps
             .insert(peer.clone(), steps.into_iter().collect());
     }
 
     /// Sets whether a peer leaves probes unanswered.
     pub fn set_silent(&self, peer: &NodeId, is_silent: bool) {
-        let mut script = self.lock();
+        let mut script = self.0.lock();
         if is_silent {
             script.silent.insert(peer.clone());
         } else {
@@ -155,39 +157,37 @@ impl ScriptedPeer {
 
     /// Sets the digest that a peer's engine has for an image.
     pub fn set_digest(&self, peer: &NodeId, image: &str, digest: &str) {
-        self.lock()
+        self.0
+            .lock()
             .digests
             .insert((peer.clone(), image.to_owned()), digest.to_owned());
     }
 
     /// Sets the lines of output that a peer has.
     pub fn set_logs(&self, peer: &NodeId, lines: impl IntoIterator<Item = Bytes>) {
-        self.lock()
+        self.0
+            .lock()
             .logs
             .insert(peer.clone(), lines.into_iter().collect());
     }
 
     /// The invocations so far, in order.
     pub fn calls(&self) -> Vec<Call> {
-        self.lock().calls.clone()
+        self.0.lock().calls.clone()
     }
 
     /// How often a peer was probed so far.
     pub fn probes(&self, peer: &NodeId) -> u64 {
-        self.lock().probes.get(peer).copied().unwrap_or(0)
+        self.0.lock().probes.get(peer).copied().unwrap_or(0)
     }
 
     /// How many invocations were dropped before their end.
     pub fn dropped(&self) -> u64 {
-        self.lock().dropped
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Script> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().dropped
     }
 
     fn next(&self, peer: &NodeId) -> Step {
-        let mut script = self.lock();
+        let mut script = self.0.lock();
         match script.steps.get_mut(peer) {
             Some(steps) if steps.len() > 1 => steps.pop_front(),
             Some(steps) => steps.front().cloned(),
@@ -197,7 +197,7 @@ impl ScriptedPeer {
     }
 
     fn is_known(&self, peer: &NodeId) -> bool {
-        self.lock().steps.contains_key(peer)
+        self.0.lock().steps.contains_key(peer)
     }
 }
 
@@ -207,7 +207,7 @@ struct Unfinished<'a>(Option<&'a ScriptedPeer>);
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
         if let Some(scripted) = self.0 {
-            scripted.lock().dropped += 1;
+            scripted.0.lock().dropped += 1;
         }
     }
 }
@@ -229,7 +229,7 @@ impl PeerClient for ScriptedPeer {
         payload: Bytes,
         deadline: Deadline,
     ) -> Result<(ReplyHead, Body), Error> {
-        self.lock().calls.push(Call {
+        self.0.lock().calls.push(Call {
             peer: peer.id.clone(),
             head: head.clone(),
             payload: payload.clone(),
@@ -280,8 +280,8 @@ impl PeerClient for ScriptedPeer {
     }
 
     async fn probe(&self, peer: &Peer, timeout: Duration) -> Result<(), Error> {
-        *self.lock().probes.entry(peer.id.clone()).or_default() += 1;
-        let is_silent = self.lock().silent.contains(&peer.id);
+        *self.0.lock().probes.entry(peer.id.clone()).or_default() += 1;
+        let is_silent = self.0.lock().silent.contains(&peer.id);
         if is_silent {
             tokio::time::sleep(timeout).await;
             return Err(Error::Deadline {
@@ -305,6 +305,7 @@ impl PeerClient for ScriptedPeer {
             return Err(refused(peer, false));
         }
         Ok(self
+            .0
             .lock()
             .digests
             .get(&(peer.id.clone(), image.to_owned()))
@@ -341,7 +342,13 @@ impl PeerClient for ScriptedPeer {
         if !self.is_known(&peer.id) {
             return Err(refused(peer, false));
         }
-        let lines = self.lock().logs.get(&peer.id).cloned().unwrap_or_default();
+        let lines = self
+            .0
+            .lock()
+            .logs
+            .get(&peer.id)
+            .cloned()
+            .unwrap_or_default();
         let lines = stream::iter(lines.into_iter().map(Ok));
         Ok(if follow {
             lines.chain(stream::pending()).boxed()

@@ -37,7 +37,14 @@ impl Store {
         blob: impl Future<Output = Result<R, Error>>,
         budget: &Budget,
     ) -> Result<LayerLease, Error> {
-        let slot = Arc::clone(self.state().layers.entry(diff_id.clone()).or_default());
+        let slot = Arc::clone(
+            self.0
+                .state
+                .lock()
+                .layers
+                .entry(diff_id.clone())
+                .or_default(),
+        );
         let mut size = Arc::clone(&slot).lock_owned().await;
         let bytes = match *size {
             Some(bytes) => bytes,
@@ -62,7 +69,7 @@ impl Store {
         let scratch = tempfile::tempdir_in(self.scratch_dir())?;
         let root = scratch.path().join("layer");
         let bytes = layer::unpack(blob, diff_id, &root, budget)?;
-        let mut writer = self.writer();
+        let mut writer = self.0.writer.lock();
         // An old record would vouch for this layer before it is durable.
         self.save_stale_index(&mut writer)?;
         self.discard_layer(diff_id, &mut writer)?;
@@ -83,9 +90,9 @@ impl Store {
     fn write_images(&self, images: &[NewImage]) -> Result<Vec<Arc<Image>>, Error> {
         // One call for all layers, in place of one for each of their files.
         rustix::fs::syncfs(File::open(&self.0.dir)?)?;
-        let _writer = self.writer();
+        let _writer = self.0.writer.lock();
         let (mut index, last_use) = {
-            let mut state = self.state();
+            let mut state = self.0.state.lock();
             state.uses += 1;
             (state.index.clone(), state.uses)
         };
@@ -97,7 +104,7 @@ impl Store {
             return Err(Error::TooLarge { what, bytes_max });
         }
         index.save(&self.0.dir)?;
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         // The copy lacks the uses since it was made.
         insert(&mut state.index, images, last_use, now);
         state.present = None;

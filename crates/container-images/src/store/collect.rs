@@ -19,23 +19,23 @@ impl Store {
         let store = self.clone();
         blocking(move || {
             let discarded = store.discard_unused();
-            let garbage = std::mem::take(&mut store.writer().garbage);
+            let garbage = std::mem::take(&mut store.0.writer.lock().garbage);
             let removals = garbage.iter().map(|path| match path.is_dir() {
                 true => fs::remove_dir_all(path),
                 false => fs::remove_file(path),
             });
             let removed = removals.fold(Ok(()), io::Result::and);
             // Last, since a full disk has no room for it before. After a crash, `open` drops the images without layers.
-            let saved = store.save_stale_index(&mut store.writer());
+            let saved = store.save_stale_index(&mut store.0.writer.lock());
             Ok(discarded.and(removed).and(saved)?)
         })
         .await
     }
 
     fn discard_unused(&self) -> io::Result<()> {
-        let mut writer = self.writer();
+        let mut writer = self.0.writer.lock();
         let (images, layers) = {
-            let mut state = self.state();
+            let mut state = self.0.state.lock();
             (
                 state.evict_images(self.0.bytes_max),
                 state.take_unused_layers(),
@@ -68,7 +68,7 @@ impl Store {
 
     pub(super) fn save_stale_index(&self, writer: &mut Writer) -> io::Result<()> {
         if writer.is_index_stale {
-            let index = self.state().index.clone();
+            let index = self.0.state.lock().index.clone();
             index.save(&self.0.dir)?;
             writer.is_index_stale = false;
         }

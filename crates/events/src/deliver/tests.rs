@@ -29,7 +29,7 @@ async fn subscription_retry_settings_override_those_of_function() {
         };
         let function: Function = serde_json::from_value(function).unwrap();
         let registry = catalog::testing::registry([function], [subscription]);
-        *node.registry.lock().unwrap() = Arc::new(registry);
+        *node.registry.lock() = Arc::new(registry);
         let retry = deliver.retry_override(&delivery);
         let (attempts, seconds) = expected;
         assert_eq!(retry.attempts_max, attempts, "{subscribed} {functions}");
@@ -60,7 +60,7 @@ async fn delivery_waits_until_the_node_has_loaded_its_functions() {
         Subscription::parse("default", br#"{"event":"a","functionId":"f"}"#).unwrap();
     let loaded = Arc::new(catalog::testing::registry([function], [subscription]));
     let node = Arc::new(TestNode::default());
-    let load = |registry| *node.registry.lock().unwrap() = registry;
+    let load = |registry| *node.registry.lock() = registry;
     load(Arc::clone(&loaded));
     let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
     let event = Event::of_json("a", "/", &1, 0);

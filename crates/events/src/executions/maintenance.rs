@@ -47,7 +47,7 @@ impl Executions {
     fn cancel_local_run(&self, key: &str) {
         let id = key.strip_prefix(CANCELLED).map(str::parse);
         if let Some(Ok(id)) = id {
-            self.running().cancel(id);
+            self.running.lock().cancel(id);
         }
     }
 

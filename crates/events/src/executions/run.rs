@@ -1,10 +1,11 @@
 //! Records the attempts and the end of an execution on the node that runs it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use config::store::Write;
+use parking_lot::Mutex;
 use protocol::execution::{Attempt, Status, Trouble};
 use protocol::invocation::StartKind;
 use protocol::{ErrorCode, ExecutionId, Failure, Phases, Space, Version, api};
@@ -62,7 +63,7 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.runs.remove(&self.place);
     }
 }
@@ -227,7 +228,7 @@ impl Executions {
 
     pub(super) fn enter(&self, space: &Space, id: ExecutionId, claim: u32) -> Run {
         let cancelled = CancellationToken::new();
-        let mut running = self.running();
+        let mut running = self.running.lock();
         let place = running.next;
         running.next += 1;
         running.runs.insert(place, (id, cancelled.clone()));

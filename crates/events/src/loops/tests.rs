@@ -24,7 +24,7 @@ fn start(delivery: &Value) -> (Arc<TestNode>, Queues) {
     let subscription = Subscription::parse("default", br#"{"event":"again","functionId":"f"}"#);
     let node = Arc::new(TestNode::default());
     let registry = catalog::testing::registry(functions, [subscription.unwrap()]);
-    *node.registry.lock().unwrap() = Arc::new(registry);
+    *node.registry.lock() = Arc::new(registry);
     let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
     (node, queues)
 }
@@ -50,7 +50,7 @@ async fn calls(node: &TestNode, queues: &Queues) -> Vec<String> {
         queues.custom.stats() == queue::Stats::default()
     })
     .await;
-    let requests = node.requests.lock().unwrap();
+    let requests = node.requests.lock();
     let describe = |request: &Request| {
         let hops = request.trace.chain.as_ref().unwrap().hops;
         format!("{} {hops}", request.function_id)

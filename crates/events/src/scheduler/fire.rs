@@ -34,7 +34,7 @@ pub(super) struct AttemptRunner {
     pub(super) queue_timeout: Duration,
     pub(super) counted_max: usize,
     pub(super) meters: Meters,
-    pub(super) trouble: std::sync::Mutex<Trouble>,
+    pub(super) trouble: parking_lot::Mutex<Trouble>,
 }
 
 /// Throttled logs of repeated failures.
@@ -276,14 +276,14 @@ impl AttemptRunner {
     /// Counts and logs a failure of the store.
     pub(super) fn warn_store(&self, error: &StoreError) {
         self.meters.store.increment(1);
-        let due = self.trouble().store.record(Instant::now());
+        let due = self.trouble.lock().store.record(Instant::now());
         if let Some(FailureSummary { times, seconds }) = due {
             tracing::warn!(%error, times, seconds, "schedules do not fire on this node: the config store cannot be written");
         }
     }
 
     fn store_answers(&self) {
-        let ended = self.trouble().store.reset(Instant::now());
+        let ended = self.trouble.lock().store.reset(Instant::now());
         if let Some(seconds) = ended {
             tracing::info!(
                 seconds,
@@ -294,17 +294,10 @@ impl AttemptRunner {
 
     fn warn_queue(&self, attempt: &Attempt, why: &str) {
         self.meters.queue.increment(1);
-        let due = self.trouble().queue.record(Instant::now());
+        let due = self.trouble.lock().queue.record(Instant::now());
         if let Some(FailureSummary { times, seconds }) = due {
             tracing::warn!(schedule = %attempt.key, why, times, seconds, "cannot queue the event of a schedule slot; this node and others retry");
         }
-    }
-
-    fn trouble(&self) -> std::sync::MutexGuard<'_, Trouble> {
-        // No change to it can panic halfway, so a poisoned lock is usable.
-        self.trouble
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 

@@ -1,13 +1,13 @@
 //! Several schedulers on one store, on a paused clock.
 
 use std::cell::Cell;
-use std::sync::Mutex;
 
 use catalog::registry::RegisteredSchedule;
 use catalog::snapshot::Publisher;
 use cluster::membership::scripted::{member, members};
 use config::Revision;
 use config::store::{Error as StoreError, MemoryStore, Precondition, Transaction, Watch};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::*;
@@ -69,10 +69,7 @@ impl Fire for RecordingFire {
                 "full",
             ));
         }
-        self.fires
-            .lock()
-            .unwrap()
-            .push((self.node, slot.slot_ms, correct()));
+        self.fires.lock().push((self.node, slot.slot_ms, correct()));
         Ok(())
     }
 }
@@ -154,11 +151,8 @@ impl Cluster {
 
     /// Waits until `count` slots have fired, and checks that they are consecutive.
     async fn fires_evenly(&self, count: usize) -> Vec<(&'static str, u64, u64)> {
-        until("the slots were fired", || {
-            self.fires.lock().unwrap().len() >= count
-        })
-        .await;
-        let fires = self.fires.lock().unwrap().clone();
+        until("the slots were fired", || self.fires.lock().len() >= count).await;
+        let fires = self.fires.lock().clone();
         for pair in fires.windows(2) {
             assert_eq!(pair[1].1, pair[0].1 + 1000, "{fires:?}");
         }

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use protocol::EventSourceMapping;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
@@ -34,7 +35,7 @@ impl Meters {
             space, uuid, queue, ..
         } = &*self.mapping;
         metrics::counter!("hearth_event_source_failures_total", "space" => space.to_string(), "step" => step).increment(1);
-        let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logs = self.logs.lock();
         if let Some(FailureSummary { times, .. }) =
             logs.entry(step).or_default().record(Instant::now())
         {

@@ -3,12 +3,13 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use gateway_core::AnswerBody;
 use http::Version;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -40,26 +41,22 @@ impl Streaming {
             }
             body => return body,
         };
-        *self.state() = State {
+        *self.0.lock() = State {
             deadline: Some(Instant::from_std(stream.deadline().instant())),
             is_open: version == Version::HTTP_10 && stream.length().is_none(),
         };
         let run = Run(self.clone());
         AnswerBody::Stream(stream.on_end(move |ended| {
             if ended.is_ok() {
-                run.0.state().is_open = false;
+                run.0.0.lock().is_open = false;
             }
         }))
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Run {
     fn drop(&mut self) {
-        self.0.state().deadline = None;
+        self.0.0.lock().deadline = None;
     }
 }
 
@@ -96,7 +93,7 @@ impl Progress {
             return outcome;
         }
         let write_deadline = *self.stalled_at.get_or_insert_with(Instant::now) + self.timeout;
-        let run_deadline = self.streaming.state().deadline;
+        let run_deadline = self.streaming.0.lock().deadline;
         let deadline = run_deadline.map_or(write_deadline, |run| run.min(write_deadline));
         let timer = (self.write_timer).get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         if timer.deadline() != deadline {
@@ -120,7 +117,7 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.streaming.state().is_open {
+        if self.streaming.0.lock().is_open {
             let _ = self.stream.set_zero_linger();
         }
     }

@@ -47,7 +47,7 @@ async fn create_url(sandbox: &Sandbox, auth_type: &str) -> String {
             .is_some()
     };
     crate::support::eventually("the URL is loaded", is_known).await;
-    *sandbox.node.registry.lock().unwrap() = registry.get();
+    *sandbox.node.registry.lock() = registry.get();
     host
 }
 
@@ -133,7 +133,7 @@ async fn function_url_checks_path_then_credential_then_body() {
         .header("host", &host)
         .header("authorization", TOKEN);
     assert_eq!(error_type(&call.send(sandbox.addresses.events).await), "");
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let event = String::from_utf8_lossy(&requests[0].payload);
     assert!(
         event.contains("operator") && !event.contains(TOKEN),

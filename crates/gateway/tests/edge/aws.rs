@@ -17,7 +17,7 @@ fn sandbox() -> Sandbox {
     let record = br#"{"functionId":"hello","type":"http","provider":{"url":"http://a.example/b"}}"#;
     let hello = Function::parse("default", None, record).unwrap();
     let known: Registry = registry([hello], []);
-    *sandbox.node.registry.lock().unwrap() = Arc::new(known);
+    *sandbox.node.registry.lock() = Arc::new(known);
     sandbox
 }
 
@@ -35,7 +35,7 @@ async fn aws_invoke_returns_bare_payload() {
     assert_eq!((answer.status, answer.text()), (200, r#"{"b": 1.0}"#));
     assert_eq!(answer.header("x-amz-executed-version"), Some("$LATEST"));
     assert_eq!(answer.header("x-amz-function-error"), None);
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     assert_eq!(
         answer.header("x-amzn-requestid"),
         Some(requests[0].id.as_str())
@@ -49,7 +49,7 @@ async fn asynchronous_invoke_continues_the_chain_in_its_trace_header() {
     let call = call.header("x-amzn-trace-id", "Root=1-a-b;Lineage=68656172:4");
     assert_eq!(send(&sandbox, call).await.status, 202);
     crate::support::eventually("it was called", || sandbox.node.calls() == 1).await;
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     assert_eq!(requests[0].trace.chain.as_ref().unwrap().hops, 5);
 }
 
@@ -215,7 +215,7 @@ async fn too_large_answer_is_function_error() {
     });
     let record = br#"{"functionId":"hello","type":"http","provider":{"url":"http://a.example/b"}}"#;
     let hello = Function::parse("default", None, record).unwrap();
-    *sandbox.node.registry.lock().unwrap() = Arc::new(registry([hello], []));
+    *sandbox.node.registry.lock() = Arc::new(registry([hello], []));
     let answer = send(&sandbox, Call::post(INVOKE, text(10))).await;
     assert_eq!((answer.status, answer.text().len()), (200, 10));
     assert_eq!(answer.header("x-amz-function-error"), None);
@@ -235,7 +235,7 @@ async fn payload_over_aws_limit_is_refused() {
     });
     let record = br#"{"functionId":"hello","type":"http","provider":{"url":"http://a.example/b"}}"#;
     let hello = Function::parse("default", None, record).unwrap();
-    *sandbox.node.registry.lock().unwrap() = Arc::new(registry([hello], []));
+    *sandbox.node.registry.lock() = Arc::new(registry([hello], []));
     for (kind, payload, expected) in [
         ("RequestResponse", "\"12345678\"", 200),
         ("RequestResponse", "\"123456789\"", 413),

@@ -28,7 +28,7 @@ fn forged(call: Call) -> Call {
 
 /// The headers about the client that the last function got.
 fn last_client_headers(sandbox: &Sandbox) -> [Option<String>; 4] {
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let call: &Made = requests.last().unwrap().call.as_ref().unwrap();
     CLIENT_HEADERS.map(|name| {
         let mut values = call.headers.iter().filter(|(known, _)| known == name);

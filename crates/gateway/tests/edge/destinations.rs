@@ -39,7 +39,7 @@ fn start_with(
         Subscription::parse("default", &record).unwrap()
     });
     let registry = catalog::testing::registry(functions, subscriptions);
-    *sandbox.node.registry.lock().unwrap() = Arc::new(registry);
+    *sandbox.node.registry.lock() = Arc::new(registry);
     sandbox
 }
 
@@ -82,7 +82,7 @@ impl Sandbox {
 
     /// The requests that were posted, with URL and data.
     fn posted(&self) -> Vec<(String, WebhookRequest, Value)> {
-        let letters = self.queues.posts.letters.lock().unwrap();
+        let letters = self.queues.posts.letters.lock();
         let letters = letters.iter().map(|(url, letter)| {
             let data = serde_json::from_slice(&letter.body).unwrap();
             (url.clone(), letter.clone(), data)
@@ -92,7 +92,7 @@ impl Sandbox {
 
     /// The data of the CloudEvents that a function was called with.
     fn events(&self, function: &str) -> Vec<Value> {
-        let requests = self.node.requests.lock().unwrap();
+        let requests = self.node.requests.lock();
         let calls = requests
             .iter()
             .filter(|request| request.function_id.as_str() == function && request.call.is_some());
@@ -161,7 +161,7 @@ async fn results_are_sent_to_configured_destinations() {
     let sandbox = start(&[("f", delivery), ("plain", json!({}))], &[]);
     let notified = |sandbox: &Sandbox| {
         let mut notified = sandbox.posted();
-        sandbox.queues.posts.letters.lock().unwrap().clear();
+        sandbox.queues.posts.letters.lock().clear();
         notified.sort_by(|one, other| one.0.cmp(&other.0));
         let notified = notified.into_iter();
         notified
@@ -308,10 +308,10 @@ async fn unreachable_callback_url_is_retried() {
         Effect::Refused,
         "nobody listens",
     );
-    *sandbox.queues.posts.refusals.lock().unwrap() = vec![unreachable; 2];
+    *sandbox.queues.posts.refusals.lock() = vec![unreachable; 2];
     sandbox.call_back("f", Some("http://h/back")).await;
     sandbox.settled().await;
-    assert!(sandbox.queues.posts.refusals.lock().unwrap().is_empty());
+    assert!(sandbox.queues.posts.refusals.lock().is_empty());
     assert_eq!(sandbox.posted().len(), 1);
     assert_eq!(sandbox.node.calls(), 1, "the function ran once");
 }

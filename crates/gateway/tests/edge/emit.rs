@@ -32,7 +32,7 @@ impl Sandbox {
             serde_json::from_value::<Function>(record).unwrap()
         });
         let registry = catalog::testing::registry(functions, records);
-        *self.node.registry.lock().unwrap() = Arc::new(registry);
+        *self.node.registry.lock() = Arc::new(registry);
     }
 
     async fn emit(&self, event: &str, path: &str, body: &str) -> Answer {
@@ -60,7 +60,7 @@ impl Sandbox {
 
     /// `space/function event` of all calls, sorted.
     fn called(&self) -> Vec<String> {
-        let requests = self.node.requests.lock().unwrap();
+        let requests = self.node.requests.lock();
         let mut called: Vec<_> = requests
             .iter()
             .map(|request| {
@@ -75,7 +75,7 @@ impl Sandbox {
 
     /// The envelopes that a function was called with.
     fn envelopes(&self, function: &str) -> Vec<Value> {
-        let requests = self.node.requests.lock().unwrap();
+        let requests = self.node.requests.lock();
         let calls = requests
             .iter()
             .filter(|request| request.function_id.as_str() == function);
@@ -151,7 +151,7 @@ async fn the_path_of_an_event_is_compared_as_text() {
         let answer = sandbox.send("a", path, "1", &[("host", host)]).await;
         assert_eq!(answer.status, 202, "{path}");
         sandbox.delivered().await;
-        let called: Vec<_> = std::mem::take(&mut *sandbox.node.requests.lock().unwrap());
+        let called: Vec<_> = std::mem::take(&mut *sandbox.node.requests.lock());
         let called: Vec<_> = called
             .iter()
             .map(|request| request.function_id.as_str())
@@ -253,7 +253,7 @@ async fn event_without_subscribers_is_accepted() {
 #[tokio::test]
 async fn events_are_refused_until_registry_is_loaded() {
     let sandbox = Sandbox::start();
-    *sandbox.node.registry.lock().unwrap() = Arc::default();
+    *sandbox.node.registry.lock() = Arc::default();
     let answer = sandbox.emit("a", "/", "1").await;
     assert_eq!(answer.status, 503, "{answer:?}");
     assert_eq!(

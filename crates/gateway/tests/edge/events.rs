@@ -70,7 +70,7 @@ pub(crate) fn subscribe(sandbox: &Sandbox, subscriptions: &[(&str, Value)]) {
     };
     let functions = ["default", "other"].into_iter().flat_map(functions);
     let known = registry(functions, subscriptions.iter().map(parse));
-    *sandbox.node.registry.lock().unwrap() = Arc::new(known);
+    *sandbox.node.registry.lock() = Arc::new(known);
     sandbox.node.on_invoke(async |request| run(request));
 }
 

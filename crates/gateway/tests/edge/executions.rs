@@ -34,7 +34,7 @@ fn register_functions(sandbox: &Sandbox) {
         function("default", "small", json!({ "bodyBytes": 10 })),
     ];
     let registry = catalog::testing::registry(functions, []);
-    *sandbox.node.registry.lock().unwrap() = Arc::new(registry);
+    *sandbox.node.registry.lock() = Arc::new(registry);
 }
 
 impl Sandbox {
@@ -121,7 +121,7 @@ async fn async_invocation_result_is_readable_on_both_apis() {
     assert_eq!(execution["logs"], logs);
     let same_execution = Call::get(location).send(sandbox.addresses.functions).await;
     assert_eq!(same_execution.json(), execution);
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     assert_eq!(requests[0].id.as_str(), id);
     assert_eq!(
         (requests.len(), &requests[0].payload[..]),

@@ -160,7 +160,7 @@ async fn functions_see_http_2_requests_as_http_1() {
     }
     let answer = send(&mut client, sent).await;
     assert_eq!(answer.status(), StatusCode::IM_A_TEAPOT);
-    let requests = secure.sandbox.node.requests.lock().unwrap();
+    let requests = secure.sandbox.node.requests.lock();
     let call = requests[0].call.as_ref().unwrap();
     assert_eq!(call.target, "/raw?a=1");
     let value = |name: &str| {

@@ -167,7 +167,7 @@ async fn call_defaults_to_space_of_instance() {
             let before = sandbox.node.calls();
             let answer = send(&sandbox, mine(call)).await;
             assert_eq!(answer.status, status, "{mode:?} {answer:?}");
-            let called = sandbox.node.requests.lock().unwrap()[before..]
+            let called = sandbox.node.requests.lock()[before..]
                 .iter()
                 .map(|request| request.space.to_string())
                 .collect::<Vec<_>>();
@@ -181,9 +181,9 @@ async fn call_defaults_to_space_of_instance() {
         // A client's event reaches every space, a function's event only its own.
         let before = sandbox.node.calls();
         assert_eq!(send(&sandbox, mine(emit())).await.status, 202);
-        let delivered = || sandbox.node.requests.lock().unwrap()[before..].len();
+        let delivered = || sandbox.node.requests.lock()[before..].len();
         crate::support::eventually("it was delivered", || delivered() == 1).await;
-        let request = sandbox.node.requests.lock().unwrap()[before].clone();
+        let request = sandbox.node.requests.lock()[before].clone();
         assert_eq!(request.space.as_str(), "other");
     }
 }
@@ -206,7 +206,7 @@ async fn every_kind_of_request_continues_the_chain_of_its_instance() {
         let answer = send(&sandbox, mine(call)).await;
         assert!(matches!(answer.status, 200 | 202), "{answer:?}");
         crate::support::eventually("it was called", || sandbox.node.calls() > index).await;
-        let chain = sandbox.node.requests.lock().unwrap()[index]
+        let chain = sandbox.node.requests.lock()[index]
             .trace
             .chain
             .clone()
@@ -222,7 +222,7 @@ async fn instance_token_is_not_forwarded() {
     let call = mine(Call::post("/raw", "x")).header("x-mine", "1");
     assert_eq!(send(&sandbox, call).await.status, 418);
     assert_eq!(send(&sandbox, mine(Call::get("/where"))).await.status, 200);
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let raw = requests[0].call.as_ref().unwrap();
     let names: Vec<&str> = raw.headers.iter().map(|(name, _)| name.as_str()).collect();
     assert!(names.contains(&"x-mine") && !names.contains(&"authorization"));

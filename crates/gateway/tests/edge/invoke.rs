@@ -34,7 +34,7 @@ async fn invoke_response_has_all_headers() {
     ] {
         assert_eq!(answer.header(name), Some(expected), "{name}");
     }
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let request = &requests[0];
     assert_eq!(request.space.as_str(), "default");
     assert_eq!(request.function_id.as_str(), "hello");
@@ -191,10 +191,7 @@ async fn absent_and_unknown_fields_are_accepted() {
         .invoke(r#"{"more":[1],"space":"team.a","function_name":"f"}"#)
         .await;
     assert_eq!(answer.json()["result"], json!(null));
-    assert_eq!(
-        sandbox.node.requests.lock().unwrap()[0].space.as_str(),
-        "team.a"
-    );
+    assert_eq!(sandbox.node.requests.lock()[0].space.as_str(), "team.a");
 }
 
 #[tokio::test]
@@ -415,7 +412,7 @@ async fn trace_context_is_forwarded_unchanged() {
         .header("tracestate", "a=1")
         .header("tracestate", "b=2");
     call.send(sandbox.addresses.functions).await;
-    let trace = sandbox.node.requests.lock().unwrap()[0].trace.clone();
+    let trace = sandbox.node.requests.lock()[0].trace.clone();
     assert_eq!(
         trace.parent.as_deref(),
         Some("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
@@ -437,10 +434,7 @@ async fn telemetry_context_replaces_incoming_trace_context() {
         .send(sandbox.addresses.functions)
         .await;
     assert_eq!(
-        sandbox.node.requests.lock().unwrap()[0]
-            .trace
-            .parent
-            .as_deref(),
+        sandbox.node.requests.lock()[0].trace.parent.as_deref(),
         Some("child of p")
     );
 }
@@ -471,7 +465,7 @@ async fn a_compressed_call_is_decompressed() {
         let answer = call.send(sandbox.addresses.functions).await;
         assert_eq!(answer.status, 200, "{coding}, not compressed: {answer:?}");
     }
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     assert_eq!(requests.len(), 3);
     for request in requests.iter() {
         assert_eq!(request.payload, r#"{"b": 1.0}"#);

@@ -1,12 +1,13 @@
 //! Plugins on the events API (section 10): what they may refuse and change, what they learn, and what a faulty one affects.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use config::settings::{PluginSettings, PluginsSettings};
+use parking_lot::Mutex;
 use plugins::testing::{EXHAUST_MEMORY, HANG, TRAP, answer, answer_body, module};
 use plugins::wasm::Plugins;
 use plugins::{Hooks, Mode, Refusal, Stage, Subject};
@@ -60,7 +61,7 @@ impl Scripted {
     }
 
     fn stages(&self) -> Vec<Stage> {
-        let calls = self.async_calls.lock().unwrap();
+        let calls = self.async_calls.lock();
         calls.iter().map(|(stage, _)| *stage).collect()
     }
 }
@@ -74,7 +75,7 @@ impl Hooks for Scripted {
     async fn call_sync(&self, stage: Stage, subject: &mut dyn Subject) -> Result<(), Refusal> {
         let about: Value = serde_json::from_slice(&subject.to_json()).unwrap();
         let response = (self.respond)(&about);
-        self.sync_calls.lock().unwrap().push((stage, about));
+        self.sync_calls.lock().push((stage, about));
         match response {
             None => Ok(()),
             Some(Err(refusal)) => Err(refusal),
@@ -93,7 +94,7 @@ impl Hooks for Scripted {
 
     fn notify_async(&self, stage: Stage, about: Bytes) {
         let about = serde_json::from_slice(&about).unwrap();
-        self.async_calls.lock().unwrap().push((stage, about));
+        self.async_calls.lock().push((stage, about));
     }
 }
 
@@ -136,7 +137,7 @@ fn batch() -> Call {
 
 /// The payloads that a function was called with.
 fn payloads(sandbox: &Sandbox, function: &str) -> Vec<Value> {
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let calls = requests
         .iter()
         .filter(|request| request.function_id.as_str() == function);
@@ -205,7 +206,7 @@ async fn veto_of_call_is_reported_as_failed_call() {
     })
     .await;
     assert_eq!(sandbox.node.calls(), 0);
-    let calls = hooks.async_calls.lock().unwrap();
+    let calls = hooks.async_calls.lock();
     assert_eq!(calls.last().unwrap().1["error"], "not today");
 }
 
@@ -259,7 +260,7 @@ async fn request_changed_by_plugin_is_delivered() {
         let raw = Call::post("/raw", "{}").header("content-type", "application/json");
         assert_eq!(send(&sandbox, sent(raw)).await.status, 418);
         assert_eq!(payloads(&sandbox, "raw"), [json!({"was": {}})]);
-        let requests = sandbox.node.requests.lock().unwrap();
+        let requests = sandbox.node.requests.lock();
         let call = requests.last().unwrap().call.clone().unwrap();
         let names: Vec<_> = call.headers.iter().map(|(name, _)| name.as_str()).collect();
         assert!(
@@ -328,7 +329,7 @@ async fn async_plugin_is_notified_of_all_four_stages() {
         InvocationFailed,
     ];
     assert_eq!(hooks.stages(), stages);
-    let calls = hooks.async_calls.lock().unwrap();
+    let calls = hooks.async_calls.lock();
     let about: Vec<_> = calls.iter().map(|(_, about)| about).collect();
     assert_eq!(about[0]["path"], "/a/7");
     assert_eq!(about[0]["headers"]["Content-Type"], "application/json");
@@ -352,8 +353,8 @@ async fn plugins_do_not_see_the_token_of_this_node() {
     let token = "Bearer 0123456789abcdef";
     let answer = send(&sandbox, http_event("{}").header("authorization", token)).await;
     assert_eq!(answer.status, 200, "{answer:?}");
-    let sync_calls = hooks.sync_calls.lock().unwrap();
-    let async_calls = hooks.async_calls.lock().unwrap();
+    let sync_calls = hooks.sync_calls.lock();
+    let async_calls = hooks.async_calls.lock();
     assert_eq!((sync_calls.len(), async_calls.len()), (2, 3));
     for (stage, about) in sync_calls.iter().chain(async_calls.iter()) {
         assert!(

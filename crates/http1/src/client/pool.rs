@@ -2,10 +2,10 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
@@ -125,7 +125,7 @@ impl Pool {
         if let Some(timeout) = self.idle_timeout {
             connection.set_idle_timeout(timeout);
         }
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         if idle.len() < self.len_max {
             idle.push(connection);
         }
@@ -134,25 +134,23 @@ impl Pool {
     /// Closes connections that were idle for too long, or that the other side closed.
     pub fn sweep(&self) {
         let now = Instant::now();
-        self.idle().retain(|connection| connection.is_open(now));
+        self.idle
+            .lock()
+            .retain(|connection| connection.is_open(now));
     }
 
     /// Closes all idle connections.
     pub fn clear(&self) {
-        self.idle().clear();
+        self.idle.lock().clear();
     }
 
     /// How many connections are idle.
     pub fn idle_count(&self) -> usize {
-        self.idle().len()
+        self.idle.lock().len()
     }
 
     fn take(&self) -> Option<Box<Connection>> {
-        self.idle().pop()
-    }
-
-    fn idle(&self) -> std::sync::MutexGuard<'_, Connections> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock().pop()
     }
 }
 

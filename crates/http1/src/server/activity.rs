@@ -1,9 +1,9 @@
 //! Whether a connection is serving a request or waiting for one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 /// What a connection shares with the code that decides when it ends.
@@ -26,7 +26,7 @@ impl Default for Activity {
 impl Activity {
     /// Since when the connection waits for a complete head, and whether it had a request before. `None` while it has one.
     pub fn idle_since(&self) -> Option<(Instant, bool)> {
-        *self.wait()
+        *self.wait.lock()
     }
 
     /// Ends when the first head takes longer than `first`, or a later one longer than both limits. A head that trickles in gains no
@@ -59,14 +59,10 @@ impl Activity {
     }
 
     pub(super) fn begin_request(&self) {
-        *self.wait() = None;
+        *self.wait.lock() = None;
     }
 
     pub(super) fn end_request(&self) {
-        *self.wait() = Some((Instant::now(), true));
-    }
-
-    fn wait(&self) -> MutexGuard<'_, Option<(Instant, bool)>> {
-        self.wait.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.wait.lock() = Some((Instant::now(), true));
     }
 }

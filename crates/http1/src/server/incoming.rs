@@ -2,12 +2,13 @@
 
 use std::error::Error;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::{fmt, io};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
 
 /// The body of a request. What has not arrived with the head is read only on demand, and only until the response begins.
 pub struct Incoming(Source);
@@ -113,12 +114,12 @@ impl Sender {
     }
 
     pub(super) fn is_wanted(&self) -> bool {
-        lock(&self.0).reader.is_some()
+        self.0.lock().reader.is_some()
     }
 
     /// Hands over a wanted piece. The connection's task must poll the handler next.
     pub(super) fn send(&self, piece: io::Result<Bytes>, is_last: bool) {
-        let mut handover = lock(&self.0);
+        let mut handover = self.0.lock();
         (handover.piece, handover.is_ended) = (Some(piece), is_last);
         if let Some(reader) = handover.reader.take()
             && !reader.will_wake(&handover.connection)
@@ -130,7 +131,7 @@ impl Sender {
 
 impl Drop for Sender {
     fn drop(&mut self) {
-        if !lock(&self.0).is_ended {
+        if !self.0.lock().is_ended {
             self.send(Err(broken("the request has ended")), true);
         }
     }
@@ -148,7 +149,7 @@ impl Body for Receiver {
             handover,
             remaining,
         } = self.get_mut();
-        let mut handover = lock(handover);
+        let mut handover = handover.lock();
         if let Some(piece) = handover.piece.take().transpose()?
             && !piece.is_empty()
         {
@@ -178,8 +179,4 @@ impl Body for Receiver {
 /// The error of a body that cannot be read to its end.
 pub(super) fn broken(why: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
-}
-
-fn lock(handover: &Mutex<Handover>) -> MutexGuard<'_, Handover> {
-    handover.lock().unwrap_or_else(PoisonError::into_inner)
 }

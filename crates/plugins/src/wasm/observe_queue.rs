@@ -1,9 +1,9 @@
 //! The queue of messages for one async plugin: bounded, so that a slow plugin affects only itself.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::stage::Stage;
@@ -36,7 +36,7 @@ impl ObserveQueue {
 
     /// Adds a message if there is room. Returns whether it did.
     pub(super) fn push(&self, stage: Stage, about: Bytes) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let fits =
             state.waiting.len() < self.len_max && state.bytes + about.len() <= self.bytes_max;
         if fits && !state.is_closed {
@@ -52,7 +52,7 @@ impl ObserveQueue {
     pub(super) async fn pop(&self) -> Option<(Stage, Bytes)> {
         loop {
             {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if let Some((stage, about)) = state.waiting.pop_front() {
                     state.bytes -= about.len();
                     return Some((stage, about));
@@ -67,17 +67,13 @@ impl ObserveQueue {
 
     /// Refuses further messages.
     pub(super) fn close(&self) {
-        self.lock().is_closed = true;
+        self.state.lock().is_closed = true;
         self.changed.notify_one();
     }
 
     /// The number of waiting messages.
     pub(super) fn len(&self) -> usize {
-        self.lock().waiting.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().waiting.len()
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use config::settings::{OnFailure, PluginSettings, PluginsSettings};
+use parking_lot::Mutex;
 use support::failure_log::FailureLog;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -203,7 +204,7 @@ impl Plugin {
     /// Counts a problem, and logs it: at once, and then once a minute while it lasts.
     fn record_problem(&self, stage: Stage, outcome: Outcome, why: impl std::fmt::Display) {
         self.count(stage, outcome);
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         let log = failures.entry(outcome.label()).or_default();
         let due = log.record(Instant::now());
         drop(failures);

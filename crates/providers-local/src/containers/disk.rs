@@ -176,7 +176,9 @@ async fn stop<C: DiskUser>((container, why): (C, String)) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -199,7 +201,7 @@ mod tests {
         }
 
         async fn kill(&self, why: &str) {
-            *self.2.lock().unwrap() = Some(why.to_owned());
+            *self.2.lock() = Some(why.to_owned());
         }
 
         async fn is_removed(&self) -> bool {
@@ -213,7 +215,7 @@ mod tests {
             .map(|(limit, mb, _)| Fake(*limit, *mb, Arc::default()))
             .collect();
         let running = || -> Vec<Fake> {
-            let running = all.iter().filter(|it| it.2.lock().unwrap().is_none());
+            let running = all.iter().filter(|it| it.2.lock().is_none());
             running.cloned().collect()
         };
         let disk = || {
@@ -226,7 +228,7 @@ mod tests {
         let enforced = timeout(PAUSE_MAX, enforce(None, disk, running)).await;
         assert!(enforced.is_err());
         for (container, (.., expected)) in all.iter().zip(cases) {
-            let why = container.2.lock().unwrap().clone().unwrap_or_default();
+            let why = container.2.lock().clone().unwrap_or_default();
             assert!(
                 why.contains(expected) && why.is_empty() == expected.is_empty(),
                 "{cases:?}: {why}"

@@ -13,9 +13,10 @@ mod machine;
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
@@ -204,7 +205,7 @@ impl Firewall {
         let ports = [&[self.0.inner_port][..], &self.0.host_ports].concat();
         machine::block(bridge, &ports).await?;
         // From here on containers need a rule for each port, even if the other rules fail.
-        lock(&self.0.blocked_bridges).insert(bridge.to_owned());
+        self.0.blocked_bridges.lock().insert(bridge.to_owned());
         let runtime_apis = || {
             let ports = self.open_ports();
             let of_bridge = ports.iter().filter(|(_, name)| *name == bridge);
@@ -228,11 +229,11 @@ impl Firewall {
     }
 
     fn is_blocked(&self, bridge: &str) -> bool {
-        lock(&self.0.blocked_bridges).contains(bridge)
+        self.0.blocked_bridges.lock().contains(bridge)
     }
 
     fn open_ports(&self) -> MutexGuard<'_, HashMap<u16, String>> {
-        lock(&self.0.open_ports)
+        self.0.open_ports.lock()
     }
 }
 
@@ -252,8 +253,4 @@ impl Drop for FirewallRule {
             }
         });
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

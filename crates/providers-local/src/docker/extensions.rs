@@ -1,12 +1,12 @@
 //! Starts the extensions of a Lambda function in its running container. The image needs no shell or other program for that.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bollard::exec::StartExecResults;
 use bollard::models::ExecConfig;
 use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use protocol::{InstanceId, InstanceKey};
 
 use super::Docker;
@@ -23,12 +23,6 @@ const TAR_BLOCK_BYTES: usize = 512;
 #[derive(Debug, Default)]
 pub(super) struct ExtensionNames(Mutex<HashMap<InstanceKey, Vec<String>>>);
 
-impl ExtensionNames {
-    fn lock(&self) -> MutexGuard<'_, HashMap<InstanceKey, Vec<String>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// The entries of `/etc/hosts` for the names at which extensions listen for telemetry. With this address they listen on all
 /// interfaces, so the node reaches them.
 pub(super) fn hosts() -> Vec<String> {
@@ -44,7 +38,7 @@ pub(super) async fn start(
     id: &InstanceId,
     server: &Server,
 ) -> Result<(), Error> {
-    let cached = docker.shared.extension_names.lock().get(&key).cloned();
+    let cached = docker.shared.extension_names.0.lock().get(&key).cloned();
     let names = match cached {
         Some(names) => names,
         None => list(docker, id).await?,
@@ -55,7 +49,7 @@ pub(super) async fn start(
             .map_err(|why| Error::StartFailed { why })?;
         run(docker, id, name, process).await?;
     }
-    let mut cache = docker.shared.extension_names.lock();
+    let mut cache = docker.shared.extension_names.0.lock();
     if cache.len() >= CACHED_KEYS_MAX {
         cache.clear();
     }

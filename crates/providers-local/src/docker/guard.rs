@@ -34,7 +34,12 @@ const LATE_REMOVALS_MIN: u32 = 5;
 
 impl Guard {
     pub(super) fn new(docker: &Docker, name: &str) -> Self {
-        docker.shared.instances.starting().insert(name.to_owned());
+        docker
+            .shared
+            .instances
+            .starting
+            .lock()
+            .insert(name.to_owned());
         Self {
             docker: docker.clone(),
             name: name.to_owned(),
@@ -71,7 +76,7 @@ impl Guard {
     pub(super) fn disarm(mut self) -> Result<(), Error> {
         let id = self.id.take();
         // The lock is held until the name is removed, so that either this check or the watcher detects an exit.
-        let mut starting = self.docker.shared.instances.starting();
+        let mut starting = self.docker.shared.instances.starting.lock();
         if id.is_some_and(|id| self.docker.shared.instances.end(&id).is_none()) {
             return Err(Error::StartFailed {
                 why: "it ended right after it was ready".into(),
@@ -100,7 +105,7 @@ impl Drop for Guard {
             docker.shared.instances.remove(&id);
         }
         if !self.is_armed {
-            docker.shared.instances.starting().remove(&name);
+            docker.shared.instances.starting.lock().remove(&name);
             return;
         }
         let removals_min = if is_created { 1 } else { LATE_REMOVALS_MIN };
@@ -130,5 +135,5 @@ async fn remove(docker: Docker, name: String, removals_min: u32) {
         }
         backoff.sleep().await;
     }
-    docker.shared.instances.starting().remove(&name);
+    docker.shared.instances.starting.lock().remove(&name);
 }

@@ -8,10 +8,11 @@ mod pull;
 pub(crate) mod unrestricted;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::settings::DockerSettings;
+use parking_lot::Mutex;
 use protocol::Function;
 use protocol::function::Provider;
 use tokio::sync::Notify;
@@ -56,20 +57,12 @@ impl Images {
 
     /// The digests that are present, most recently used first.
     pub(super) fn present(&self) -> Arc<Vec<String>> {
-        self.index().present()
+        self.index.lock().present()
     }
 
     /// Triggers a listing after an event about images.
     pub(super) fn changed(&self) {
         self.changed.notify_one();
-    }
-
-    fn index(&self) -> std::sync::MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn pulled(&self) -> std::sync::MutexGuard<'_, PulledImages> {
-        self.pulled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -89,7 +82,7 @@ pub(super) async fn maintain_images(docker: Docker) {
 
 async fn list(docker: &Docker) -> Result<(), CallError> {
     let listed = lookup::list(&docker.shared.engine).await?;
-    docker.shared.images.index().replace(listed);
+    docker.shared.images.index.lock().replace(listed);
     Ok(())
 }
 
@@ -106,7 +99,7 @@ pub(super) async fn ensure(
     };
     let images = &docker.shared.images;
     let reference = container.digest.as_deref().unwrap_or(&container.image);
-    if let Some(id) = images.index().use_digest(reference) {
+    if let Some(id) = images.index.lock().use_digest(reference) {
         return Ok((id, None));
     }
     let began = Instant::now();
@@ -127,7 +120,7 @@ pub(super) async fn ensure(
         image: container.image.clone(),
         why: format!("it was pulled, but the engine does not have {reference}"),
     })?;
-    images.pulled().add(&id);
+    images.pulled.lock().add(&id);
     images.changed();
     Ok((id, Some(micros(began))))
 }
@@ -138,7 +131,7 @@ pub(super) async fn find_again(
     function: &Function,
     id: &str,
 ) -> Result<String, Error> {
-    docker.shared.images.index().remove(id);
+    docker.shared.images.index.lock().remove(id);
     Ok(ensure(docker, function).await?.0)
 }
 
@@ -149,7 +142,8 @@ async fn find(docker: &Docker, image: &str, digest: Option<&str>) -> Result<Opti
         docker
             .shared
             .images
-            .index()
+            .index
+            .lock()
             .add(digest.unwrap_or(image), id);
     }))
 }
@@ -161,7 +155,7 @@ pub(super) async fn resolve_present(docker: &Docker, image: &str) -> Result<Opti
     };
     let resolved = lookup::digest(image, &inspected);
     if let (Some(digest), Some(id)) = (&resolved, &inspected.id) {
-        docker.shared.images.index().add(digest, id);
+        docker.shared.images.index.lock().add(digest, id);
     }
     Ok(resolved)
 }

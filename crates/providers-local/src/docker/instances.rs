@@ -2,9 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use packages::Unpacked;
+use parking_lot::Mutex;
 use protocol::InstanceId;
 
 use super::freeze::Freezer;
@@ -21,9 +22,9 @@ use crate::secrets::SecretDir;
 pub(super) struct Instances {
     up: Mutex<HashMap<InstanceId, RunningContainer>>,
     /// Names of the containers whose `start` or `run` is in progress.
-    starting: Mutex<HashSet<String>>,
+    pub(super) starting: Mutex<HashSet<String>>,
     /// Names of the network sandboxes that this process owns, spares included.
-    sandboxes: Mutex<HashSet<String>>,
+    pub(super) sandboxes: Mutex<HashSet<String>>,
 }
 
 /// A container that is up.
@@ -52,7 +53,7 @@ impl Instances {
     /// Records a container as running, with a new exit state. One that is known keeps its instance token.
     pub(super) fn insert(&self, id: &InstanceId) -> Arc<InstanceExit> {
         let end = Arc::new(InstanceExit::default());
-        self.up().entry(id.clone()).or_default().end = Arc::clone(&end);
+        self.up.lock().entry(id.clone()).or_default().end = Arc::clone(&end);
         end
     }
 
@@ -64,7 +65,7 @@ impl Instances {
         secrets: Option<SecretDir>,
         firewall_rule: Option<FirewallRule>,
     ) {
-        if let Some(up) = self.up().get_mut(id) {
+        if let Some(up) = self.up.lock().get_mut(id) {
             up.instance_token = instance_token;
             up.secrets = secrets;
             up.firewall_rule = firewall_rule;
@@ -73,33 +74,33 @@ impl Instances {
 
     /// Keeps the directories of a package until its container has exited.
     pub(super) fn set_package(&self, id: &InstanceId, package: Option<Unpacked>) {
-        if let Some(up) = self.up().get_mut(id) {
+        if let Some(up) = self.up.lock().get_mut(id) {
             up.package = package;
         }
     }
 
     pub(super) fn set_disk_limit(&self, id: &InstanceId, disk_mb: Option<u32>) {
-        if let Some(up) = self.up().get_mut(id) {
+        if let Some(up) = self.up.lock().get_mut(id) {
             up.disk_mb = disk_mb;
         }
     }
 
     /// All containers, each with its `limits.diskMb`.
     pub(super) fn disk_limits(&self) -> Vec<(InstanceId, Option<u32>)> {
-        let up = self.up();
+        let up = self.up.lock();
         up.iter().map(|(id, up)| (id.clone(), up.disk_mb)).collect()
     }
 
     /// Keeps a network sandbox until its container has exited.
     pub(super) fn set_sandbox(&self, id: &InstanceId, sandbox: Sandbox) {
-        if let Some(up) = self.up().get_mut(id) {
+        if let Some(up) = self.up.lock().get_mut(id) {
             up.sandbox = Some(sandbox);
         }
     }
 
     /// The id and the name of the container that has joined a network sandbox.
     pub(super) fn user_of(&self, sandbox: &str) -> Option<(InstanceId, String)> {
-        self.up().iter().find_map(|(id, up)| {
+        self.up.lock().iter().find_map(|(id, up)| {
             let joined = up.sandbox.as_ref().filter(|it| it.name == sandbox)?;
             Some((id.clone(), joined.user.clone()?))
         })
@@ -107,57 +108,53 @@ impl Instances {
 
     /// Records where lines about the end of a container go.
     pub(super) fn set_log(&self, id: &InstanceId, log: InstanceLog) {
-        if let Some(up) = self.up().get_mut(id) {
+        if let Some(up) = self.up.lock().get_mut(id) {
             up.log = Some(log);
         }
     }
 
     /// Records where the invocations of a container are tracked.
     pub(super) fn set_running(&self, id: &InstanceId, running: &Arc<RunningInvocations>) {
-        if let Some(instance_token) = self.up().get(id).and_then(|up| up.instance_token.as_ref()) {
+        if let Some(instance_token) = self
+            .up
+            .lock()
+            .get(id)
+            .and_then(|up| up.instance_token.as_ref())
+        {
             instance_token.set_running(running);
         }
     }
 
     /// Records the address of a container.
     pub(super) fn set_address(&self, id: &InstanceId, address: IpAddr) {
-        if let Some(instance_token) = self.up().get(id).and_then(|up| up.instance_token.as_ref()) {
+        if let Some(instance_token) = self
+            .up
+            .lock()
+            .get(id)
+            .and_then(|up| up.instance_token.as_ref())
+        {
             instance_token.set_address(address);
         }
     }
 
     pub(super) fn remove(&self, id: &InstanceId) -> Option<RunningContainer> {
-        self.up().remove(id)
+        self.up.lock().remove(id)
     }
 
     pub(super) fn log(&self, id: &InstanceId) -> Option<InstanceLog> {
-        self.up().get(id)?.log.clone()
+        self.up.lock().get(id)?.log.clone()
     }
 
     pub(super) fn end(&self, id: &InstanceId) -> Option<Arc<InstanceExit>> {
-        self.up().get(id).map(|up| Arc::clone(&up.end))
+        self.up.lock().get(id).map(|up| Arc::clone(&up.end))
     }
 
     pub(super) fn freezer(&self, id: &InstanceId) -> Result<Freezer, Error> {
-        let freezer = self.up().get(id).map(|up| up.freezer.clone());
+        let freezer = self.up.lock().get(id).map(|up| up.freezer.clone());
         freezer.ok_or_else(|| Error::unreachable("the instance is gone"))
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.up().is_empty()
-    }
-
-    pub(super) fn sandboxes(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.sandboxes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn up(&self) -> MutexGuard<'_, HashMap<InstanceId, RunningContainer>> {
-        self.up.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn starting(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.starting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.up.lock().is_empty()
     }
 }

@@ -43,7 +43,12 @@ const SHARING_RUNTIMES: [&str; 3] = ["runc", "io.containerd.runc.v2", "crun"];
 impl Sandbox {
     /// Takes ownership of the sandbox with this name. Returns `None` if this process owns it already.
     pub(super) fn own(docker: &Docker, name: &str, user: Option<&str>) -> Option<Self> {
-        let is_new = docker.shared.instances.sandboxes().insert(name.to_owned());
+        let is_new = docker
+            .shared
+            .instances
+            .sandboxes
+            .lock()
+            .insert(name.to_owned());
         is_new.then(|| Self {
             name: name.to_owned(),
             user: user.map(str::to_owned),
@@ -96,7 +101,7 @@ impl Drop for Sandbox {
             }
             // Closed only now: the call above would not wait for a removal that the engine began itself.
             drop(attached);
-            shared.instances.sandboxes().remove(&name);
+            shared.instances.sandboxes.lock().remove(&name);
         });
     }
 }

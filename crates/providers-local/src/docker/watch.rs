@@ -229,7 +229,7 @@ fn handle_loss(docker: &Docker, id: InstanceId, name: Option<&String>, loss: Los
     let Some(RunningContainer { end, log, .. }) = docker.shared.instances.remove(&id) else {
         return;
     };
-    if name.is_some_and(|name| docker.shared.instances.starting().contains(name)) {
+    if name.is_some_and(|name| docker.shared.instances.starting.lock().contains(name)) {
         // Its `start` or `run` is in progress: that detects the exit, reports it and removes the container.
         return;
     }

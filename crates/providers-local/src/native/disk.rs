@@ -1,16 +1,17 @@
 //! Measures and stops native containers for the limits on disk space.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use async_trait::async_trait;
 use container::disk_usage::{deleted_bytes, tree_bytes};
 use container::{Cgroup, Container};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::Native;
 use super::background::blocking;
-use super::{Native, lock};
 use crate::containers::disk::{self, Disk, DiskUser};
 
 /// The containers whose program runs.
@@ -46,7 +47,7 @@ impl DiskUse {
             why: OnceLock::new(),
             exceeded: CancellationToken::new(),
         });
-        let mut users = lock(&native.0.disk_users.0);
+        let mut users = native.0.disk_users.0.lock();
         users.retain(|user| user.strong_count() > 0);
         users.push(Arc::downgrade(&tracked));
         tracked
@@ -60,7 +61,10 @@ pub(super) async fn enforce(native: Native) {
         shared.setup.containers.disk_reserve,
         || Disk::of(shared.runtime.dir()),
         || {
-            lock(&shared.disk_users.0)
+            shared
+                .disk_users
+                .0
+                .lock()
                 .iter()
                 .filter_map(Weak::upgrade)
                 .collect()

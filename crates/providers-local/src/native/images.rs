@@ -7,13 +7,14 @@ mod fetch;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::{ContainersSettings, DockerSettings};
 use futures_util::stream::BoxStream;
 use images::{Image, Origin, RegistryOptions, Store};
+use parking_lot::Mutex;
 use protocol::function::ContainerProvider;
 use protocol::{ErrorCode, Failure};
 use tokio::sync::Semaphore;
@@ -110,7 +111,7 @@ impl Images {
     /// The digests that need no registry: those of the store, then those of the engine.
     pub(super) fn present(&self) -> Arc<Vec<String>> {
         let sources = [self.0.store.present(), self.0.engine.present()];
-        let mut present = lock(&self.0.present);
+        let mut present = self.0.present.lock();
         if present.sources != sources {
             let mut seen = HashSet::new();
             let all = sources.iter().flat_map(|digests| digests.iter());
@@ -238,8 +239,4 @@ fn import_code(error: &images::Error) -> ErrorCode {
         images::Error::Disk(_) | images::Error::Unavailable(_) => ErrorCode::EngineUnavailable,
         _ => ErrorCode::InvalidRequest,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

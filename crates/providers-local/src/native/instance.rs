@@ -2,12 +2,13 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use container::{Cgroup, Container, Exit, Output};
 use images::Image;
 use packages::Unpacked;
+use parking_lot::Mutex;
 use protocol::{Function, InstanceId};
 use tokio::net::TcpStream;
 use tokio::net::unix::pipe::Receiver;
@@ -17,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::adopt::Labels;
 use super::background::blocking;
 use super::disk::DiskUse;
-use super::{Native, lock, start_error};
+use super::{Native, start_error};
 use crate::callers::InstanceToken;
 use crate::containers::port;
 use crate::contract::exit::out_of_memory;
@@ -83,11 +84,11 @@ impl Instance {
         function: &Function,
         token: Option<InstanceToken>,
     ) {
-        *lock(&self.writer) = Some(writer(native, function, self.id.as_str(), &self.running));
+        *self.writer.lock() = Some(writer(native, function, self.id.as_str(), &self.running));
         if let Some(token) = &token {
             token.set_running(&self.running);
         }
-        *lock(&self.token) = token;
+        *self.token.lock() = token;
         if let Some(limit_mb) = function.limits().disk_mb {
             self.disk.limit_mb.get_or_init(|| limit_mb);
         }
@@ -130,11 +131,12 @@ impl Instance {
     }
 
     pub(super) fn log(&self) -> Option<InstanceLog> {
-        lock(&self.writer).as_ref().map(Writer::log).cloned()
+        self.writer.lock().as_ref().map(Writer::log).cloned()
     }
 
     pub(super) fn output_tail(&self) -> String {
-        lock(&self.writer)
+        self.writer
+            .lock()
             .as_ref()
             .map(Writer::tail)
             .unwrap_or_default()
@@ -173,7 +175,7 @@ impl Instance {
         while let Some((stream, piece)) = pipes.next().await {
             let at_us = Some(now_us());
             for slice in piece.chunks(Writer::SLICE_BYTES) {
-                let pause = (lock(&self.writer).as_mut()).map(|it| it.write(stream, slice, at_us));
+                let pause = (self.writer.lock().as_mut()).map(|it| it.write(stream, slice, at_us));
                 pause.unwrap_or_default().wait().await;
             }
         }
@@ -203,8 +205,8 @@ impl Instance {
     }
 
     fn report(&self, native: &Native, exit: Exit) {
-        *lock(&self.token) = None;
-        let log = lock(&self.writer).as_mut().map(|writer| {
+        *self.token.lock() = None;
+        let log = self.writer.lock().as_mut().map(|writer| {
             writer.flush();
             writer.log().clone()
         });

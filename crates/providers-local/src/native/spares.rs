@@ -2,18 +2,19 @@
 //! recently. Each serves one instance.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use container::{Bridge, Sandbox};
 use images::Image;
 use packages::Unpacked;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::background::{DropInBackground, blocking};
 use super::networks::Network;
-use super::{Native, lock, start_error};
+use super::{Native, start_error};
 use crate::Error;
 use crate::containers::package::mounts;
 
@@ -57,7 +58,7 @@ const REFILL_DELAY: Duration = Duration::from_millis(10);
 impl Spares {
     /// Keeps spares of this network from now on.
     pub(super) fn request(&self, network: Network) {
-        lock(&self.state).networks.insert(network);
+        self.state.lock().networks.insert(network);
         self.changed.notify_one();
     }
 }
@@ -172,7 +173,7 @@ pub(super) async fn take(
     };
     let plain = Kind::plain(network);
     let found = {
-        let mut state = lock(&spares.state);
+        let mut state = spares.state.lock();
         state.record_start(
             mounted.clone(),
             native.0.setup.containers.spare_containers_max,
@@ -198,7 +199,7 @@ pub(super) async fn maintain(native: Native) {
             tokio::time::sleep(REFILL_DELAY).await;
             // Each spare has a copy of the name servers, which change when a laptop changes its network.
             if std::mem::replace(&mut resolv_conf, container::resolv_conf()) != resolv_conf {
-                lock(&spares.state).ready.clear();
+                spares.state.lock().ready.clear();
             }
             if let Err(error) = refill(&native).await {
                 // The next start meets the same error, and reports it.
@@ -207,16 +208,20 @@ pub(super) async fn maintain(native: Native) {
         }
     };
     native.0.setup.stop.run_until_cancelled(refills).await;
-    *lock(&spares.state) = State::default();
+    *spares.state.lock() = State::default();
 }
 
 async fn refill(native: &Native) -> Result<(), Error> {
     let state = &native.0.spares.state;
-    let next_missing = || lock(state).next_missing(native.0.setup.containers.spare_sandboxes);
+    let next_missing = || {
+        state
+            .lock()
+            .next_missing(native.0.setup.containers.spare_sandboxes)
+    };
     while let Some(kind) = next_missing() {
         let spare = Spare::prepare(native, kind.network).await?;
         let spare = spare.mount(native, kind).await?;
-        lock(state).ready.push(spare);
+        state.lock().ready.push(spare);
     }
     Ok(())
 }

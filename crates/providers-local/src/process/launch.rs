@@ -254,7 +254,7 @@ impl StartingInstance {
                 }
             });
         }
-        process.instances().insert(id.clone(), instance);
+        process.shared.instances.lock().insert(id.clone(), instance);
         let output = (self.log, self.output);
         tasks.spawn(watch_exit(process.clone(), id.clone(), state, end, output));
         Launched { id, invoke, phases }
@@ -274,7 +274,7 @@ async fn watch_exit(
     let code = state.exit_code.unwrap_or(-1);
     let exit = describe_exit(code, state.note.as_deref(), "");
     let why = format!("the instance ended with {exit}");
-    let was_up = process.instances().remove(&id).is_some();
+    let was_up = process.shared.instances.lock().remove(&id).is_some();
     match was_up {
         true if state.is_over_memory => end.record_out_of_memory(&why),
         true => end.record_exit(code, &why),

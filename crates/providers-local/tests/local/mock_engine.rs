@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -117,19 +118,19 @@ impl MockEngine {
     }
 
     pub(crate) fn behaviour(&self) -> MutexGuard<'_, Behaviour> {
-        self.state.behaviour.lock().unwrap()
+        self.state.behaviour.lock()
     }
 
     /// The requests for containers, without those of port checks.
     pub(crate) fn created(&self) -> Vec<Value> {
-        let created = self.state.created.lock().unwrap();
+        let created = self.state.created.lock();
         let is_function = |body: &&Value| body["Entrypoint"] != json!(["/hearth-port-check"]);
         created.iter().filter(is_function).cloned().collect()
     }
 
     /// How many containers there are.
     pub(crate) fn containers(&self) -> usize {
-        self.state.containers.lock().unwrap().len()
+        self.state.containers.lock().len()
     }
 
     /// Adds a container that an earlier node started, on the network of this one; returns its id.
@@ -139,7 +140,7 @@ impl MockEngine {
             id: id.clone(),
             ..Container::default()
         };
-        self.state.containers.lock().unwrap().push(container);
+        self.state.containers.lock().push(container);
         id
     }
 
@@ -151,12 +152,12 @@ impl MockEngine {
             "Options": {"com.docker.network.bridge.name": "lo"},
             "IPAM": {"Config": [{"Gateway": GATEWAY}]},
         });
-        self.state.networks.lock().unwrap().push(network);
+        self.state.networks.lock().push(network);
     }
 
     /// Makes its containers write a line.
     pub(crate) fn print(&self, line: &str) {
-        let mut output = self.state.output.lock().unwrap();
+        let mut output = self.state.output.lock();
         let time = humantime::format_rfc3339_nanos(SystemTime::now());
         output.log.extend(frame(&format!("{time} {line}\n")));
         let piece = frame(&format!("{line}\n"));
@@ -167,15 +168,15 @@ impl MockEngine {
 
     /// Ends all connections to the output of its containers, as a restart of the engine does.
     pub(crate) fn end_attachments(&self) {
-        self.state.output.lock().unwrap().attached.clear();
+        self.state.output.lock().attached.clear();
     }
 
     pub(crate) fn networks(&self) -> usize {
-        self.state.networks.lock().unwrap().len()
+        self.state.networks.lock().len()
     }
 
     pub(crate) fn credentials(&self) -> String {
-        self.state.credentials.lock().unwrap().clone()
+        self.state.credentials.lock().clone()
     }
 }
 
@@ -185,7 +186,7 @@ impl State {
     }
 
     async fn answer(&self, request: &Request) -> (u16, Value) {
-        let behaviour = self.behaviour.lock().unwrap().clone();
+        let behaviour = self.behaviour.lock().clone();
         let parts = request.path.split('/').skip(1);
         let parts: Vec<&str> = parts.filter(|part| !part.starts_with("v1.")).collect();
         match (request.method.as_str(), parts.as_slice()) {
@@ -195,34 +196,34 @@ impl State {
             ("GET", ["images", IMAGE, "json"]) => (200, json!({"Id": "sha256:1"})),
             ("GET", ["images", ..]) => (404, json!({"message": "No such image"})),
             ("POST", ["images", "create"]) => {
-                *self.credentials.lock().unwrap() = request.credentials.clone();
+                *self.credentials.lock() = request.credentials.clone();
                 let error = behaviour.pull_error;
                 (
                     200,
                     json!({"errorDetail": {"message": error}, "error": error}),
                 )
             }
-            ("GET", ["networks"]) => (200, json!(*self.networks.lock().unwrap())),
+            ("GET", ["networks"]) => (200, json!(*self.networks.lock())),
             ("POST", ["networks", "create"]) => {
                 let id = self.next_id();
                 let mut network = request.body.clone();
                 network["Id"] = id.as_str().into();
                 network["IPAM"] = json!({"Config": [{"Gateway": GATEWAY}]});
-                self.networks.lock().unwrap().push(network);
+                self.networks.lock().push(network);
                 (201, json!({"Id": id, "Warning": ""}))
             }
             ("DELETE", ["networks", name]) => {
-                let mut networks = self.networks.lock().unwrap();
+                let mut networks = self.networks.lock();
                 networks.retain(|network| network["Name"] != *name && network["Id"] != *name);
                 (204, Value::Null)
             }
             ("POST", ["containers", "create"]) => {
                 let id = self.next_id();
                 let body = request.body.clone();
-                self.created.lock().unwrap().push(body.clone());
+                self.created.lock().push(body.clone());
                 let mut options = request.query.split('&');
                 let name = options.find_map(|option| option.strip_prefix("name="));
-                self.containers.lock().unwrap().push(Container {
+                self.containers.lock().push(Container {
                     id: id.clone(),
                     name: name.unwrap_or_default().to_owned(),
                     body,
@@ -233,7 +234,7 @@ impl State {
             ("POST", ["containers", _, "wait"]) => (200, json!({"StatusCode": 0})),
             ("GET", ["containers", id, "json"]) => self.inspect(id, &behaviour),
             ("DELETE", ["containers", name]) => {
-                let mut containers = self.containers.lock().unwrap();
+                let mut containers = self.containers.lock();
                 containers.retain(|container| container.id != *name && container.name != *name);
                 (204, Value::Null)
             }
@@ -274,7 +275,7 @@ impl State {
         let Some(container) = self.find(id) else {
             return missing();
         };
-        let networks = self.networks.lock().unwrap();
+        let networks = self.networks.lock();
         let network = networks.first().map(|network| network["Id"].clone());
         let endpoint =
             json!({"IPAddress": behaviour.address, "Gateway": GATEWAY, "NetworkID": network});
@@ -290,7 +291,7 @@ impl State {
     }
 
     fn find(&self, id_or_name: &str) -> Option<Container> {
-        let containers = self.containers.lock().unwrap();
+        let containers = self.containers.lock();
         let mut candidates = containers.iter();
         candidates
             .find(|container| container.id == id_or_name || container.name == id_or_name)
@@ -326,8 +327,8 @@ async fn serve(state: Arc<State>, stream: UnixStream) {
     }
     if request.path.ends_with("/attach") {
         let (attached, mut pieces) = mpsc::unbounded_channel();
-        if state.behaviour.lock().unwrap().stays_attached {
-            state.output.lock().unwrap().attached.push(attached);
+        if state.behaviour.lock().stays_attached {
+            state.output.lock().attached.push(attached);
         } else {
             drop(attached);
         }
@@ -339,7 +340,7 @@ async fn serve(state: Arc<State>, stream: UnixStream) {
         return;
     }
     if request.path.ends_with("/logs") {
-        let log = state.output.lock().unwrap().log.clone();
+        let log = state.output.lock().log.clone();
         let _ = stream
             .write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n")
             .await;

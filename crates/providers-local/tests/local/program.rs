@@ -13,7 +13,7 @@ use providers::{Launch, LaunchSpec};
 /// Compiles the test function once and returns its path.
 pub(crate) fn build() -> PathBuf {
     // `cargo test` runs tests as threads of one process.
-    static BUILDING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    static BUILDING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _building = BUILDING.lock();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/local/function.rs");
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR"));

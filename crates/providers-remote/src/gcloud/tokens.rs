@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use config::settings::HttpSettings;
+use parking_lot::Mutex;
 use protocol::function::{GcloudFunctionProvider, ServiceAccountKey};
 use protocol::time::duration_ms;
 use protocol::{Answered, Function, FunctionId, Space, Version};
@@ -96,14 +97,14 @@ impl Tokens {
     }
 
     pub(super) fn forget(&self, space: &Space, function_id: &FunctionId) {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         slots.retain(|(key_space, id, _), _| key_space != space || id != function_id);
     }
 
     fn slot(&self, function: &Function) -> Slot {
         let (space, id) = (function.space.clone(), function.function_id.clone());
         let key = (space, id, function.version);
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         if slots.len() >= TOKENS_MAX && !slots.contains_key(&key) {
             slots.retain(|_, slot| Arc::strong_count(slot) > 1);
         }

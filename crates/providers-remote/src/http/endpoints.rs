@@ -1,12 +1,13 @@
 //! The state of functions' endpoints: their calls in flight, and whether they are ejected.
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use config::settings::HttpSettings;
 use foldhash::HashMap;
+use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use protocol::{Function, FunctionId, Space, Version};
 use tokio::time::Instant;
@@ -65,14 +66,14 @@ impl<W> Endpoints<W> {
     ) -> Result<Arc<Endpoint<W>>, Error> {
         let (space, id) = (function.space.clone(), function.function_id.clone());
         let key = (space, id, function.version);
-        let mut endpoints = self.endpoints();
+        let mut endpoints = self.endpoints.lock();
         if let Some(endpoint) = endpoints.get(&key) {
             return Ok(Arc::clone(endpoint));
         }
         let route = route()?;
         if endpoints.len() >= ENDPOINTS_MAX {
             endpoints.retain(|_, endpoint| {
-                Arc::strong_count(endpoint) > 1 || endpoint.outlier().has_failures()
+                Arc::strong_count(endpoint) > 1 || endpoint.outlier.lock().has_failures()
             });
         }
         let endpoint = Arc::new(Endpoint {
@@ -85,22 +86,13 @@ impl<W> Endpoints<W> {
     }
 
     pub(crate) fn forget(&self, space: &Space, function_id: &FunctionId) {
-        self.endpoints()
-            .retain(|(key_space, id, _), _| key_space != space || id != function_id);
-    }
-
-    fn endpoints(&self) -> MutexGuard<'_, EndpointMap<W>> {
         self.endpoints
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|(key_space, id, _), _| key_space != space || id != function_id);
     }
 }
 
 impl<W> Endpoint<W> {
-    fn outlier(&self) -> MutexGuard<'_, Outlier> {
-        self.outlier.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     #[cfg(test)]
     pub(super) fn in_flight(&self) -> u32 {
         self.in_flight.load(Ordering::Relaxed)
@@ -126,7 +118,7 @@ impl<W> Attempt<W> {
         if in_flight >= calls_max {
             return Err(Error::Busy { calls_max });
         }
-        let admitted = attempt.endpoint.outlier().admit(Instant::now());
+        let admitted = attempt.endpoint.outlier.lock().admit(Instant::now());
         match admitted {
             Ok(()) => {
                 attempt.is_settled = false;
@@ -142,7 +134,7 @@ impl<W> Attempt<W> {
 
     pub(crate) fn settle(&mut self, error: Option<&Error>) {
         self.is_settled = true;
-        let mut outlier = self.endpoint.outlier();
+        let mut outlier = self.endpoint.outlier.lock();
         match error {
             Some(Error::Unreachable { .. } | Error::TimedOut { .. }) => {
                 outlier.record_failure(Instant::now());
@@ -157,7 +149,7 @@ impl<W> Drop for Attempt<W> {
     fn drop(&mut self) {
         self.endpoint.in_flight.fetch_sub(1, Ordering::Relaxed);
         if !self.is_settled {
-            self.endpoint.outlier().abandon(Instant::now());
+            self.endpoint.outlier.lock().abandon(Instant::now());
         }
     }
 }

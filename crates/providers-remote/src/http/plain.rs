@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use http1::{AnswerOptions, Bounds, Connection, Exchanged, Pool, write_content_le
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use protocol::Invocation;
 use tokio::net::{TcpStream, lookup_host};
 use tower_service::Service;
@@ -74,7 +75,7 @@ impl Hosts {
 
     /// The host of this authority; `None` if that is invalid.
     fn host(&self, authority: &str) -> Option<Arc<Host>> {
-        let mut hosts = self.hosts();
+        let mut hosts = self.by_authority.lock();
         if let Some(host) = hosts.get(authority).and_then(Weak::upgrade) {
             return Some(host);
         }
@@ -95,17 +96,16 @@ impl Hosts {
         let mut ticks = tokio::time::interval(self.idle_timeout / 4);
         loop {
             ticks.tick().await;
-            let hosts: Vec<_> = self.hosts().values().filter_map(Weak::upgrade).collect();
+            let hosts: Vec<_> = self
+                .by_authority
+                .lock()
+                .values()
+                .filter_map(Weak::upgrade)
+                .collect();
             for host in hosts {
                 host.pool.sweep();
             }
         }
-    }
-
-    fn hosts(&self) -> std::sync::MutexGuard<'_, HashMap<String, Weak<Host>>> {
-        self.by_authority
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

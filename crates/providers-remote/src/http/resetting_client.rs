@@ -2,10 +2,11 @@
 //! a body after an answer that must have none can arrive later, and would then be read as the answer to the next call.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use config::settings::HttpSettings;
 use http1::answer::has_no_body;
+use parking_lot::Mutex;
 use reqwest::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING};
 use reqwest::{Client, Response};
 use url::{Origin, Url};
@@ -53,7 +54,7 @@ impl ResettingClient {
     /// # Errors
     /// When a new one is needed and cannot be made.
     pub(super) fn client(&self, url: &Url, headers: &mut HeaderMap) -> Result<Client, BuildError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.distrusted.is_empty() && state.distrusted.contains(&url.origin()) {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
@@ -74,16 +75,12 @@ impl ResettingClient {
         if !has_no_body(response.status().as_u16()) || !is_announced {
             return;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.distrusted.len() >= DISTRUSTED_MAX {
             state.distrusted.clear();
         }
         if state.distrusted.insert(url.origin()) {
             state.client = None;
         }
-    }
-
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,9 +1,10 @@
 //! Limits the processor time that the output of a space costs. Readers that are over the limit pause, so their instances wait.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use protocol::Space;
 use tokio::time::Instant;
 
@@ -47,9 +48,9 @@ impl Paces {
 
     pub(super) fn of(&self, space: &Space) -> Pace {
         let now = Instant::now();
-        let mut spaces = lock(&self.paid_until);
+        let mut spaces = self.paid_until.lock();
         if !spaces.contains_key(space) {
-            spaces.retain(|_, until| Arc::strong_count(until) > 1 || *lock(until) > now);
+            spaces.retain(|_, until| Arc::strong_count(until) > 1 || *until.lock() > now);
         }
         let paid_until = spaces.entry(space.clone());
         Pace {
@@ -65,7 +66,7 @@ impl Pace {
     pub(super) fn charge(&mut self, cost: usize) -> Pause {
         let now = Instant::now();
         let nanos = (cost as u64).saturating_mul(1_000_000_000) / self.cost_per_second;
-        let mut paid_until = lock(&self.paid_until);
+        let mut paid_until = self.paid_until.lock();
         *paid_until = now.max(*paid_until) + Duration::from_nanos(nanos);
         self.cost_since_pause += cost;
         let pause = if *paid_until > now + BURST {
@@ -88,8 +89,4 @@ impl Pause {
             Self::Yield | Self::Until(_) => tokio::task::yield_now().await,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,10 @@
 //! Tracks which invocations run on an instance, to assign its output and its requests to them.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use protocol::InvocationId;
 use protocol::invocation::TraceContext;
 use tokio::sync::Notify;
@@ -47,7 +48,7 @@ impl RunningInvocations {
         trace: &TraceContext,
         until: Instant,
     ) -> Run<'a> {
-        let mut runs = self.lock();
+        let mut runs = self.runs.lock();
         runs.current.push_back((id.clone(), now_us()));
         Run {
             running: self,
@@ -65,7 +66,7 @@ impl RunningInvocations {
     /// The invocations that a line written at that time (microseconds since 1970) belongs to: all that ran then, else the one
     /// that ended last shortly before.
     pub fn invocations_at(&self, at_us: u64) -> Vec<String> {
-        let runs = self.lock();
+        let runs = self.runs.lock();
         let current = runs
             .current
             .iter()
@@ -89,11 +90,11 @@ impl RunningInvocations {
 
     /// Whether none runs now.
     pub fn is_idle(&self) -> bool {
-        self.lock().current.is_empty()
+        self.runs.lock().current.is_empty()
     }
 
     fn leave(&self, id: &InvocationId, number: u64, is_answered: bool) {
-        let mut runs = self.lock();
+        let mut runs = self.runs.lock();
         runs.calls.end(number, is_answered);
         if !is_answered {
             self.abandoned.notify_waiters();
@@ -110,10 +111,6 @@ impl RunningInvocations {
             began_us,
             ended_us: now_us(),
         });
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Runs> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -208,7 +208,7 @@ impl Queue for EmbeddedQueue {
 
     async fn enqueue(&self, mut deliveries: Vec<Delivery>) -> Result<(), Error> {
         {
-            let index = self.shared.index();
+            let index = self.shared.index.lock();
             deliveries.retain(|delivery| !index.lease_table.entries.contains_key(&delivery.id));
         }
         if deliveries.is_empty() {
@@ -226,7 +226,7 @@ impl Queue for EmbeddedQueue {
         let permit = Arc::clone(&self.handover).acquire_many_owned(bytes).await;
         let permit = permit.map_err(|_| closed())?;
         let on_disk = {
-            let mut index = self.shared.index();
+            let mut index = self.shared.index.lock();
             let arriving = index.arriving_bytes + u64::from(bytes);
             if self.shared.bytes() + arriving > self.disk_bytes_max {
                 return Err(Error::Full(Bound::Disk(self.disk_bytes_max)));
@@ -254,7 +254,7 @@ impl Queue for EmbeddedQueue {
         }
         let now = self.shared.clock.now();
         let (taken, lost) = {
-            let mut index = self.shared.index();
+            let mut index = self.shared.index.lock();
             let lost = index.lease_table.expire(now);
             let taken = index.lease_table.take(permits, now);
             let leased = taken
@@ -277,7 +277,7 @@ impl Queue for EmbeddedQueue {
     }
 
     async fn ready(&self) {
-        let due = self.shared.index().next_due();
+        let due = self.shared.index.lock().next_due();
         match due.map(|due| self.shared.clock.instant(due)) {
             // A shorter pause or lease notifies `changed` when it starts, and the caller comes back.
             Some(due) => tokio::select! {
@@ -290,7 +290,7 @@ impl Queue for EmbeddedQueue {
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
-        match self.shared.index().lease_table.extend(lease, now) {
+        match self.shared.index.lock().lease_table.extend(lease, now) {
             true => Ok(()),
             false => Err(Error::LeaseLost(*lease)),
         }
@@ -298,7 +298,7 @@ impl Queue for EmbeddedQueue {
 
     async fn settle(&self, lease: &Lease, outcome: Outcome) -> Result<(), Error> {
         let now = self.shared.clock.now();
-        let mut index = self.shared.index();
+        let mut index = self.shared.index.lock();
         let id = Id(lease.id);
         let change = outcome.change();
         let record = match outcome {
@@ -351,7 +351,7 @@ impl Queue for EmbeddedQueue {
 
     async fn list_dlq(&self, after: u64, max: usize) -> Result<Vec<DlqEntry>, Error> {
         let letters = {
-            let index = self.shared.index();
+            let index = self.shared.index.lock();
             let later = index.dead.range(after.saturating_add(1)..).take(max);
             let letters =
                 later.filter_map(|(position, dead)| IndexedDlqEntry::of(&index, *position, dead));
@@ -362,7 +362,7 @@ impl Queue for EmbeddedQueue {
 
     async fn find_in_dlq(&self, id: DeliveryId) -> Result<Option<DlqEntry>, Error> {
         let letter = {
-            let index = self.shared.index();
+            let index = self.shared.index.lock();
             index.entry(id).and_then(|entry| match entry.status {
                 Status::Dead(position) => {
                     IndexedDlqEntry::of(&index, position, index.dead.get(&position)?)
@@ -377,7 +377,7 @@ impl Queue for EmbeddedQueue {
     async fn redrive(&self, id: DeliveryId) -> Result<bool, Error> {
         let now = self.shared.clock.now();
         let on_disk = {
-            let mut index = self.shared.index();
+            let mut index = self.shared.index.lock();
             if !index.redrive(id, now).map_err(Error::Full)? {
                 return Ok(false);
             }
@@ -396,15 +396,15 @@ impl Queue for EmbeddedQueue {
     }
 
     fn stats(&self) -> Stats {
-        self.shared.index().stats()
+        self.shared.index.lock().stats()
     }
 
     fn backlogs(&self) -> Vec<Backlog> {
-        self.shared.index().lease_table.backlogs()
+        self.shared.index.lock().lease_table.backlogs()
     }
 
     fn waiting_of(&self, space: &Space) -> usize {
-        self.shared.index().lease_table.waiting_of(space)
+        self.shared.index.lock().lease_table.waiting_of(space)
     }
 
     async fn audit(&self) -> Result<Audit, Error> {
@@ -419,7 +419,7 @@ impl EmbeddedQueue {
         end: impl FnOnce(&mut Index, DeliveryId) -> bool + Send,
     ) -> Result<bool, Error> {
         let on_disk = {
-            let mut index = self.shared.index();
+            let mut index = self.shared.index.lock();
             if !end(&mut index, id) {
                 return Ok(false);
             }

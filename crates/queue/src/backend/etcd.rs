@@ -149,7 +149,7 @@ impl EtcdQueue {
     }
 
     async fn has_session(&self) {
-        while self.shared.state().session.is_none() {
+        while self.shared.state.lock().session.is_none() {
             self.shared.changed.notified().await;
         }
         self.shared.changed.notify_one();
@@ -168,7 +168,7 @@ async fn run(shared: &Shared, failure_detector: &dyn FailureDetector) {
             never = shared.watch_for_standstill() => match never {},
         };
         shared.forget();
-        if shared.state().is_closing {
+        if shared.state.lock().is_closing {
             return;
         }
         shared.meters.sessions_lost.increment(1);
@@ -188,7 +188,7 @@ impl Queue for EtcdQueue {
     async fn enqueue(&self, mut deliveries: Vec<Delivery>) -> Result<(), Error> {
         let shared = &self.shared;
         {
-            let state = shared.state();
+            let state = shared.state.lock();
             deliveries
                 .retain(|delivery| !state.held.lease_table.entries.contains_key(&delivery.id));
         }
@@ -205,7 +205,7 @@ impl Queue for EtcdQueue {
         }
         let bytes: usize = deliveries.iter().map(room).sum();
         let written = {
-            let mut state = shared.state();
+            let mut state = shared.state.lock();
             let session = state.accepting()?;
             state.room_for(bytes as u64, shared.options.cluster_bytes_max)?;
             let lanes = state.held.lease_table.admit(&deliveries)?;
@@ -228,7 +228,7 @@ impl Queue for EtcdQueue {
         let shared = &self.shared;
         let now = shared.clock.now();
         let (taken, lost) = {
-            let mut state = shared.state();
+            let mut state = shared.state.lock();
             if state.is_closing || state.current().is_none() {
                 return Ok(Vec::new());
             }
@@ -247,7 +247,7 @@ impl Queue for EtcdQueue {
     }
 
     async fn ready(&self) {
-        let due = self.shared.state().held.lease_table.next_due();
+        let due = self.shared.state.lock().held.lease_table.next_due();
         match due.map(|due| self.shared.clock.instant(due)) {
             // A shorter pause or lease notifies `changed` when it starts, and the caller comes back.
             Some(due) => tokio::select! {
@@ -260,7 +260,7 @@ impl Queue for EtcdQueue {
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
-        let mut state = self.shared.state();
+        let mut state = self.shared.state.lock();
         match state.current().is_some() && state.held.lease_table.extend(lease, now) {
             true => Ok(()),
             false => Err(Error::LeaseLost(*lease)),
@@ -270,7 +270,7 @@ impl Queue for EtcdQueue {
     async fn settle(&self, lease: &Lease, outcome: Outcome) -> Result<(), Error> {
         let shared = &self.shared;
         let now = shared.clock.now();
-        let mut state = shared.state();
+        let mut state = shared.state.lock();
         let is_held = state.current().is_some();
         let change = outcome.change();
         let held = &mut state.held;
@@ -329,15 +329,15 @@ impl Queue for EtcdQueue {
     }
 
     fn stats(&self) -> Stats {
-        self.shared.state().stats()
+        self.shared.state.lock().stats()
     }
 
     fn backlogs(&self) -> Vec<Backlog> {
-        self.shared.state().held.lease_table.backlogs()
+        self.shared.state.lock().held.lease_table.backlogs()
     }
 
     fn waiting_of(&self, space: &Space) -> usize {
-        self.shared.state().held.lease_table.waiting_of(space)
+        self.shared.state.lock().held.lease_table.waiting_of(space)
     }
 
     async fn audit(&self) -> Result<Audit, Error> {
@@ -389,7 +389,7 @@ impl Shared {
     async fn leave(&self) {
         let now = self.clock.now();
         let session = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.is_closing = true;
             state.held.end_leases(now);
             for job in std::mem::take(&mut state.jobs) {
@@ -403,7 +403,7 @@ impl Shared {
             let written = self.written.notified();
             let mut written = std::pin::pin!(written);
             written.as_mut().enable();
-            if self.state().has_written_all(session) {
+            if self.state.lock().has_written_all(session) {
                 break;
             }
             written.await;

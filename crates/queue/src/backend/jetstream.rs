@@ -11,12 +11,13 @@
 //! the requests to JetStream, `connect.rs` the connection, and `streams.rs` the streams.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use config::settings::JetStreamSettings;
 use metrics::{Counter, Gauge};
+use parking_lot::Mutex;
 use protocol::{Generation, NodeId, Space};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
@@ -258,7 +259,7 @@ impl Queue for JetStreamQueue {
         }
         let now = shared.clock.now();
         let (taken, lost) = {
-            let mut held = shared.held();
+            let mut held = shared.held.lock();
             let lost = held.lease_table.expire(now);
             let taken = held.lease_table.take(permits, now);
             shared.meters.update(&mut held);
@@ -279,7 +280,7 @@ impl Queue for JetStreamQueue {
 
     async fn ready(&self) {
         let shared = &self.shared;
-        let due = shared.held().lease_table.next_due();
+        let due = shared.held.lock().lease_table.next_due();
         match due.map(|due| shared.clock.instant(due)) {
             // While this node may not start deliveries, `changed` wakes it when it may again.
             Some(due) if shared.sessions.is_held() => tokio::select! {
@@ -292,7 +293,7 @@ impl Queue for JetStreamQueue {
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
-        match self.shared.held().lease_table.extend(lease, now) {
+        match self.shared.held.lock().lease_table.extend(lease, now) {
             true => Ok(()),
             false => Err(Error::LeaseLost(*lease)),
         }
@@ -303,11 +304,11 @@ impl Queue for JetStreamQueue {
         let now = shared.clock.now();
         let (batch, must_persist) = match outcome {
             Outcome::Delivered | Outcome::Void | Outcome::Failed => {
-                (shared.held().end(lease, outcome.change()), true)
+                (shared.held.lock().end(lease, outcome.change()), true)
             }
             Outcome::Retry { after, counts } => {
                 let due = now.saturating_add(micros(after));
-                (shared.held().again(lease, due, counts, now), counts)
+                (shared.held.lock().again(lease, due, counts, now), counts)
             }
             Outcome::DeadLetter { reason, answer } => {
                 let result = shared.move_to_dlq(lease, reason, answer).await;
@@ -350,15 +351,15 @@ impl Queue for JetStreamQueue {
     }
 
     fn stats(&self) -> Stats {
-        self.shared.held().stats()
+        self.shared.held.lock().stats()
     }
 
     fn backlogs(&self) -> Vec<Backlog> {
-        self.shared.held().lease_table.backlogs()
+        self.shared.held.lock().lease_table.backlogs()
     }
 
     fn waiting_of(&self, space: &Space) -> usize {
-        self.shared.held().lease_table.waiting_of(space)
+        self.shared.held.lock().lease_table.waiting_of(space)
     }
 
     async fn audit(&self) -> Result<Audit, Error> {
@@ -374,15 +375,11 @@ impl Shared {
 
     /// Wakes the delivery loop if something waits, as a function may have another lease now.
     fn notify_if_waiting(&self) {
-        let mut held = self.held();
+        let mut held = self.held.lock();
         self.meters.update(&mut held);
         if held.stats().waiting > 0 {
             self.changed.notify_one();
         }
-    }
-
-    fn held(&self) -> MutexGuard<'_, HeldDeliveries> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

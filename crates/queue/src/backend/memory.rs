@@ -4,11 +4,12 @@
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, HashMap};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use metrics::{Counter, Gauge};
+use parking_lot::Mutex;
 use protocol::Space;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -96,7 +97,7 @@ impl MemoryQueue {
     /// [`Error::Full`]; nothing was accepted.
     pub fn try_enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Error> {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.held.len;
         let result = state.take_all(deliveries, &self.limits, now);
         self.meters.update(before, &state);
@@ -105,10 +106,6 @@ impl MemoryQueue {
             self.changed.notify_one();
         }
         result
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -124,7 +121,7 @@ impl Queue for MemoryQueue {
 
     async fn lease(&self, mut permits: Permits) -> Result<Vec<Leased>, Error> {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.held.len;
         let lost = state.drop_expired(now);
         state.ledger.note(Change::Lost, lost);
@@ -147,7 +144,7 @@ impl Queue for MemoryQueue {
     }
 
     async fn ready(&self) {
-        let due = self.state().next_due();
+        let due = self.state.lock().next_due();
         match due {
             // A shorter pause or lease notifies `changed` when it starts, and the caller comes back.
             Some(due) => tokio::select! {
@@ -160,7 +157,7 @@ impl Queue for MemoryQueue {
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let until = Instant::now() + self.limits.lease_timeout;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match state.leased.get_mut(&lease.id) {
             Some(entry) if entry.epoch == lease.epoch => {
                 entry.until = until;
@@ -172,7 +169,7 @@ impl Queue for MemoryQueue {
 
     async fn settle(&self, lease: &Lease, outcome: Outcome) -> Result<(), Error> {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.held.len;
         let Some(entry) = state.end_lease(lease) else {
             return Err(Error::LeaseLost(*lease));
@@ -194,7 +191,7 @@ impl Queue for MemoryQueue {
     }
 
     async fn cancel(&self, id: DeliveryId) -> Result<bool, Error> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.held.len;
         let is_cancelled = state.cancel(id);
         state
@@ -226,7 +223,7 @@ impl Queue for MemoryQueue {
     }
 
     fn stats(&self) -> Stats {
-        let state = self.state();
+        let state = self.state.lock();
         Stats {
             waiting: state.held.len,
             waiting_bytes: state.held.bytes,
@@ -236,7 +233,7 @@ impl Queue for MemoryQueue {
     }
 
     fn backlogs(&self) -> Vec<Backlog> {
-        let state = self.state();
+        let state = self.state.lock();
         let paused = state.paused.iter().map(|paused| &paused.waiting);
         let waiting = state.lanes.items().chain(paused).map(|item| (item, false));
         let leased = state.leased.values().map(|leased| (&leased.waiting, true));
@@ -252,11 +249,11 @@ impl Queue for MemoryQueue {
     }
 
     fn waiting_of(&self, space: &Space) -> usize {
-        self.state().lanes.waiting_of(space)
+        self.state.lock().lanes.waiting_of(space)
     }
 
     async fn audit(&self) -> Result<Audit, Error> {
-        let state = self.state();
+        let state = self.state.lock();
         let held = state.lanes.len() + state.paused.len() + state.leased.len();
         Ok(Audit {
             books: state.ledger.books(),
@@ -500,14 +497,15 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(next_audit(2).await, [0.0, 3.0]);
         let forgotten = queue
-            .state()
+            .state
+            .lock()
             .lanes
             .remove(|waiting| waiting.delivery.ordinal == 1);
         assert_eq!(next_audit(3).await, [1.0, 3.0]);
         assert!(queue.cancel(sent[0].id).await.unwrap());
         assert_eq!(next_audit(4).await, [1.0, 2.0]);
         let (lane, waiting) = forgotten.unwrap();
-        queue.state().lanes.push(&lane, waiting);
+        queue.state.lock().lanes.push(&lane, waiting);
         assert_eq!(next_audit(5).await, [0.0, 2.0]);
     }
 
@@ -532,7 +530,7 @@ mod tests {
         }
         assert_eq!(queue.stats(), Stats::default());
         assert_eq!(
-            format!("{:?}", queue.state().lanes),
+            format!("{:?}", queue.state.lock().lanes),
             "FairQueue { lanes: {}, order: [], spaces: {} }"
         );
     }

@@ -1,8 +1,8 @@
 //! Limits how often a warning is logged by several tasks.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use support::failure_log::FailureLog;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ impl Default for LogThrottle {
 impl LogThrottle {
     /// Calls `log` with the number of lines that were suppressed since the last one, or suppresses this one.
     pub(crate) fn warn(&self, log: impl FnOnce(u64)) {
-        let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.0.lock();
         let due = failures.record(Instant::now());
         drop(failures);
         if let Some(summary) = due {

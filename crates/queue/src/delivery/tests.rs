@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use futures_util::future::{BoxFuture, pending};
+use parking_lot::Mutex;
 use protocol::{Answered, Component, Effect, ErrorCode};
 
 use super::*;
@@ -35,7 +35,7 @@ impl Deliver for Scripted {
     async fn deliver(&self, Leased { delivery, .. }: &Leased) -> Result<Completion, Failure> {
         let function = delivery.function_id.to_string();
         let call = {
-            let mut calls = self.calls.lock().unwrap();
+            let mut calls = self.calls.lock();
             calls.push((function.clone(), delivery.ordinal, Instant::now()));
             calls.iter().filter(|(name, ..)| *name == function).count()
         };
@@ -60,7 +60,7 @@ impl Scripted {
     }
 
     fn calls(&self, function: &str) -> Vec<Instant> {
-        let calls = self.calls.lock().unwrap();
+        let calls = self.calls.lock();
         let matching = calls.iter().filter(|(name, ..)| name == function);
         matching.map(|(_, _, at)| *at).collect()
     }
@@ -133,13 +133,7 @@ async fn delivers_each_once() {
     sandbox.emit("f", 100).await;
     let functions = Arc::clone(&sandbox.functions);
     assert_eq!(sandbox.drain(PATIENCE).await, Stats::default());
-    let mut ordinals: Vec<_> = functions
-        .calls
-        .lock()
-        .unwrap()
-        .iter()
-        .map(|(_, n, _)| *n)
-        .collect();
+    let mut ordinals: Vec<_> = functions.calls.lock().iter().map(|(_, n, _)| *n).collect();
     ordinals.sort_unstable();
     assert_eq!(ordinals, (0..100).collect::<Vec<_>>());
 }

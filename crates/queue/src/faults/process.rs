@@ -5,12 +5,13 @@ use std::collections::HashSet;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use config::etcd::testing::settings;
 use config::settings::JetStreamSettings;
+use parking_lot::Mutex;
 use protocol::{Component, Effect, ErrorCode, Failure, Generation, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -82,7 +83,7 @@ impl FailureDetector for NoFailures {
 impl History {
     fn record(&self, event: &str, subject: impl std::fmt::Display) {
         let line = format!("{event} {subject}\n");
-        let mut file = self.0.lock().unwrap();
+        let mut file = self.0.lock();
         file.write_all(line.as_bytes()).unwrap();
     }
 }
@@ -96,7 +97,7 @@ impl Deliver for Functions {
         let failed = |code| Failure::new(code, Component::Function, Effect::Finished, "it fails");
         match delivery.function_id.as_str() {
             "bad" => return Err(failed(ErrorCode::InvalidRequest)),
-            "again" if self.failed_once.lock().unwrap().insert(id) => {
+            "again" if self.failed_once.lock().insert(id) => {
                 return Err(failed(ErrorCode::FunctionFailed));
             }
             _ => {}

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use test_servers::{Etcd, Nats};
 
@@ -68,7 +68,7 @@ fn check_all(backend: &str, place: &(dyn Fn(&str, &Path) -> Place + Sync)) {
         points.map(move |point| (point, nth))
     });
     let tries = Mutex::new(tries.collect::<VecDeque<_>>());
-    let next = || tries.lock().unwrap().pop_front();
+    let next = || tries.lock().pop_front();
     let broken = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..AT_ONCE {
@@ -76,12 +76,12 @@ fn check_all(backend: &str, place: &(dyn Fn(&str, &Path) -> Place + Sync)) {
                 while let Some((point, nth)) = next() {
                     let violations = check(&point, nth, place).into_iter();
                     let violations = violations.map(|what| format!("{point}:{nth}: {what}"));
-                    broken.lock().unwrap().extend(violations);
+                    broken.lock().extend(violations);
                 }
             });
         }
     });
-    let broken = broken.into_inner().unwrap();
+    let broken = broken.into_inner();
     assert!(broken.is_empty(), "{broken:#?}");
 }
 

@@ -1,12 +1,13 @@
 //! The queue in etcd over real etcd servers, which are killed, stopped and restarted on the way.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use config::etcd::testing::{plain_client, settings};
 use config::settings::EtcdSettings;
+use parking_lot::Mutex;
 use protocol::{Generation, NodeId};
 use queue::backend::etcd::{FailureDetector, Meters, Options};
 use queue::backend::{Limits, conformance};
@@ -34,13 +35,13 @@ struct DeadNodes(Mutex<BTreeSet<NodeId>>);
 
 impl DeadNodes {
     fn dead(&self, node: &str) {
-        self.0.lock().unwrap().insert(node.parse().unwrap());
+        self.0.lock().insert(node.parse().unwrap());
     }
 }
 
 impl FailureDetector for DeadNodes {
     fn is_dead(&self, node: &NodeId, _generation: Generation) -> bool {
-        self.0.lock().unwrap().contains(node)
+        self.0.lock().contains(node)
     }
 }
 

@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use config::store::{EmbeddedStore, History, MemoryStore};
+use parking_lot::Mutex;
 use protocol::NodeId;
 use protocol::package::Package;
 use serde_json::json;
@@ -26,11 +26,11 @@ struct Network {
 #[async_trait]
 impl Peers for Network {
     fn live(&self) -> Vec<NodeId> {
-        self.peers.lock().unwrap().keys().cloned().collect()
+        self.peers.lock().keys().cloned().collect()
     }
 
     async fn ask(&self, peer: &NodeId, query: Bytes, _: Duration) -> Result<Bytes, Error> {
-        let peer = self.peers.lock().unwrap()[peer].clone();
+        let peer = self.peers.lock()[peer].clone();
         let peer = peer.ok_or_else(|| Error::Unavailable("no answer".into()))?;
         Ok(peer.answer(&query).await.unwrap())
     }
@@ -46,16 +46,16 @@ impl ObjectStore for Network {
         _: Option<&str>,
         _: u64,
     ) -> Result<Bytes, Error> {
-        Ok(self.objects.lock().unwrap()[key].clone())
+        Ok(self.objects.lock()[key].clone())
     }
 
     async fn put(&self, _: &str, key: &str, body: Bytes) -> Result<(), Error> {
-        self.objects.lock().unwrap().insert(key.into(), body);
+        self.objects.lock().insert(key.into(), body);
         Ok(())
     }
 
     async fn delete(&self, _: &str, key: &str) -> Result<(), Error> {
-        self.objects.lock().unwrap().remove(key);
+        self.objects.lock().remove(key);
         Ok(())
     }
 }
@@ -101,11 +101,7 @@ fn space() -> Space {
 impl Node {
     fn connect(&self, peer: Option<&Self>) {
         let peer = peer.map(|peer| peer.packages.clone());
-        self.network
-            .peers
-            .lock()
-            .unwrap()
-            .insert(NodeId::random(), peer);
+        self.network.peers.lock().insert(NodeId::random(), peer);
     }
 
     async fn upload(&self, content: &str) -> Result<Package, Error> {
@@ -231,7 +227,7 @@ async fn bucket_keeps_large_archives_while_they_are_used() {
     node.store.delete(FUNCTION, None).await.unwrap();
     node.sweep(2).await;
     assert_eq!(node.counts(), [0, 0]);
-    assert!(node.network.objects.lock().unwrap().is_empty());
+    assert!(node.network.objects.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

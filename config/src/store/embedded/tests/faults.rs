@@ -2,7 +2,6 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::MutexGuard;
 
 use super::*;
 
@@ -19,7 +18,7 @@ struct Plan {
 impl Faults {
     /// Counts an operation, and fails where that is planned.
     pub(in crate::store::embedded) fn begin(&self) -> io::Result<()> {
-        let mut plan = self.plan();
+        let mut plan = self.0.lock();
         plan.operations += 1;
         match plan.failing.contains(&plan.operations) {
             true => Err(io::ErrorKind::StorageFull.into()),
@@ -29,24 +28,20 @@ impl Faults {
 
     /// Lets `passed` operations succeed, and then fails `count`.
     fn fail(&self, passed: u64, count: u64) {
-        let mut plan = self.plan();
+        let mut plan = self.0.lock();
         let first = plan.operations + passed + 1;
         plan.failing = first..first.saturating_add(count);
     }
 
     /// Whether the first planned failure has happened.
     fn have_begun(&self) -> bool {
-        let plan = self.plan();
+        let plan = self.0.lock();
         plan.operations >= plan.failing.start
-    }
-
-    fn plan(&self) -> MutexGuard<'_, Plan> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 fn with_faults<T>(store: &EmbeddedStore, read: impl FnOnce(&Faults) -> T) -> T {
-    let file = store.file.lock().unwrap_or_else(PoisonError::into_inner);
+    let file = store.file.lock();
     read(file.faults())
 }
 

@@ -1,11 +1,12 @@
 //! The pool of idle connections per peer, and which peers are lost.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use foldhash::HashMap;
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -56,7 +57,7 @@ impl PeerConnections {
 
     /// Takes the most recently used idle connection: it is the most likely to be open, and the others can expire.
     pub(super) fn take(&self) -> Option<Box<Connection>> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.pop()
             .filter(|connection| connection.idle_since.elapsed() < IDLE_TIMEOUT)
     }
@@ -64,7 +65,7 @@ impl PeerConnections {
     /// Returns a connection to the pool, if it takes another request.
     pub(super) fn put(&self, mut connection: Box<Connection>) {
         connection.idle_since = Instant::now();
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         if connection.is_reusable() && idle.len() < self.idle_max && !self.gone.is_cancelled() {
             idle.push(connection);
         }
@@ -95,33 +96,24 @@ impl PeerConnections {
 
     /// Takes the idle connection for probes.
     pub(super) fn take_probe(&self) -> Option<Box<Connection>> {
-        self.probe
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
+        self.probe.lock().take()
     }
 
     /// Keeps a connection for probes.
     pub(super) fn put_probe(&self, connection: Box<Connection>) {
         if connection.is_reusable() && !self.gone.is_cancelled() {
-            *self.probe.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection);
+            *self.probe.lock() = Some(connection);
         }
     }
 
     fn end(&self) {
         self.gone.cancel();
-        self.idle
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
-        self.probe
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        self.idle.lock().clear();
+        self.probe.lock().take();
     }
 
     fn close_expired(&self) {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain(|connection| connection.idle_since.elapsed() < IDLE_TIMEOUT);
     }
 }
@@ -151,7 +143,7 @@ impl ConnectionPool {
 
     /// The connections to a peer, created at its first call.
     pub(super) fn connections_to(&self, peer: &Peer) -> Result<Arc<PeerConnections>, Error> {
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         let key = (peer.address, peer.fingerprint);
         if let Some(connections) = peers.get(&key) {
             return Ok(Arc::clone(connections));
@@ -179,7 +171,7 @@ impl ConnectionPool {
 
     /// Closes the connections to peers that were removed or restarted; returns those of peers whose heartbeats are newly missing.
     pub(super) fn update(&self, members: &Members) -> Vec<Arc<PeerConnections>> {
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         peers
             .extract_if(|_, connections| liveness(&connections.peer, members) == Liveness::Gone)
             .for_each(|(_, connections)| connections.end());
@@ -195,27 +187,26 @@ impl ConnectionPool {
 
     /// Closes the connections to an unresponsive peer.
     pub(super) fn close_peer(&self, connections: &PeerConnections) {
-        self.peers()
+        self.peers
+            .lock()
             .remove(&(connections.peer.address, connections.peer.fingerprint));
         connections.end();
     }
 
     /// Closes all connections.
     pub(super) fn end(&self) {
-        self.peers()
+        self.peers
+            .lock()
             .drain()
             .for_each(|(_, connections)| connections.end());
     }
 
     /// Closes expired idle connections.
     pub(super) fn close_expired(&self) {
-        self.peers()
+        self.peers
+            .lock()
             .values()
             .for_each(|connections| connections.close_expired());
-    }
-
-    fn peers(&self) -> MutexGuard<'_, HashMap<(SocketAddr, Fingerprint), Arc<PeerConnections>>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,11 +1,11 @@
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream as streams;
+use parking_lot::Mutex;
 use protocol::invocation::{BodyStream, Call, StartKind};
 use protocol::peer::{ReplyOutcome, StreamHead};
 use protocol::{Effect, ErrorCode, Failure, Generation, InstanceKey, InvocationId, NodeId, Phases};
@@ -56,7 +56,7 @@ impl PeerHandler for Scenario {
             usize::try_from(head.remaining_ms).unwrap(),
             Ordering::SeqCst,
         );
-        let pieces = self.pieces.lock().unwrap().take();
+        let pieces = self.pieces.lock().take();
         let body = match &payload[..] {
             b"hang" => std::future::pending().await,
             b"wait" => {

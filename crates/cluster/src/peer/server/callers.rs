@@ -1,9 +1,10 @@
 //! Admission of callers: the certificate must belong to a member.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +39,7 @@ impl Callers {
         let mut members = self.members.clone();
         let known = members.wait_for(|members| is_member(members, fingerprint));
         timeout(UNKNOWN_TIMEOUT, known).await.ok()?.ok()?;
-        let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.present.lock();
         Some(
             present
                 .entry(fingerprint)
@@ -48,7 +49,7 @@ impl Callers {
     }
 
     fn drop_non_members(&self, members: &Members) {
-        let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.present.lock();
         let gone = present.extract_if(|fingerprint, _| !is_member(members, *fingerprint));
         gone.for_each(|(_, token)| token.cancel());
     }

@@ -46,18 +46,18 @@ fn register(node: &TestNode, subscriptions: &[Value]) {
     let record =
         EventTypeRecord::parse("default", None, br#"{"name":"tock","authorizerId":"f"}"#).unwrap();
     registry.insert::<EventTypeRecord>(Versioned::new(record, Revision(1)));
-    *node.registry.lock().unwrap() = Arc::new(registry);
+    *node.registry.lock() = Arc::new(registry);
 }
 
 /// Fires a slot, and returns the functions that it called, sorted.
 async fn called(node: &TestNode, queues: &Queues, slot: &Slot) -> Vec<String> {
-    let before = node.requests.lock().unwrap().len();
+    let before = node.requests.lock().len();
     queues.emitter.fire(slot).await.unwrap();
     until("everything is delivered", || {
         queues.custom.stats() == Stats::default()
     })
     .await;
-    let requests = node.requests.lock().unwrap();
+    let requests = node.requests.lock();
     let ids = requests[before..]
         .iter()
         .map(|request| request.function_id.to_string());
@@ -75,7 +75,7 @@ async fn schedule_slot_calls_its_function_with_event() {
     assert_eq!(called(&node, &queues, &with_data).await, ["f"]);
     let with_type = slot(&json!({"functionId": "f", "eventType": "wake"}));
     assert_eq!(called(&node, &queues, &with_type).await, ["f"]);
-    let requests = node.requests.lock().unwrap();
+    let requests = node.requests.lock();
     let events: Vec<Value> = requests
         .iter()
         .map(|request| serde_json::from_slice(&request.payload).unwrap())
@@ -146,5 +146,5 @@ async fn slot_refused_by_queue_is_not_fired() {
     );
     let refused = queues.emitter.fire(&tick).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::Overloaded);
-    assert!(node.requests.lock().unwrap().is_empty());
+    assert!(node.requests.lock().is_empty());
 }

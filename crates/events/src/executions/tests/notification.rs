@@ -13,7 +13,7 @@ struct RecordingNotifier {
 impl CompletionNotifier for RecordingNotifier {
     async fn notify(&self, PendingNotification(execution): PendingNotification) -> bool {
         let ended = (execution.id, execution.status);
-        self.received.lock().unwrap().push(ended);
+        self.received.lock().push(ended);
         !self.fails
     }
 }
@@ -49,13 +49,13 @@ async fn ended_execution_needs_notification_until_marked_notified() {
     };
     second.sweep(at(5), &fails).await.unwrap();
     assert!(
-        fails.received.lock().unwrap().is_empty(),
+        fails.received.lock().is_empty(),
         "its own node may still send it"
     );
     let ages = 8 * 24 * 3_600;
     let swept = second.sweep(at(ages), &fails).await.unwrap();
     assert_eq!((swept.told, swept.removed), (0, 0));
-    assert_eq!(*fails.received.lock().unwrap(), [(id, Status::Succeeded)]);
+    assert_eq!(*fails.received.lock(), [(id, Status::Succeeded)]);
     let sent = vec![protocol::destination::QueuedNotification {
         destination: protocol::Destination::Url("http://h/".to_owned()),
         delivery: "d".to_owned(),

@@ -1,10 +1,10 @@
 use std::collections::VecDeque;
-use std::sync::Mutex;
 
 use actors::invoker::{Completed, Failed, Request};
 use async_trait::async_trait;
 use bytes::Bytes;
 use catalog::{Quotas, Registry, Versioned};
+use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Phases, Reply, Space};
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ impl SqsApi for Fake {
         _: Duration,
     ) -> Result<Bytes, SqsError> {
         let request: Value = serde_json::from_slice(&body).unwrap();
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         if state
             .outages
             .pop_if(|failing| *failing == operation)
@@ -86,9 +86,9 @@ impl Node for Fake {
             self.started_at.elapsed().as_secs(),
             event["Records"].as_array().unwrap().len(),
         );
-        self.state.lock().unwrap().invocations.push(invocation);
+        self.state.lock().invocations.push(invocation);
         sleep(SECOND).await;
-        match self.state.lock().unwrap().failures.pop_front() {
+        match self.state.lock().failures.pop_front() {
             Some(effect) => Err(Box::new(Failed {
                 failure: Failure::new(ErrorCode::FunctionFailed, Component::Function, effect, "no"),
                 is_forwarded: false,
@@ -159,7 +159,7 @@ async fn poll(mapping: EventSourceMapping, state: State) -> State {
         sleep(60 * SECOND).await;
         stop.cancel();
     });
-    std::mem::take(&mut *fake.state.lock().unwrap())
+    std::mem::take(&mut *fake.state.lock())
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,13 +1,14 @@
 //! Notices clients that stop reading an answer. In HTTP/2 one stream can stall while its connection goes on.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use gateway_core::AnswerBody;
 use http_body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 /// Bytes that are handed over at once: hyper buffers what a client does not take yet.
@@ -34,7 +35,7 @@ struct State {
 impl Pace {
     /// Whether the request was answered, and not reset before.
     pub(super) fn is_answered(&self) -> bool {
-        self.state().is_answered
+        self.0.lock().is_answered
     }
 
     /// Waits until the client has taken nothing for `timeout`, or is still reading at the deadline of the invocation.
@@ -44,22 +45,18 @@ impl Pace {
                 handed_at,
                 deadline,
                 ..
-            } = *self.state();
+            } = *self.0.lock();
             let due = handed_at.unwrap_or_else(Instant::now) + timeout;
             sleep_until(deadline.map_or(due, |deadline| deadline.min(due))).await;
-            let is_same = handed_at.is_some() && self.state().handed_at == handed_at;
+            let is_same = handed_at.is_some() && self.0.lock().handed_at == handed_at;
             if is_same {
                 return;
             }
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 // The body itself ends an invocation at its deadline, when it is next polled.
-                self.state().deadline = None;
+                self.0.lock().deadline = None;
             }
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -74,7 +71,7 @@ impl Paced {
     /// The answer of the current task's stream.
     pub(super) fn new(body: AnswerBody) -> Self {
         let pace = PACE.try_with(Pace::clone).unwrap_or_default();
-        let mut state = pace.state();
+        let mut state = pace.0.lock();
         state.is_answered = true;
         state.deadline = body.deadline();
         drop(state);
@@ -94,7 +91,7 @@ impl Body for Paced {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        self.pace.state().handed_at = None;
+        self.pace.0.lock().handed_at = None;
         if self.rest.is_empty() {
             let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => frame,
@@ -107,7 +104,7 @@ impl Body for Paced {
         }
         let len = self.rest.len().min(PIECE_BYTES_MAX);
         let piece = self.rest.split_to(len);
-        self.pace.state().handed_at = Some(Instant::now());
+        self.pace.0.lock().handed_at = Some(Instant::now());
         Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 

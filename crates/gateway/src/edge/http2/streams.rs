@@ -1,10 +1,11 @@
 //! The streams of one connection: how many are open, since when there is none, and how many the client reset.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::rt;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -105,15 +106,11 @@ impl Streams {
     pub(super) async fn flooded(&self) {
         self.flooded.cancelled().await;
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Idle for Streams {
     fn idle_since(&self) -> Option<(Instant, bool)> {
-        let state = self.state();
+        let state = self.state.lock();
         let had_request = state.answered + state.reset > 0;
         (state.open == 0).then_some((state.changed_at, had_request))
     }
@@ -131,7 +128,7 @@ impl Executor {
 
 impl<F: Future<Output = ()> + Send + 'static> rt::Executor<F> for Executor {
     fn execute(&self, stream: F) {
-        self.streams.state().open += 1;
+        self.streams.state.lock().open += 1;
         let open = OpenStream {
             streams: Arc::clone(&self.streams),
             pace: Pace::default(),
@@ -153,7 +150,7 @@ impl<F: Future<Output = ()> + Send + 'static> rt::Executor<F> for Executor {
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
-        let mut state = self.streams.state();
+        let mut state = self.streams.state.lock();
         state.open -= 1;
         state.changed_at = Instant::now();
         match self.pace.is_answered() {
@@ -171,7 +168,7 @@ mod tests {
     use super::*;
 
     fn open(streams: &Arc<Streams>) -> OpenStream {
-        streams.state().open += 1;
+        streams.state.lock().open += 1;
         OpenStream {
             streams: Arc::clone(streams),
             pace: Pace::default(),

@@ -42,7 +42,7 @@ fn principal(event: &Value) -> &Value {
 
 /// The value of a header in each call of a function.
 fn headers(sandbox: &Sandbox, function: &str, name: &str) -> Vec<Option<String>> {
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let calls = requests
         .iter()
         .filter(|request| request.function_id.as_str() == function);
@@ -237,7 +237,7 @@ async fn authorizer_of_event_type_runs_first() {
         (first, "{}", 403, vec!["answers", "g"]),
         (first, second, 200, vec!["answers", "f", "g"]),
     ] {
-        sandbox.node.requests.lock().unwrap().clear();
+        sandbox.node.requests.lock().clear();
         respond(&sandbox, &[("g", of_type), ("answers", own)]);
         let answer = send(&sandbox, Call::post("/", "1")).await;
         assert_eq!(answer.status, status, "{answer:?}");
@@ -257,7 +257,7 @@ async fn authorizer_of_event_type_runs_first() {
 
     // An authorizer that is named twice is called once.
     authorize(&sandbox, "http.request", "answers");
-    sandbox.node.requests.lock().unwrap().clear();
+    sandbox.node.requests.lock().clear();
     assert_eq!(send(&sandbox, Call::post("/", "1")).await.status, 200);
     assert_eq!(called(&sandbox), ["answers", "f"]);
 }
@@ -273,11 +273,11 @@ async fn request_deadline_includes_authorizer() {
     functions.push(serde_json::from_value(quick).unwrap());
     let subscription = with_authorizer(legacy("POST", "/", "quick")).1.to_string();
     let subscription = Subscription::parse("default", subscription.as_bytes()).unwrap();
-    *sandbox.node.registry.lock().unwrap() = Arc::new(registry(functions, [subscription]));
+    *sandbox.node.registry.lock() = Arc::new(registry(functions, [subscription]));
     respond(&sandbox, &[("answers", ALLOWED), ("quick", "{}")]);
     assert_eq!(send(&sandbox, Call::post("/", "1")).await.status, 200);
     let begun: Vec<_> = {
-        let requests = sandbox.node.requests.lock().unwrap();
+        let requests = sandbox.node.requests.lock();
         requests.iter().map(|request| request.begun).collect()
     };
     let [None, Some(_)] = begun[..] else {

@@ -95,10 +95,7 @@ async fn invoke_event_is_accepted_as_cloud_event() {
         .header("function-id", "binary");
     let answer = send(&sandbox, call).await;
     assert_eq!((answer.status, answer.text()), (200, "hi"));
-    let call = sandbox.node.requests.lock().unwrap()[0]
-        .call
-        .clone()
-        .unwrap();
+    let call = sandbox.node.requests.lock()[0].call.clone().unwrap();
     let header = |name: &str| {
         call.headers
             .iter()
@@ -139,7 +136,7 @@ async fn every_cloud_event_mode_is_delivered() {
         let answer = send(&sandbox, call).await;
         assert_eq!((answer.status, answer.text()), (202, ""));
         eventually("it is delivered", || sandbox.node.calls() == count + 1).await;
-        let request = sandbox.node.requests.lock().unwrap()[count].clone();
+        let request = sandbox.node.requests.lock()[count].clone();
         assert_eq!(
             (&request.payload[..], request.content_type.as_str()),
             (&b"hi"[..], "text/plain")

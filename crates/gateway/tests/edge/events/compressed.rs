@@ -34,7 +34,7 @@ fn subscribed(function: &str) -> Sandbox {
 
 /// The payload and the `content-encoding` of the last call.
 fn called(sandbox: &Sandbox) -> (Bytes, Option<String>) {
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let request = requests.last().expect("a call");
     let headers = &request.call.as_ref().unwrap().headers;
     let coding = headers.iter().find(|(name, _)| name == "content-encoding");

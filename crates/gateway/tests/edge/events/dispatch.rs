@@ -283,7 +283,7 @@ async fn with_auth_http_event_defaults_to_default_space() {
 #[tokio::test]
 async fn events_api_is_unavailable_until_registry_is_loaded() {
     let sandbox = sandbox(&[]);
-    *sandbox.node.registry.lock().unwrap() = Arc::default();
+    *sandbox.node.registry.lock() = Arc::default();
     let answer = send(&sandbox, Call::get("/")).await;
     assert_eq!(answer.status, 503);
     assert_eq!(

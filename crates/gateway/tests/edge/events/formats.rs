@@ -7,7 +7,7 @@ use super::*;
 async fn call(function: &str, call: Call) -> (Answer, Request, Arc<FunctionCall>) {
     let sandbox = sandbox(&[("default", http("POST", "/a/:id", function))]);
     let answer = send(&sandbox, call).await;
-    let request = sandbox.node.requests.lock().unwrap()[0].clone();
+    let request = sandbox.node.requests.lock()[0].clone();
     let call = request.call.clone().unwrap();
     (answer, request, call)
 }

@@ -42,7 +42,7 @@ async fn http_event_envelope_has_five_members() {
         "numbers stay exact: {text}"
     );
     // The request that a webhook gets.
-    let request = sandbox.node.requests.lock().unwrap()[0].clone();
+    let request = sandbox.node.requests.lock()[0].clone();
     assert_eq!(request.content_type, "application/json");
     let call = request.call.unwrap();
     assert_eq!((call.method.as_str(), call.target.as_str()), ("POST", "/"));

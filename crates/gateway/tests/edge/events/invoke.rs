@@ -112,7 +112,7 @@ async fn invoke_event_uses_event_format_of_function() {
         "neither status nor headers of the function"
     );
     assert_eq!(answer.header("set-cookie"), None);
-    let request = sandbox.node.requests.lock().unwrap()[0].clone();
+    let request = sandbox.node.requests.lock()[0].clone();
     let call = request.call.unwrap();
     let names: Vec<_> = call.headers.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(

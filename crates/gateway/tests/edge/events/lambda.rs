@@ -124,13 +124,13 @@ async fn event_is_delivered_only_with_success_status() {
     let call = call.header("content-type", "application/json");
     assert_eq!(send(&sandbox, call).await.status, 202);
     eventually("the failure is reported", || {
-        let requests = sandbox.node.requests.lock().unwrap();
+        let requests = sandbox.node.requests.lock();
         requests
             .iter()
             .any(|request| request.function_id.as_str() == "f")
     })
     .await;
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let failure = requests
         .iter()
         .find(|request| request.function_id.as_str() == "f");

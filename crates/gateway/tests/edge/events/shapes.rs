@@ -118,7 +118,6 @@ async fn request_smuggling_is_prevented() {
         .node
         .requests
         .lock()
-        .unwrap()
         .iter()
         .any(|request| request.function_id.as_str() == "g");
     assert!(!hidden_ran);

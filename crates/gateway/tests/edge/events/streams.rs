@@ -291,7 +291,7 @@ async fn system_event_reports_end_of_stream() {
     ]);
     let mut calls = stream_raw(&sandbox, None, PATIENCE);
     let events = |sandbox: &Sandbox| {
-        let requests = sandbox.node.requests.lock().unwrap();
+        let requests = sandbox.node.requests.lock();
         let of_watcher = requests
             .iter()
             .filter(|request| request.function_id.as_str() == "g");
@@ -347,7 +347,7 @@ async fn only_answers_passed_on_unchanged_may_stream() {
     for (count, (call, expected)) in (1..).zip(cases) {
         send(&sandbox, call).await;
         eventually("the call", || sandbox.node.calls() == count).await;
-        let requests = sandbox.node.requests.lock().unwrap();
+        let requests = sandbox.node.requests.lock();
         let call = requests[count - 1].call.clone().unwrap();
         assert_eq!(call.may_stream, expected, "{call:?}");
     }

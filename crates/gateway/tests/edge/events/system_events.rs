@@ -5,7 +5,7 @@ use crate::support::eventually;
 
 /// The envelopes that the function `g` got, by event.
 fn received_events(sandbox: &Sandbox) -> Vec<Value> {
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let requests = requests
         .iter()
         .filter(|request| request.function_id.as_str() == "g");

@@ -23,7 +23,7 @@ pub(super) fn typed(
 pub(super) fn authorize(sandbox: &Sandbox, event_type: &str, function: &str) {
     let record = json!({"name": event_type, "authorizerId": function}).to_string();
     let record = EventTypeRecord::parse("default", None, record.as_bytes()).unwrap();
-    let mut registry = sandbox.node.registry.lock().unwrap();
+    let mut registry = sandbox.node.registry.lock();
     let stored = Versioned::new(record, Revision(1));
     Arc::make_mut(&mut registry).insert::<EventTypeRecord>(stored);
 }
@@ -35,7 +35,7 @@ fn configure_cors(sandbox: &Sandbox, records: &[Value]) {
         Versioned::new(cors, Revision(1))
     });
     let registered = registered.collect();
-    let mut registry = sandbox.node.registry.lock().unwrap();
+    let mut registry = sandbox.node.registry.lock();
     let cors = &mut Arc::make_mut(&mut registry).cors;
     cors.set("default".parse().unwrap(), registered);
 }
@@ -56,7 +56,7 @@ pub(super) async fn delivered(sandbox: &Sandbox) {
 
 /// The functions that were called, sorted.
 pub(super) fn called(sandbox: &Sandbox) -> Vec<String> {
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let ids = requests
         .iter()
         .map(|request| request.function_id.to_string());
@@ -67,7 +67,7 @@ pub(super) fn called(sandbox: &Sandbox) -> Vec<String> {
 
 /// The media types and payloads that a function was called with.
 pub(super) fn received_calls(sandbox: &Sandbox, function: &str) -> Vec<(String, Value)> {
-    let requests = sandbox.node.requests.lock().unwrap();
+    let requests = sandbox.node.requests.lock();
     let calls = requests
         .iter()
         .filter(|request| request.function_id.as_str() == function);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use actors::invoker::{Completed, Failed, Request};
 use actors::view::Readiness;
@@ -16,6 +16,7 @@ use config::store::MemoryStore;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use gateway::Node;
+use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Phases, Reply, Space, api};
 
@@ -88,11 +89,11 @@ impl ScriptedNode {
     where
         F: Future<Output = Result<Completed, Box<Failed>>> + Send + 'static,
     {
-        *self.run.lock().unwrap() = Arc::new(Box::new(move |request| Box::pin(run(request))));
+        *self.run.lock() = Arc::new(Box::new(move |request| Box::pin(run(request))));
     }
 
     pub(crate) fn calls(&self) -> usize {
-        self.requests.lock().unwrap().len()
+        self.requests.lock().len()
     }
 
     /// The records, which are created on first use.
@@ -179,7 +180,7 @@ impl Drop for CountDrop<'_> {
 #[async_trait]
 impl events::Node for ScriptedNode {
     fn registry(&self) -> Arc<Registry> {
-        Arc::clone(&self.0.registry.lock().unwrap())
+        Arc::clone(&self.0.registry.lock())
     }
 
     fn quotas(&self) -> Option<&Quotas> {
@@ -187,8 +188,8 @@ impl events::Node for ScriptedNode {
     }
 
     async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
-        self.requests.lock().unwrap().push(request.clone());
-        let run = Arc::clone(&self.run.lock().unwrap());
+        self.requests.lock().push(request.clone());
+        let run = Arc::clone(&self.run.lock());
         let mut cancelled = CountDrop(Some(&self.0.cancelled));
         let outcome = run(request).await;
         cancelled.0 = None;

@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use protocol::InvocationId;
 use serde_json::json;
 use tokio::sync::Notify;
@@ -98,7 +99,7 @@ impl Drop for Report {
             Status::Failure if ended >= self.until => Status::Timeout,
             status => status,
         };
-        let mut pending = self.shared.reports.lock();
+        let mut pending = self.shared.reports.pending.lock();
         pending.last_status = Some(status);
         pending.runs.push_back(EndedRun {
             id: self.id.clone(),
@@ -118,11 +119,7 @@ impl Drop for Report {
 
 impl Reports {
     pub(super) fn last_status(&self) -> Option<Status> {
-        self.lock().last_status
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().last_status
     }
 }
 
@@ -135,7 +132,7 @@ impl Shared {
 
     pub(super) fn report_init(&self) {
         let duration = self.created_at.elapsed();
-        self.reports.lock().init_duration = Some(duration);
+        self.reports.pending.lock().init_duration = Some(duration);
         self.measure_memory();
         let mut record =
             json!({"initializationType": "on-demand", "phase": "init", "status": Status::Success});
@@ -157,6 +154,7 @@ impl Shared {
             sleep(OUTPUT_DELAY).await;
             for run in self
                 .reports
+                .pending
                 .lock()
                 .runs
                 .iter_mut()
@@ -183,7 +181,7 @@ impl Shared {
     }
 
     fn report_while(&self, is_due: impl Fn(&EndedRun) -> bool) {
-        let mut pending = self.reports.lock();
+        let mut pending = self.reports.pending.lock();
         while let Some(mut run) = pending.runs.pop_front_if(|run| is_due(run)) {
             self.announce(&mut run);
             self.report(&run, pending.init_duration.take(), pending.memory_peak_mb);
@@ -243,7 +241,7 @@ impl Shared {
 
     fn measure_memory(&self) {
         if let Some(mb) = self.access.get().and_then(InstanceAccess::memory_peak_mb) {
-            self.reports.lock().memory_peak_mb = Some(mb);
+            self.reports.pending.lock().memory_peak_mb = Some(mb);
         }
     }
 

@@ -1,10 +1,11 @@
 //! What the server of one instance's Runtime API shares with the invocations on that instance.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use protocol::{Function, InvocationId};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{SetOnce, oneshot};
@@ -149,7 +150,7 @@ impl Shared {
     /// Handles a request for `next`.
     pub(super) fn request_next(self: &Arc<Self>, link: &Arc<Link>) -> Result<(), NextRejected> {
         link.is_asking.store(true, Ordering::Release);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let is_first = state.is_starting();
         let outcome = state.request_next(link.number, Arc::clone(link));
         drop(state);
@@ -177,14 +178,14 @@ impl Shared {
 
     /// Removes the waiting request of a closed connection.
     pub(super) fn close_connection(&self, link: &Link) {
-        self.lock().close_connection(link.number);
+        self.state.lock().close_connection(link.number);
     }
 
     /// Takes a waiting request for `next`, or returns a receiver for the next one; `Err(None)` if the instance is gone.
     pub(super) fn take(
         self: &Arc<Self>,
     ) -> Result<NextRequest, Option<oneshot::Receiver<NextRequest>>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.retain_waiting(|waiting| !waiting.is_closed());
         if let Some(link) = state.take() {
             return Ok(NextRequest::new(self, link));
@@ -199,7 +200,7 @@ impl Shared {
 
     /// Adds a running invocation, and returns its id for the runtime: a new one if another invocation with its own id runs.
     pub(super) fn begin(&self, id: &InvocationId, pending: PendingAnswer) -> InvocationId {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let (mut id, mut pending) = (id.clone(), pending);
         while let Err((_, returned)) = state.begin(id.clone(), pending) {
             (id, pending) = (InvocationId::random(), returned);
@@ -209,21 +210,22 @@ impl Shared {
 
     /// Returns whether the answer of a running invocation may be streamed, or why an answer is refused.
     pub(super) fn find_running(&self, id: &InvocationId) -> Result<bool, Refused> {
-        self.lock()
+        self.state
+            .lock()
             .find_running(id)
             .map(|running| running.may_stream)
     }
 
     /// Passes the runtime's answer to its invocation.
     pub(super) fn answer(&self, id: &InvocationId, answer: Answer) -> Result<(), Refused> {
-        let running = self.lock().answer(id)?;
+        let running = self.state.lock().answer(id)?;
         // If the invocation was cancelled at this moment, the answer is dropped, with the connection of a stream.
         let _ = running.answer.send(answer);
         Ok(())
     }
 
     pub(super) fn abandon(&self, id: &InvocationId) {
-        self.lock().abandon(id);
+        self.state.lock().abandon(id);
     }
 
     /// Records that the runtime broke the protocol, so that its instance is replaced.
@@ -234,7 +236,7 @@ impl Shared {
             why,
             "a runtime broke the protocol of the Runtime API; its instance is replaced"
         );
-        self.lock().mark_broken(why);
+        self.state.lock().mark_broken(why);
         let _ = self
             .ready
             .set(Err(format!("its runtime broke the protocol: {why}")));
@@ -243,7 +245,7 @@ impl Shared {
 
     /// Records that the runtime failed to start; false if it has started.
     pub(super) fn fail_init(&self, why: String) -> bool {
-        let is_starting = self.lock().is_starting();
+        let is_starting = self.state.lock().is_starting();
         is_starting && self.ready.set(Err(why)).is_ok()
     }
 
@@ -271,21 +273,14 @@ impl Shared {
 
     /// Stops the server, since the instance is gone.
     pub(super) fn end(&self) {
-        self.lock().end();
+        self.state.lock().end();
         self.closed.cancel();
         self.flush_reports();
     }
 
     /// How its runtime broke the protocol, if it did.
     pub(super) fn broken_reason(&self) -> Option<String> {
-        self.lock().broken().map(str::to_owned)
-    }
-
-    fn lock(
-        &self,
-    ) -> MutexGuard<'_, State<InvocationId, Arc<Link>, oneshot::Sender<NextRequest>, PendingAnswer>>
-    {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().broken().map(str::to_owned)
     }
 }
 
@@ -306,7 +301,7 @@ impl NextRequest {
 impl Drop for NextRequest {
     fn drop(&mut self) {
         if let Some(link) = self.link.take() {
-            let outcome = self.shared.lock().requeue_next(link.number, link);
+            let outcome = self.shared.state.lock().requeue_next(link.number, link);
             // An instance that is gone gets no answer.
             let _ = self.shared.handle_outcome(outcome);
         }

@@ -4,10 +4,11 @@ mod deliver;
 mod subscription;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -63,7 +64,7 @@ impl Telemetry {
         name: String,
         subscription: Subscription,
     ) -> Option<Arc<Subscriber>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state
             .subscribers
             .iter()
@@ -98,7 +99,7 @@ impl Telemetry {
     }
 
     pub(super) fn end_init(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (state.backlog, state.is_initialised) = (Vec::new(), true);
         self.is_unused
             .store(state.subscribers.is_empty(), Ordering::Release);
@@ -106,12 +107,12 @@ impl Telemetry {
 
     pub(super) fn has_undelivered(&self) -> bool {
         let has_events = |subscriber: &Arc<Subscriber>| subscriber.buffer.borrow().bytes > 0;
-        self.lock().subscribers.iter().any(has_events)
+        self.state.lock().subscribers.iter().any(has_events)
     }
 
     /// Delivers all events without delay, and waits for that.
     pub(super) async fn flush(&self) {
-        let subscribers = self.lock().subscribers.clone();
+        let subscribers = self.state.lock().subscribers.clone();
         for subscriber in &subscribers {
             subscriber
                 .buffer
@@ -127,7 +128,7 @@ impl Telemetry {
             return;
         }
         let event = render(event_type, &record());
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         for subscriber in &state.subscribers {
             subscriber.push(source, &event);
         }
@@ -135,10 +136,6 @@ impl Telemetry {
             state.backlog_bytes += event.len();
             state.backlog.push((source, event));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

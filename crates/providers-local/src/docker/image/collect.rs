@@ -65,8 +65,8 @@ impl PulledImages {
 pub(super) async fn collect(docker: &Docker) {
     let images = &docker.shared.images;
     let (mut bytes, candidates) = {
-        let index = images.index();
-        let pulled = images.pulled();
+        let index = images.index.lock();
+        let pulled = images.pulled.lock();
         let mut present: Vec<(String, u64, u64)> = pulled
             .images
             .iter()
@@ -98,8 +98,8 @@ pub(super) async fn collect(docker: &Docker) {
         match call.await {
             Ok(_) | Err(CallError::Answered { status: 404, .. }) => {
                 bytes -= size;
-                images.index().remove(&id);
-                images.pulled().remove(&id);
+                images.index.lock().remove(&id);
+                images.pulled.lock().remove(&id);
                 tracing::info!(
                     image = id,
                     bytes = size,

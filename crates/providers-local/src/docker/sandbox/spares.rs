@@ -1,9 +1,9 @@
 //! Keeps spare sandboxes for the networks on which this node has started containers, for as long as it runs any.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 impl Spares {
     /// Takes a spare for the container with this name. From now on the network gets spares.
     pub(in crate::docker) async fn take(&self, network: &str, user: &str) -> Option<Sandbox> {
-        let spare = self.pool().take(network, Instant::now());
+        let spare = self.pool.lock().take(network, Instant::now());
         self.changed.notify_one();
         let mut sandbox = spare?;
         sandbox.user = Some(user.to_owned());
@@ -56,18 +56,14 @@ impl Spares {
 
     /// Forgets a spare that has exited.
     pub(in crate::docker) fn discard(&self, name: &str) {
-        for spares in self.pool().networks.values_mut() {
+        for spares in self.pool.lock().networks.values_mut() {
             spares.retain(|(sandbox, _)| sandbox.name != name);
         }
     }
 
     /// Removes all spares. The next start asks for new ones.
     pub(in crate::docker) fn clear(&self) {
-        *self.pool() = Pool::default();
-    }
-
-    fn pool(&self) -> MutexGuard<'_, Pool<Sandbox>> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.pool.lock() = Pool::default();
     }
 }
 
@@ -92,8 +88,8 @@ async fn refill(docker: &Docker) {
     while count > 0 && !setup.stop.is_cancelled() {
         let now = Instant::now();
         let has_containers = !docker.shared.instances.is_empty();
-        spares.pool().expire(now, has_containers);
-        let next = spares.pool().next_start(count);
+        spares.pool.lock().expire(now, has_containers);
+        let next = spares.pool.lock().next_start(count);
         let wake_at = match next {
             Some((network, at)) if at <= now => {
                 // Not cancelled by the node's stop: the engine would complete a creation after the removal.
@@ -102,7 +98,7 @@ async fn refill(docker: &Docker) {
                     Ok(false) => return,
                     Err(error) => {
                         tracing::warn!(%error, "network sandbox not prepared, containers start without one");
-                        spares.pool().record_failure(&network, Instant::now());
+                        spares.pool.lock().record_failure(&network, Instant::now());
                     }
                 }
                 continue;
@@ -135,7 +131,7 @@ async fn add_spare(
     };
     let sandbox = Sandbox::start(docker, network, program).await?;
     let spares = &docker.shared.spares;
-    spares.pool().add(network, sandbox, Instant::now());
+    spares.pool.lock().add(network, sandbox, Instant::now());
     Ok(true)
 }
 

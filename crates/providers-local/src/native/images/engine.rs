@@ -1,15 +1,15 @@
 //! A container engine as a source of images. Most machines with the native runtime have none, so its absence is not logged.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bollard::query_parameters::RemoveImageOptions;
 use config::settings::DockerSettings;
 use futures_util::{StreamExt, TryStreamExt};
 use images::{Image, Origin, RegistryOptions, Store};
+use parking_lot::Mutex;
 
-use super::lock;
 use crate::Error;
 use crate::containers::reference::Reference;
 use crate::docker::engine::Engine;
@@ -40,7 +40,7 @@ impl LocalEngine {
 
     /// The digests of the last listing, and those resolved since.
     pub(super) fn present(&self) -> Arc<Vec<String>> {
-        lock(&self.index).present()
+        self.index.lock().present()
     }
 
     pub(super) async fn refresh(&self) {
@@ -50,7 +50,7 @@ impl LocalEngine {
                 true => lookup::list(&self.engine).await.unwrap_or_default(),
                 false => Vec::new(),
             };
-            let mut index = lock(&self.index);
+            let mut index = self.index.lock();
             // Otherwise the listing may lack an image that was resolved meanwhile.
             if index.present().len() == before.len() {
                 return index.replace(listed);
@@ -69,7 +69,7 @@ impl LocalEngine {
         let (Some(digest), Some(id)) = (lookup::digest(image, &inspected), &inspected.id) else {
             return Ok(None);
         };
-        lock(&self.index).add(&digest, id);
+        self.index.lock().add(&digest, id);
         let tagged = inspected
             .metadata
             .and_then(|metadata| metadata.last_tag_time);
@@ -115,7 +115,7 @@ impl LocalEngine {
     ) -> Result<Option<Arc<Image>>, images::Error> {
         let failed = |error: Error| images::Error::Unavailable(error.to_string());
         // The index also knows the digests of an image's other repositories.
-        let known = lock(&self.index).use_digest(digest);
+        let known = self.index.lock().use_digest(digest);
         let mut found = lookup::find(&self.engine, image, Some(digest)).await;
         if let (Ok(None), Some(id)) = (&found, known) {
             found = lookup::find(&self.engine, &id, None).await;

@@ -6,7 +6,7 @@ use images::{Credentials, Image, Registry};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{Images, Shared, lock};
+use super::{Images, Shared};
 use crate::Error;
 use crate::containers::credentials::credentials;
 use crate::containers::reference::Reference;
@@ -28,7 +28,7 @@ impl Images {
 
     fn join_or_start(&self, image: &str, digest: &str) -> Outcome {
         let key = format!("{}@{digest}", Reference::parse(image).full_repository());
-        let mut fetches = lock(&self.0.fetches);
+        let mut fetches = self.0.fetches.lock();
         // A task that panicked leaves a closed channel.
         if let Some(running) = fetches
             .get(&key)
@@ -48,7 +48,7 @@ impl Images {
                 let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
                 Err(unavailable(&image, why))
             });
-            lock(&images.0.fetches).remove(&key);
+            images.0.fetches.lock().remove(&key);
             sender.send_replace(Some(fetched));
             if has_ended {
                 images.collect().await;

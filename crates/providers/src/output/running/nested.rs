@@ -107,7 +107,7 @@ impl RunningInvocations {
         function: &FunctionId,
         traceparent: Option<&str>,
     ) -> Option<Chain> {
-        let runs = self.lock();
+        let runs = self.runs.lock();
         let calls = runs
             .calls
             .candidates(traceparent.and_then(TraceParent::parse));
@@ -128,7 +128,7 @@ impl RunningInvocations {
         loop {
             let abandoned = self.abandoned.notified();
             let are_abandoned = {
-                let runs = self.lock();
+                let runs = self.runs.lock();
                 numbers
                     .iter()
                     .all(|number| runs.calls.is_abandoned(*number))

@@ -19,7 +19,7 @@ struct Needed {
 impl EmbeddedQueue {
     pub(super) async fn run_audit(&self) -> Result<Audit, Error> {
         let (books, known, files) = {
-            let index = self.shared.index();
+            let index = self.shared.index.lock();
             (
                 index.ledger.books(),
                 index.lease_table.count(),
@@ -36,7 +36,7 @@ impl EmbeddedQueue {
         let lost: u64 = match missing.is_empty() {
             true => 0,
             false => {
-                let needed = needed(&self.shared.index());
+                let needed = needed(&self.shared.index.lock());
                 let lost = missing.iter().filter_map(|number| needed.get(number));
                 lost.map(|needed| needed.deliveries).sum()
             }

@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use super::disk::{Disk, DiskFile};
 use super::record::Record;
@@ -157,7 +159,7 @@ impl Journal {
     pub(super) fn roll(&mut self) -> io::Result<()> {
         let number = self.last + 1;
         let file = create(self.disk.as_ref(), number, self.synced)?;
-        self.segments.write().insert(number, Arc::clone(&file));
+        self.segments.0.write().insert(number, Arc::clone(&file));
         self.bytes.insert(number, HEAD_BYTES);
         (self.last, self.file, self.synced) = (number, file, HEAD_BYTES);
         self.is_broken = false;
@@ -227,7 +229,7 @@ impl Journal {
             // If the file is missing, an earlier call removed it and could not sync the directory.
             _ => self.disk.sync_directory()?,
         }
-        self.segments.write().remove(&number);
+        self.segments.0.write().remove(&number);
         self.bytes.remove(&number);
         Ok(())
     }
@@ -382,12 +384,7 @@ impl<'a> Reading<'a> {
 impl Segments {
     /// Reads the body of the record at this place.
     pub(super) fn read(&self, place: Place) -> Result<Vec<u8>, Unreadable> {
-        let file = self
-            .0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&place.segment)
-            .cloned();
+        let file = self.0.read().get(&place.segment).cloned();
         let file = file.ok_or_else(|| Unreadable::Io {
             place,
             source: io::ErrorKind::NotFound.into(),
@@ -397,12 +394,8 @@ impl Segments {
 
     /// The file of a segment, which stays readable when the segment is released.
     pub(super) fn file(&self, number: u32) -> Option<Arc<dyn DiskFile>> {
-        let files = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let files = self.0.read();
         files.get(&number).cloned()
-    }
-
-    fn write(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<u32, Arc<dyn DiskFile>>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

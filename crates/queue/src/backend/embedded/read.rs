@@ -58,7 +58,7 @@ impl EmbeddedQueue {
             delivery = %lease.id, %error, again_after = ?UNREADABLE_PAUSE,
             "a delivery cannot be read from the queue's journal: unless the disk fails, that file is damaged and must be restored"
         );
-        let mut index = self.shared.index();
+        let mut index = self.shared.index.lock();
         index
             .lease_table
             .requeue(lease, now + micros(UNREADABLE_PAUSE), now);
@@ -107,7 +107,7 @@ impl IndexedDlqEntry {
     fn read_or_log(self, shared: &Shared) -> Option<DlqEntry> {
         let read = self.read(shared).or_else(|error| {
             // It may have been moved, and its segment removed, since it was looked up.
-            let index = shared.index();
+            let index = shared.index.lock();
             let dead = index.dead.get(&self.position);
             let Some(moved) = dead.and_then(|dead| Self::of(&index, self.position, dead)) else {
                 return Ok(None);
@@ -155,7 +155,7 @@ fn read_all(
             if ids.contains(&delivery.id) {
                 all.insert(delivery.id, Ok(delivery));
             } else {
-                shared.index().lease_table.cache(&delivery);
+                shared.index.lock().lease_table.cache(&delivery);
             }
         }
     }
@@ -175,7 +175,7 @@ fn read_record(
     let Ok(Record::Put(put)) = Record::read(&body) else {
         return Err(Unreadable::Damaged(place));
     };
-    let index = shared.index();
+    let index = shared.index.lock();
     let mut ahead = 0;
     let is_wanted = |row: &Row| {
         let entry = index.entry(row.id.0);
@@ -193,7 +193,7 @@ fn read_record(
 fn delivery(shared: &Shared, id: DeliveryId, place: Place) -> Result<Delivery, Unreadable> {
     // It may have been moved, and its segment removed, since the place was looked up.
     let body = shared.segments.read(place).or_else(|error| {
-        let moved = shared.index().entry(id).map(|entry| entry.kept.place);
+        let moved = shared.index.lock().entry(id).map(|entry| entry.kept.place);
         match moved {
             Some(moved) if moved != place => shared.segments.read(moved),
             _ => Err(error),

@@ -3,10 +3,11 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
@@ -130,17 +131,13 @@ impl Shared {
         }
     }
 
-    pub(super) fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Hands a record to the writer. For a change of a delivery, the caller must hold the lock of the index, so that the records are in
     /// the order of the changes.
     pub(super) fn push(&self, job: Job) {
         if !matches!(job.kind, Kind::Put(_)) {
             self.behind.fetch_add(1, Ordering::AcqRel);
         }
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         if !pending.is_closed {
             pending.jobs.push_back(job);
         }
@@ -165,12 +162,8 @@ impl Shared {
 
     /// Stops the writer after it has written all jobs.
     pub(super) fn close(&self) {
-        self.pending().is_closed = true;
+        self.pending.lock().is_closed = true;
         self.wake.notify_one();
-    }
-
-    fn pending(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -273,23 +266,17 @@ impl Writer {
 
     /// Waits for jobs, and also returns whether they are the last ones. Failed jobs come first, after a pause or with new ones.
     fn gather(&mut self) -> (Vec<Job>, bool) {
-        let mut pending = self.shared.pending();
+        let mut pending = self.shared.pending.lock();
         while pending.jobs.is_empty() && !pending.is_closed {
             if self.release.is_due() && self.again.is_empty() {
                 break;
             }
             pending.awaited = Some(1);
             if self.unsynced.is_empty() && self.again.is_empty() && !self.fails {
-                pending = self
-                    .shared
-                    .wake
-                    .wait(pending)
-                    .unwrap_or_else(PoisonError::into_inner);
+                self.shared.wake.wait(&mut pending);
             } else {
-                let waited = self.shared.wake.wait_timeout(pending, UNSYNCED_FOR);
-                let (guard, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-                pending = guard;
-                if timeout.timed_out() {
+                let waited = self.shared.wake.wait_for(&mut pending, UNSYNCED_FOR);
+                if waited.timed_out() {
                     break;
                 }
             }
@@ -300,11 +287,8 @@ impl Writer {
         if callers > 1 && !pending.jobs.is_empty() {
             let patience = (took / 8).min(GATHER_FOR);
             pending.awaited = Some(callers);
-            let waited = self
-                .shared
-                .wake
-                .wait_timeout_while(pending, patience, awaited);
-            (pending, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            let wake = &self.shared.wake;
+            wake.wait_while_for(&mut pending, awaited, patience);
         }
         pending.awaited = None;
         let mut jobs: Vec<Job> = self.again.drain(..).collect();
@@ -395,7 +379,7 @@ impl Writer {
         let now = self.shared.clock.now();
         let mut replies = Vec::new();
         let (mut notes, mut accepted) = (0, 0);
-        let mut index = self.shared.index();
+        let mut index = self.shared.index.lock();
         // Before `arriving_bytes` shrinks, so that the limit on disk space always counts these bytes.
         self.update_bytes_meter();
         for (job, place) in self.unsynced.drain(..) {
@@ -454,7 +438,7 @@ impl Writer {
 
     /// Marks in the journal that all of it is synced, unless the next record is about to do so.
     fn write_sync_mark(&mut self) -> io::Result<()> {
-        if !self.shared.pending().jobs.is_empty() {
+        if !self.shared.pending.lock().jobs.is_empty() {
             return Ok(());
         }
         let mark = Record::Mark.write();
@@ -487,7 +471,7 @@ impl Writer {
 
     fn refuse_put(&self, job: Job, error: &io::Error) {
         if let Kind::Put(entries) = job.kind {
-            let mut index = self.shared.index();
+            let mut index = self.shared.index.lock();
             index.arriving_bytes -= job.body.len() as u64;
             for (_, entry) in entries {
                 index
@@ -532,7 +516,7 @@ impl Writer {
 impl Drop for Writer {
     /// Answers all callers when the thread ends, even after a panic, so that none waits for ever.
     fn drop(&mut self) {
-        let mut pending = self.shared.pending();
+        let mut pending = self.shared.pending.lock();
         pending.is_closed = true;
         pending.jobs.clear();
     }

@@ -10,7 +10,7 @@ use crate::backend::{Audit, Error};
 impl Shared {
     pub(super) async fn run_audit(&self) -> Result<Audit, Error> {
         let (session, books, known, batches) = {
-            let state = self.state();
+            let state = self.state.lock();
             let session = state
                 .current()
                 .ok_or_else(|| unavailable("this node has no session with etcd"))?;
@@ -18,7 +18,7 @@ impl Shared {
             (session, state.ledger.books(), held.len(), held.by_batch())
         };
         let saved = self.batches_of(session).await?;
-        let state = self.state();
+        let state = self.state.lock();
         if state.current() != Some(session) {
             return Err(unavailable("the session of this node ended meanwhile"));
         }

@@ -21,7 +21,7 @@ impl Shared {
     /// Cancels a delivery that this node holds; false when it does not.
     pub(super) async fn cancel_locally(&self, id: DeliveryId) -> Result<bool, Error> {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.accepting()?;
             if state.held.is_in_handover(id) {
                 return Err(unavailable("it is being handed over to another node"));
@@ -43,7 +43,7 @@ impl Shared {
 
     /// Cancels a delivery that another node holds; false when none does.
     pub(super) async fn cancel_remotely(&self, id: DeliveryId) -> Result<bool, Error> {
-        let session = self.state().accepting()?;
+        let session = self.state.lock().accepting()?;
         let view = self.view().await?;
         if view.sessions.iter().all(|seen| seen.id == session) {
             return no_orphans(&view).map(|()| false);
@@ -132,7 +132,7 @@ impl Shared {
             reply: None,
         };
         let written = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             State::accepting(&state)?;
             self.push(&mut state, job)
         };

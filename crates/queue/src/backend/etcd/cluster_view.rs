@@ -109,7 +109,7 @@ impl Shared {
                 _ = tick.tick() => {}
                 () = self.refresh.notified() => {}
             }
-            let (asked_at, written_at) = (Instant::now(), self.state().cluster.written_at);
+            let (asked_at, written_at) = (Instant::now(), self.state.lock().cluster.written_at);
             let view = match self.view().await {
                 Ok(view) => view,
                 Err(error) => {
@@ -223,7 +223,7 @@ impl Shared {
 
     fn record_view(&self, view: &View, session: SessionId, asked_at: Instant) {
         let others = view.sessions.iter().filter(|seen| seen.id != session);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(current) = &mut state.session {
             current.confirm_session(asked_at);
         }

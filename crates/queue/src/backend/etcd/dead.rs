@@ -90,7 +90,7 @@ impl Shared {
         let deliveries = vec![stored.letter.delivery];
         let put = Record::Put(Put::accepted(&deliveries, now)).write();
         let written = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let session = state.accepting()?;
             let bytes = stored.key.bytes;
             state.room_for(bytes, self.options.cluster_bytes_max)?;
@@ -137,7 +137,7 @@ impl Shared {
         let is_purged = answer.succeeded() || may_have_happened;
         if is_purged {
             let revision = answer.header().map_or(0, ResponseHeader::revision);
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.note_purged(revision);
             self.update_meters(&mut state);
         }

@@ -31,7 +31,7 @@ impl Shared {
         let mut handed = 0;
         for _ in 0..SLICES_MAX {
             let (len, written) = {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 if state.accepting().ok() != Some(session) || state.has_permits {
                     break;
                 }

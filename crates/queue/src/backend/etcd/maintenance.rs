@@ -75,6 +75,6 @@ impl Maintenance {
                 }
             }
         }
-        shared.state().cluster.storage = full;
+        shared.state.lock().cluster.storage = full;
     }
 }

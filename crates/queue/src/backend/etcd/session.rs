@@ -103,7 +103,7 @@ impl Shared {
         let mut beat = interval(ttl / 10);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut until = Instant::now() + ttl;
-        if let Some(current) = self.state().session {
+        if let Some(current) = self.state.lock().session {
             until = current.until;
         }
         loop {

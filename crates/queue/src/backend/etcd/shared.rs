@@ -1,10 +1,10 @@
 //! The state that the queue and its tasks share.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use config::etcd::Members;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -27,7 +27,7 @@ pub(super) struct Shared {
     pub(super) options: Options,
     pub(super) clock: Clock,
     pub(super) meters: Meters,
-    state: Mutex<State>,
+    pub(super) state: Mutex<State>,
     /// Wakes the delivery loop, as there may be something to lease.
     pub(super) changed: Notify,
     /// Wakes the writer.
@@ -135,10 +135,6 @@ impl Shared {
         }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes the gauges by the difference since the last call.
     pub(super) fn update_meters(&self, state: &mut State) {
         let now = state.stats();
@@ -161,7 +157,7 @@ impl Shared {
 
     /// Starts to hold deliveries under a session.
     pub(super) fn begin(&self, current: Current) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.session = Some(current);
         state.commit_error = None;
         drop(state);
@@ -170,7 +166,7 @@ impl Shared {
 
     /// Notes that etcd keeps the session until this moment.
     pub(super) fn extend_session(&self, until: Instant) {
-        if let Some(current) = &mut self.state().session {
+        if let Some(current) = &mut self.state.lock().session {
             current.until = until;
         }
     }
@@ -180,7 +176,7 @@ impl Shared {
         loop {
             tokio::time::sleep(AWAKE_EVERY).await;
             let now = Instant::now();
-            if let Some(current) = &mut self.state().session {
+            if let Some(current) = &mut self.state.lock().session {
                 current.is_doubtful |= current.was_suspended(now);
                 current.awake_at = now;
             }
@@ -189,7 +185,7 @@ impl Shared {
 
     /// Drops all deliveries of a session, as others may have taken them over, and refuses callers that wait.
     pub(super) fn forget(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let held = HeldDeliveries::new(self.options.limits, self.clock.now());
         let held = std::mem::replace(&mut state.held, held);
         let lost = held.lease_table.stats().leased;
@@ -229,7 +225,7 @@ impl Shared {
 
     async fn until(&self, is_done: impl Fn(&State, u64) -> bool) -> Result<(), Error> {
         let (session, number) = {
-            let state = self.state();
+            let state = self.state.lock();
             (
                 state.session.map(|current| current.id),
                 state.held.next_change_number(),
@@ -241,7 +237,7 @@ impl Shared {
                 let mut written = std::pin::pin!(written);
                 written.as_mut().enable();
                 {
-                    let state = self.state();
+                    let state = self.state.lock();
                     if state.session.map(|current| current.id) != session {
                         return Err(unavailable("the session of this node ended meanwhile"));
                     }

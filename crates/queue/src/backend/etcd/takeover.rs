@@ -75,7 +75,7 @@ impl Takeover {
     ) -> Result<(), Error> {
         let gone_since = *self.gone.entry(owner).or_insert_with(Instant::now);
         let is_overdue = gone_since.elapsed() >= PATIENCE;
-        if record.is_handed && !is_overdue && !shared.state().has_permits {
+        if record.is_handed && !is_overdue && !shared.state.lock().has_permits {
             return Ok(());
         }
         let (numbers, is_empty) = self
@@ -154,7 +154,7 @@ impl Takeover {
                 );
                 continue;
             };
-            let mut state = shared.state();
+            let mut state = shared.state.lock();
             let number = state.held.number();
             drop(state);
             let mut ops = vec![Op::DeleteAll(shared.keys.batch_range(owner, batch.number))];
@@ -190,7 +190,7 @@ impl Takeover {
         let mut taken = 0;
         for job in jobs {
             let len: usize = job.batches.iter().map(|batch| batch.entries.len()).sum();
-            let written = shared.push(&mut shared.state(), job);
+            let written = shared.push(&mut shared.state.lock(), job);
             fault_point!("etcd.takeover.before_commit");
             // If another node took some of them, the next round finds out what is left.
             taken += match answered(written).await? {
@@ -214,7 +214,7 @@ impl Job {
 impl Shared {
     /// Whether this node has room for more deliveries.
     fn has_room(&self) -> bool {
-        let stats = self.state().held.lease_table.stats();
+        let stats = self.state.lock().held.lease_table.stats();
         let limits = self.options.limits;
         stats.waiting < limits.len_max && stats.waiting_bytes < limits.bytes_max
     }

@@ -102,7 +102,7 @@ impl Shared {
         let mut patience = None;
         loop {
             let waiting = {
-                let state = self.state();
+                let state = self.state.lock();
                 match state.jobs.len() {
                     0 if !state.held.has_unwritten() => None,
                     waiting => Some(waiting),
@@ -126,7 +126,7 @@ impl Shared {
     }
 
     fn next(&self, session: &Session) -> Option<Transaction> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let mut unwritten = UnwrittenChanges::default();
         let mut jobs = Vec::new();
         let is_alone = (state.jobs.front()).is_some_and(|job| !job.changes.guards.is_empty());
@@ -155,7 +155,7 @@ impl Shared {
 
     fn finish_written(&self, transaction: Transaction, revision: i64) {
         let now = self.clock.now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let arrived = !transaction.jobs.is_empty();
         state.apply(&transaction.unwritten, transaction.jobs, revision, now);
         state.commit_error = None;
@@ -168,7 +168,7 @@ impl Shared {
     }
 
     fn finish_refused(&self, transaction: Transaction) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.is_writing, state.commit_error) = (false, None);
         for job in transaction.jobs {
             state.refuse(job, Ok(false));
@@ -186,7 +186,7 @@ impl Shared {
             mut jobs,
             changes,
         } = transaction;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.commit_error = Some(error.clone());
         for job in std::mem::take(&mut state.jobs) {
             state.refuse(job, Err(unavailable(&error.why)));

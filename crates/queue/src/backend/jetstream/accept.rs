@@ -23,7 +23,7 @@ impl Shared {
         mut deliveries: Vec<Delivery>,
     ) -> Result<(), Error> {
         {
-            let held = self.held();
+            let held = self.held.lock();
             deliveries.retain(|delivery| !held.holds(delivery.id));
         }
         if deliveries.is_empty() {
@@ -32,7 +32,7 @@ impl Shared {
         let shared = Arc::clone(self);
         let now = shared.clock.now();
         let body = Bytes::from(Record::Put(Put::accepted(&deliveries, now)).write());
-        let lanes = shared.held().lease_table.admit(&deliveries)?;
+        let lanes = shared.held.lock().lease_table.admit(&deliveries)?;
         let in_flight = Arc::clone(&self.in_flight);
         // A task completes this even if the caller goes away.
         let accepting = self.tasks.spawn(async move {
@@ -79,7 +79,7 @@ impl Shared {
         let batch = Arc::new(Batch::new(key, ids, Place::Nowhere));
         let mut kept = batch.kept.lock().await;
         let other = {
-            let mut held = self.held();
+            let mut held = self.held.lock();
             let other = held.batches.get(&key).cloned();
             if other.is_none() {
                 held.batches.insert(key, Arc::clone(&batch));
@@ -93,7 +93,7 @@ impl Shared {
         match self.put_new(&batch, body, deadline).await {
             Ok(sequence) => kept.place = Place::At(sequence),
             Err(failed) => {
-                self.held().forget(&batch);
+                self.held.lock().forget(&batch);
                 // The record may have been written all the same. Then a sweep finds it, and it is delivered.
                 self.sweep.notify_one();
                 return Err(self.not_put(failed));
@@ -159,7 +159,7 @@ impl Shared {
     ) -> Result<(), Error> {
         let mut to_update = None;
         {
-            let mut held = self.held();
+            let mut held = self.held.lock();
             if let Ok(Some(batch)) = &accepted {
                 let since = record::since(now);
                 let accepted = (Change::Accepted, self.clock.now());

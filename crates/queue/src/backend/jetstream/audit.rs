@@ -10,7 +10,7 @@ use crate::backend::{Audit, Error};
 impl Shared {
     pub(super) async fn run_audit(&self) -> Result<Audit, Error> {
         let (books, known, batches) = {
-            let held = self.held();
+            let held = self.held.lock();
             (held.ledger.books(), held.len(), held.by_batch())
         };
         let mut stored = HashSet::with_capacity(batches.len());
@@ -28,7 +28,7 @@ impl Shared {
                 continue;
             };
             // Deliveries that ended or were lost meanwhile are not missing.
-            let now = self.held().remaining(&batch).len();
+            let now = self.held.lock().remaining(&batch).len();
             if matches!(kept.place, Place::At(_)) {
                 missing += then.min(now);
             }

@@ -47,7 +47,7 @@ impl Shared {
     }
 
     async fn cancel_held(self: &Arc<Self>, id: DeliveryId) -> Result<bool, Error> {
-        let cancelled = self.held().cancel(id);
+        let cancelled = self.held.lock().cancel(id);
         let Some(batch) = cancelled else {
             return Ok(false);
         };

@@ -34,7 +34,7 @@ impl Shared {
         reason: Failure,
         answer: Bytes,
     ) -> Result<(), Error> {
-        let ended = self.held().begin_dlq_entry(lease);
+        let ended = self.held.lock().begin_dlq_entry(lease);
         let (delivery, batch, attempts) = ended.ok_or(Error::LeaseLost(*lease))?;
         let death = Death {
             position: 0,
@@ -68,7 +68,8 @@ impl Shared {
         };
         fault_point!("jetstream.death.written");
         let is_ours = self
-            .held()
+            .held
+            .lock()
             .complete_dlq_entry(id, matches!(letter, WrittenDlqEntry::Own(_)));
         let result = match is_ours {
             true => self.persist_until_done(batch).await,
@@ -78,7 +79,7 @@ impl Shared {
         if let (Err(Lost), WrittenDlqEntry::Own(sequence)) = (result, letter) {
             self.retract_dlq_entry(id, sequence, is_ours).await;
         }
-        self.meters.update(&mut self.held());
+        self.meters.update(&mut self.held.lock());
         result
     }
 
@@ -123,7 +124,7 @@ impl Shared {
     async fn retract_dlq_entry(&self, id: DeliveryId, letter: u64, is_counted: bool) {
         match self.api.delete(&self.names.dead, letter).await {
             Ok(Fenced::Done(())) if is_counted => {
-                let mut held = self.held();
+                let mut held = self.held.lock();
                 held.begin_dead_change();
                 held.end_dead_change(-1);
             }
@@ -199,7 +200,7 @@ impl Shared {
         let key = BatchKey { id, is_one: true };
         let batch = Arc::new(Batch::new(key, [id], Place::Nowhere));
         let lanes = {
-            let mut held = self.held();
+            let mut held = self.held.lock();
             if held.batches.contains_key(&key) {
                 // It is being redriven, or was.
                 return Ok(false);
@@ -215,7 +216,7 @@ impl Shared {
             let body = Record::Put(Put::accepted(&deliveries, now)).write();
             let mut kept = batch.kept.lock().await;
             let moved = shared.exchange(&batch, body.into(), stored.sequence).await;
-            let mut held = shared.held();
+            let mut held = shared.held.lock();
             match moved {
                 Ok(Some(sequence)) => {
                     kept.place = Place::At(sequence);
@@ -278,12 +279,12 @@ impl Shared {
         let Some(stored) = self.find_in_dlq(id).await? else {
             return Ok(false);
         };
-        self.held().begin_dead_change();
+        self.held.lock().begin_dead_change();
         fault_point!("jetstream.purge.before");
         let deleted = self.api.delete(&self.names.dead, stored.sequence).await;
         fault_point!("jetstream.purge.done");
         let is_purged = deleted.map(|deleted| deleted == Fenced::Done(()));
-        let mut held = self.held();
+        let mut held = self.held.lock();
         held.end_dead_change(if is_purged == Ok(true) { -1 } else { 0 });
         self.meters.update(&mut held);
         is_purged.map_err(unavailable)

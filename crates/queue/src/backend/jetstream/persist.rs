@@ -104,7 +104,7 @@ impl Shared {
         is_in_doubt: bool,
     ) -> Step {
         let version = batch.version();
-        let left = self.held().remaining(batch);
+        let left = self.held.lock().remaining(batch);
         fault_point!("jetstream.tell.before");
         let result = if left.is_empty() {
             let deleted = self.api.delete(&self.names.held, sequence).await;
@@ -168,7 +168,7 @@ impl Shared {
     }
 
     fn ended(&self, batch: &Arc<Batch>, sequence: u64) {
-        let mut held = self.held();
+        let mut held = self.held.lock();
         held.forget(batch);
         held.ended.note(batch.key, sequence);
     }
@@ -211,7 +211,7 @@ impl Shared {
     pub(super) fn drop_lost_batch(&self, batch: &Arc<Batch>, new_owner: NewOwner) {
         let is_explained = new_owner == NewOwner::OtherNode || !self.sessions.is_held();
         let began = {
-            let mut held = self.held();
+            let mut held = self.held.lock();
             let (all, began) = held.forget(batch);
             if is_explained {
                 held.ledger.note(Change::GivenUp, all);

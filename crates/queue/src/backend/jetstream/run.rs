@@ -45,7 +45,7 @@ pub(super) async fn end(shared: &Shared, until: Instant) {
     if !shared.sessions.end() {
         return;
     }
-    let batches: Vec<_> = shared.held().batches.values().cloned().collect();
+    let batches: Vec<_> = shared.held.lock().batches.values().cloned().collect();
     for batch in batches {
         let _ = timeout_at(until, shared.persist_until_done(&batch)).await;
     }
@@ -77,7 +77,7 @@ async fn set_up(shared: &Shared) -> Result<(), OpenError> {
     shared.sessions.confirm_sweep(started);
     shared.changed.notify_one();
     check_dlq(shared, true).await?;
-    let stats = shared.held().stats();
+    let stats = shared.held.lock().stats();
     tracing::info!(
         waiting = stats.waiting,
         dead_letters = stats.dead,
@@ -266,14 +266,14 @@ async fn run_sweep(shared: &Shared) -> bool {
 
 /// Counts the dead letters, and drops those beyond the limits. If this node changes their number meanwhile, the next call counts them.
 async fn check_dlq(shared: &Shared, by_age: bool) -> Result<(), Failed> {
-    let version = shared.held().dead_version();
+    let version = shared.held.lock().dead_version();
     let info = shared.api.stream(&shared.names.dead).await?;
     let stream = info.unwrap_or_default();
     let Some(usage) = DlqUsage::of(&stream) else {
         return Ok(());
     };
     if let Some(version) = version {
-        let mut held = shared.held();
+        let mut held = shared.held.lock();
         held.set_dead_count(usage.count(), version);
         shared.meters.update(&mut held);
     }

@@ -4,9 +4,10 @@
 //! nothing. This only keeps two nodes from starting the same delivery.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use protocol::{Generation, NodeId};
 use tokio::time::Instant;
 
@@ -100,13 +101,13 @@ impl Sessions {
 
     /// Whether no other node can have taken over the deliveries of this one, so that it may start them.
     pub(super) fn is_held(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.is_sure && !state.is_ended && Instant::now() < state.held_until
     }
 
     /// Notes that a heartbeat arrived that was sent at this moment; false when others may have taken this node for dead before.
     pub(super) fn confirm_heartbeat(&self, sent_at: Instant) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let was_held = sent_at < state.held_until;
         if !was_held {
             state.is_sure = false;
@@ -121,18 +122,18 @@ impl Sessions {
 
     /// Notes a sweep that started at this moment. It counts if the session has been held since.
     pub(super) fn confirm_sweep(&self, since: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_sure |= since >= state.held_since;
     }
 
     /// Ends this session; false when it had ended before.
     pub(super) fn end(&self) -> bool {
-        !std::mem::replace(&mut self.state().is_ended, true)
+        !std::mem::replace(&mut self.state.lock().is_ended, true)
     }
 
     /// Whether this session ended.
     pub(super) fn is_ended(&self) -> bool {
-        self.state().is_ended
+        self.state.lock().is_ended
     }
 
     /// Notes a heartbeat of another session, or its end; true when it has just ended.
@@ -145,13 +146,13 @@ impl Sessions {
             has_ended,
             is_reported: has_ended,
         };
-        let before = self.state().others.insert(session.to_owned(), heard);
+        let before = self.state.lock().others.insert(session.to_owned(), heard);
         has_ended && !before.is_some_and(|before| before.has_ended)
     }
 
     /// Since when this node has listened without a gap, once that is long enough to take silent sessions for dead.
     pub(super) fn observing_since(&self) -> Option<Instant> {
-        let state = self.state();
+        let state = self.state.lock();
         let since = state.listening_since;
         self.is_missed(since, &state).then_some(since)
     }
@@ -161,7 +162,7 @@ impl Sessions {
         if session == self.own {
             return SessionState::Own;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let heard = state.others.get(session);
         if heard.is_some_and(|heard| heard.has_ended) {
             return SessionState::Ended;
@@ -203,7 +204,7 @@ impl Sessions {
 
     /// Whether this session has the lowest name of all that are alive, and so does the work that one node does for all.
     pub(super) fn is_lowest_alive(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let mut others = state.others.iter();
         others.all(|(session, heard)| {
             *session > self.own || heard.has_ended || heard.at.elapsed() > self.timeout
@@ -212,7 +213,7 @@ impl Sessions {
 
     /// The sessions that died since the last call.
     pub(super) fn newly_dead(&self) -> Vec<String> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state
             .others
             .retain(|_, heard| heard.at.elapsed() < ENDED_KEPT);
@@ -227,10 +228,6 @@ impl Sessions {
             }
         }
         dead
-    }
-
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -43,7 +43,7 @@ impl Shared {
     /// Runs a sweep. False when there is more to take over than there is room for.
     pub(super) async fn sweep(&self) -> Result<bool, Failed> {
         let _guard = self.sweeping.lock().await;
-        let batches = self.held().batches.clone();
+        let batches = self.held.lock().batches.clone();
         let mut claims = Vec::new();
         let mut sequences = HashMap::with_capacity(batches.len());
         let mut is_all = true;
@@ -56,7 +56,7 @@ impl Shared {
             };
             let state = self.sessions.state_of(&head.owner);
             let (is_here, has_ended) = {
-                let held = self.held();
+                let held = self.held.lock();
                 let has_ended = held.ended.covers(key, head.sequence);
                 (held.batches.contains_key(&key), has_ended)
             };
@@ -153,7 +153,7 @@ impl Shared {
         let claimed = stream::iter(0..claims.len()).map(|index| {
             let claim = &claims[index];
             async move {
-                let has_room = self.held().has_room();
+                let has_room = self.held.lock().has_room();
                 match has_room {
                     true => self.claim(claim).await,
                     false => Ok(None),
@@ -222,7 +222,7 @@ impl Shared {
         kept.place = Place::At(sequence);
         fault_point!("jetstream.takeover.put");
         let has_duplicates = {
-            let mut held = self.held();
+            let mut held = self.held.lock();
             held.batches.insert(*key, Arc::clone(&batch));
             let has_duplicates = held.insert_read(&batch, &put, self.clock.now());
             self.meters.update(&mut held);
@@ -240,7 +240,7 @@ impl Shared {
     /// Drops the batch that this node had under the key of another node's record. Waits for a task that is writing it, which must not
     /// take the new record for the old one.
     async fn give_up(&self, key: BatchKey) {
-        let stale = self.held().batches.get(&key).cloned();
+        let stale = self.held.lock().batches.get(&key).cloned();
         if let Some(stale) = stale {
             stale.kept.lock().await.place = Place::Lost;
             self.drop_lost_batch(&stale, NewOwner::OtherNode);

@@ -28,7 +28,7 @@ impl Deliver for Failing {
 
     async fn deliver(&self, Leased { delivery, .. }: &Leased) -> Result<Completion, Failure> {
         let function = delivery.function_id.to_string();
-        self.calls.lock().unwrap().push(function);
+        self.calls.lock().push(function);
         Err(failure(ErrorCode::FunctionFailed, Effect::Finished))
     }
 
@@ -37,7 +37,7 @@ impl Deliver for Failing {
         let function = delivery.function_id.to_string();
         let is_over = matches!(outcome, Outcome::DeadLetter { .. });
         let attempt = (function, failure.code, is_over);
-        self.failed.lock().unwrap().push(attempt);
+        self.failed.lock().push(attempt);
         match delivery.function_id.as_str() {
             "noted" => Outcome::Failed,
             _ => outcome,
@@ -70,7 +70,7 @@ async fn function_retry_settings_replace_the_defaults() {
     // All except `noted`.
     let dead = directory.dead(&queue, 3).await;
     let ended = |function: &str| {
-        let calls = failing.calls.lock().unwrap();
+        let calls = failing.calls.lock();
         let calls = calls.iter().filter(|called| *called == function).count();
         let mut letters = dead.iter();
         let letter = letters.find(|dead| dead.delivery.function_id.as_str() == function);
@@ -81,7 +81,7 @@ async fn function_retry_settings_replace_the_defaults() {
     assert_eq!(ended("fresh"), (0, Some(ErrorCode::Expired)));
     assert_eq!(ended("thrice"), (3, Some(ErrorCode::FunctionFailed)));
     assert_eq!(ended("noted"), (1, None));
-    let failed = failing.failed.lock().unwrap().clone();
+    let failed = failing.failed.lock().clone();
     let failures_of = |function: &str| -> Vec<_> {
         let matching = failed.iter().filter(|(name, ..)| name == function);
         matching

@@ -1,8 +1,8 @@
 //! A NATS that is killed, down or full.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use queue::backend::Bound;
 use queue::{Delivery, DeliveryId, Error, Outcome};
 use tokio::time::sleep;
@@ -38,9 +38,9 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
             while !stop.is_cancelled() {
                 let batch = conformance::deliveries(&format!("f{caller}"), 1 + caller % 3);
                 let ids: Vec<_> = batch.iter().map(|delivery| delivery.id).collect();
-                book.lock().unwrap().sent.extend(&ids);
+                book.lock().sent.extend(&ids);
                 match queue.enqueue(batch).await {
-                    Ok(()) => book.lock().unwrap().accepted.extend(&ids),
+                    Ok(()) => book.lock().accepted.extend(&ids),
                     // The pause of a caller that was refused.
                     Err(_) => sleep(Duration::from_millis(20)).await,
                 }
@@ -58,12 +58,7 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
                 queue.ready().await;
             }
             let settling = leased.iter().map(|leased| {
-                *book
-                    .lock()
-                    .unwrap()
-                    .delivered
-                    .entry(leased.lease.id)
-                    .or_default() += 1;
+                *book.lock().delivered.entry(leased.lease.id).or_default() += 1;
                 queue.settle(&leased.lease, Outcome::Delivered)
             });
             futures_util::future::join_all(settling).await;
@@ -72,7 +67,7 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
     let mut loops = tokio::task::JoinSet::new();
     loops.spawn(deliver(Arc::clone(&queue), Arc::clone(&book)));
     let accept_more = async || {
-        let accepted = || book.lock().unwrap().accepted.len();
+        let accepted = || book.lock().accepted.len();
         let enough = accepted() + 300;
         until("more were accepted", async || accepted() >= enough).await;
     };
@@ -83,7 +78,7 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
             let began = Instant::now();
             until("events were refused for a whole session", async || {
                 let batch = conformance::deliveries("probe", 1);
-                book.lock().unwrap().sent.insert(batch[0].id);
+                book.lock().sent.insert(batch[0].id);
                 queue.enqueue(batch).await.unwrap_err();
                 began.elapsed() >= SHORT_SESSION
             })
@@ -95,7 +90,7 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
     stop.cancel();
     callers.join_all().await;
     until("all accepted came", async || {
-        let book = book.lock().unwrap();
+        let book = book.lock();
         book.accepted
             .iter()
             .all(|id| book.delivered.contains_key(id))
@@ -105,7 +100,7 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
         queue.stats() == Stats::default()
     })
     .await;
-    let book = book.lock().unwrap();
+    let book = book.lock();
     let never_sent = book.delivered.keys().find(|id| !book.sent.contains(*id));
     assert_eq!(never_sent, None);
     let (accepted, twice) = (

@@ -11,7 +11,7 @@ async fn call(
     pair: &Pair,
     pieces: Option<mpsc::UnboundedReceiver<Result<Bytes, Failure>>>,
 ) -> Body {
-    *pair.scenario.pieces.lock().unwrap() = pieces;
+    *pair.scenario.pieces.lock() = pieces;
     let call = Call {
         may_stream: true,
         ..Call::default()

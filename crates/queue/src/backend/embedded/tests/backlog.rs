@@ -68,14 +68,14 @@ async fn a_backlog_is_cheap_and_drained_fairly() {
     }
     assert_eq!(delivered, DELIVERIES);
     assert_eq!(queue.stats(), Stats::default());
-    let left = queue.shared.index().lease_table.memory_bytes();
+    let left = queue.shared.index.lock().lease_table.memory_bytes();
     assert!(left < 500_000, "{left} bytes for an empty queue");
     drop(queue);
     assert_eq!(open().stats(), Stats::default());
 }
 
 fn assert_memory_is_small(queue: &EmbeddedQueue) {
-    let index = queue.shared.index();
+    let index = queue.shared.index.lock();
     let bytes = index.lease_table.memory_bytes() / DELIVERIES as usize;
     assert!(bytes < 300, "{bytes} bytes for each delivery");
 }

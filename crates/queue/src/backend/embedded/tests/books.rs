@@ -58,12 +58,12 @@ async fn delivery_missing_in_memory_is_drift() {
     queue.enqueue(sent.clone()).await.unwrap();
     assert_eq!(drift(&queue).await, 0);
     {
-        let mut index = queue.shared.index();
+        let mut index = queue.shared.index.lock();
         index.lease_table.withdraw(sent[0].id);
     }
     // The delivery is there, but will never be leased.
     assert_eq!(drift(&queue).await, 1);
-    queue.shared.index().remove(sent[0].id);
+    queue.shared.index.lock().remove(sent[0].id);
     assert_eq!(drift(&queue).await, 1);
     assert_eq!(waiting(&queue).await.len(), 2);
     assert_eq!(drift(&queue).await, 1);

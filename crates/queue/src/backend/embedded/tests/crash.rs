@@ -184,7 +184,7 @@ impl Run {
     /// Compares what the next process finds with what is known, and then updates the latter.
     async fn check(&mut self, queue: &EmbeddedQueue) {
         let (waiting, dead) = {
-            let index = queue.shared.index();
+            let index = queue.shared.index.lock();
             let mut waiting = BTreeMap::new();
             let mut dead = BTreeSet::new();
             for (id, entry) in &index.lease_table.entries {

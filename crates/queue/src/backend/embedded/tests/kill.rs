@@ -26,7 +26,8 @@ async fn a_killed_process_loses_nothing_that_it_acknowledged() {
         let queue = on_files(directory.path(), Options::for_tests().limits);
         let open: BTreeSet<_> = queue
             .shared
-            .index()
+            .index
+            .lock()
             .lease_table
             .entries
             .keys()

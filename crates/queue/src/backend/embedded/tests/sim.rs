@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -171,7 +172,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.0.lock().unwrap()
+        self.0.0.lock()
     }
 
     /// Starts an operation that changes something.
@@ -339,13 +340,9 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let state = self.disk.change(Operation::Sync)?;
-        let mut state = self
-            .disk
-            .0
-            .1
-            .wait_while(state, |state| state.are_syncs_held)
-            .unwrap();
+        let mut state = self.disk.change(Operation::Sync)?;
+        let released = &self.disk.0.1;
+        released.wait_while(&mut state, |state| state.are_syncs_held);
         state.syncs += 1;
         let file = &mut state.files[self.number];
         file.synced = file.now.clone();

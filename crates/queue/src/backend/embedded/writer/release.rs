@@ -105,7 +105,7 @@ impl Writer {
         if self.release.stuck == Some(segment) || !self.again.is_empty() {
             return None;
         }
-        let index = self.shared.index();
+        let index = self.shared.index.lock();
         let needed: u64 = index.needed.values().sum();
         let is_empty = !index.needed.contains_key(&segment);
         let pays = self.journal.bytes() > 2 * needed + 2 * u64::from(self.journal.segment_bytes());
@@ -125,7 +125,7 @@ impl Writer {
         };
         let mut rows = Vec::new();
         let mut dead = Vec::new();
-        let index = self.shared.index();
+        let index = self.shared.index.lock();
         for row in &put.deliveries {
             let entry = index.entry(row.id.0);
             let Some(entry) = entry.filter(|entry| entry.kept.place == place) else {

@@ -1,11 +1,8 @@
 //! The limits and the usage of a space, which stands for an AWS account.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
-use axum::extract::State;
-use gateway_core::{Error, Shared};
+use gateway_core::Error;
 use protocol::Function;
 use serde_json::{Value, json};
 
@@ -21,12 +18,9 @@ use crate::context::Context;
         (status = 200, description = "The limits and the usage", body = Value),
     ),
 )]
-pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
+pub(crate) async fn get(context: Context) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     let functions = catalog.list::<Function>(context.space.as_str()).await?;
     let reserved = functions
         .iter()
@@ -34,7 +28,7 @@ pub(crate) async fn get(
     let reserved: u64 = reserved.map(u64::from).sum();
     let concurrent = catalog
         .concurrent_max(&context.space)
-        .map_or(shared.limits.in_flight_max as u64, u64::from);
+        .map_or(context.shared.limits.in_flight_max as u64, u64::from);
     let mut limits = json!({
         "ConcurrentExecutions": concurrent,
         "UnreservedConcurrentExecutions": concurrent.saturating_sub(reserved),

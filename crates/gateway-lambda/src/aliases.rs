@@ -1,15 +1,13 @@
 //! Aliases of functions, whose weights are AWS's routing configuration.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use catalog::{Expected, VersionError, Versioned};
-use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use gateway_core::{AwsKind, Error, Query, Segments};
 use http::StatusCode;
 use protocol::version::Target;
 use protocol::{Alias, AliasName, Qualifier, Version};
@@ -118,7 +116,6 @@ fn alias_json(context: &Context, stored: &Versioned<Alias>) -> Value {
     ),
 )]
 pub(crate) async fn create(
-    State(shared): State<Arc<Shared>>,
     Segments(name): Segments<String>,
     context: Context,
     body: Bytes,
@@ -144,7 +141,7 @@ pub(crate) async fn create(
         },
         previous: None,
     };
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     let written = catalog.set_alias(alias, Expected::Absent).await;
     let written = written.map_err(|error| refused(error, &context, &named))?;
     Ok((
@@ -169,7 +166,6 @@ pub(crate) async fn create(
     ),
 )]
 pub(crate) async fn update(
-    State(shared): State<Arc<Shared>>,
     Segments((name, alias)): Segments<(String, String)>,
     context: Context,
     body: Bytes,
@@ -181,7 +177,7 @@ pub(crate) async fn update(
     let requested = RequestedAlias::take(&mut sent)?;
     let revision_id = sent.text("RevisionId")?;
     sent.finish("")?;
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     let (space, id) = (context.space.as_str(), named.id.as_str());
     for _ in 0..TRIES {
         let stored = catalog.alias(space, id, name.as_str()).await;
@@ -231,14 +227,13 @@ pub(crate) async fn update(
     ),
 )]
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
     Segments((name, alias)): Segments<(String, String)>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
     let named = parse_function(&name)?;
     let name = alias_name(&alias)?;
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     let (space, id) = (context.space.as_str(), named.id.as_str());
     let stored = catalog.alias(space, id, name.as_str()).await;
     let stored = stored.map_err(|error| refused(error, &context, &qualified(&named, &name)))?;
@@ -267,7 +262,6 @@ pub(crate) struct AliasFilter {
     ),
 )]
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
     Segments(name): Segments<String>,
     Query(filter): Query<AliasFilter>,
     Query(page): Query<Page>,
@@ -275,7 +269,7 @@ pub(crate) async fn list(
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
     let named = parse_function(&name)?;
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     let (space, id) = (context.space.as_str(), named.id.as_str());
     let all = catalog.aliases(space, id).await;
     let mut all = all.map_err(|error| refused(error, &context, &named))?;
@@ -284,7 +278,7 @@ pub(crate) async fn list(
     }
     all.sort_by(|one, other| one.record.name.cmp(&other.record.name));
     let name = |stored: &Versioned<Alias>| stored.record.name.to_string();
-    let (aliases, next) = page.select(all, name, shared.lambda.page_len_max)?;
+    let (aliases, next) = page.select(all, name, context.page_len_max())?;
     let aliases: Vec<_> = aliases
         .iter()
         .map(|stored| alias_json(&context, stored))
@@ -305,18 +299,17 @@ pub(crate) async fn list(
     ),
 )]
 pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
     Segments((name, alias)): Segments<(String, String)>,
     context: Context,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;
     let named = parse_function(&name)?;
     let name = alias_name(&alias)?;
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     let (space, id) = (context.space.as_str(), named.id.as_str());
     let deleted = catalog.delete_alias(space, id, name.as_str(), None).await;
     let alias = qualified(&named, &name);
     deleted.map_err(|error| refused(error, &context, &alias))?;
-    super::attached::forget(&shared, &context, &alias).await?;
+    super::attached::forget(&context, &alias).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -2,7 +2,7 @@
 
 use catalog::Versioned;
 use catalog::attached::Attached;
-use gateway_core::{Error, Shared};
+use gateway_core::Error;
 use protocol::Function;
 
 use crate::context::Context;
@@ -11,43 +11,38 @@ use crate::qualified;
 use crate::record::{self, Image};
 
 /// Reads the current record of a function, if the named version or alias exists.
-pub(crate) async fn read(
-    shared: &Shared,
-    context: &Context,
-    named: &Named,
-) -> Result<Versioned<Function>, Error> {
+pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<Function>, Error> {
     if named.qualifier.is_some() {
-        qualified::find(shared, context, named).await?;
+        qualified::find(context, named).await?;
     }
-    record::read(shared, context, &unqualified(named)).await
+    record::read(context, &unqualified(named)).await
 }
 
 /// Changes the current record of a function, if the named version or alias exists.
 pub(crate) async fn change(
-    shared: &Shared,
     context: &Context,
     named: &Named,
     revision_id: Option<&str>,
     edit: impl Fn(&mut Function) -> Result<(), Error>,
 ) -> Result<(), Error> {
     if named.qualifier.is_some() {
-        qualified::find(shared, context, named).await?;
+        qualified::find(context, named).await?;
     }
     let options = (Image::Keep, revision_id);
-    record::change(shared, context, &unqualified(named), options, edit)
+    record::change(context, &unqualified(named), options, edit)
         .await
         .map(drop)
 }
 
 /// Removes the settings of a version or an alias that was deleted.
-pub(crate) async fn forget(shared: &Shared, context: &Context, named: &Named) -> Result<(), Error> {
+pub(crate) async fn forget(context: &Context, named: &Named) -> Result<(), Error> {
     let kinds = [
         Attached::Policy,
         Attached::Provisioned,
         Attached::RuntimeUpdates,
     ];
     let (function, qualifier) = (unqualified(named), named.qualifier.as_ref());
-    let stored = read(shared, context, &function).await?;
+    let stored = read(context, &function).await?;
     if kinds
         .iter()
         .all(|kind| kind.get(&stored.record, qualifier).is_none())
@@ -60,7 +55,7 @@ pub(crate) async fn forget(shared: &Shared, context: &Context, named: &Named) ->
         }
         Ok(())
     };
-    change(shared, context, &function, None, edit).await
+    change(context, &function, None, edit).await
 }
 
 /// The ARN of a function, a version or an alias.

@@ -38,7 +38,6 @@ impl Code {
     /// # Errors
     /// Unless they give exactly one source, or when its archive is refused.
     pub(crate) async fn take(
-        shared: &Shared,
         context: &Context,
         sent: &mut Sent,
         within: &str,
@@ -57,11 +56,11 @@ impl Code {
         let (member, checked) = match sources {
             (Some(image), None, None, None) => return Ok(Self::Image(image)),
             (None, Some(encoded), None, None) => {
-                let bytes = decode(shared, encoded, within).await?;
-                ("ZipFile", shared.packages()?.check(bytes).await)
+                let bytes = decode(&context.shared, encoded, within).await?;
+                ("ZipFile", context.shared.packages()?.check(bytes).await)
             }
             (None, None, Some(bucket), Some(key)) => {
-                let checked = shared.packages()?.check_object(
+                let checked = context.shared.packages()?.check_object(
                     &context.space,
                     &bucket,
                     &key,
@@ -92,9 +91,13 @@ impl Code {
     ///
     /// # Errors
     /// When the space is full, or the archive is not stored durably.
-    pub(crate) async fn store(self, shared: &Shared, context: &Context) -> Result<(), Error> {
+    pub(crate) async fn store(self, context: &Context) -> Result<(), Error> {
         if let Self::Zip(checked) = self {
-            shared.packages()?.put(&context.space, checked).await?;
+            context
+                .shared
+                .packages()?
+                .put(&context.space, checked)
+                .await?;
         }
         Ok(())
     }

@@ -1,18 +1,16 @@
 //! The concurrency limit of a function: AWS's reserved concurrency is `limits.concurrent` and `scaling.max` of a record.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use catalog::attached::reserve_concurrency;
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::Error;
 use http::StatusCode;
 use protocol::Function;
 use serde_json::{Value, json};
 
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::name::Named;
 use crate::provisioned::check_reserved;
 use crate::record::{Image, change, read};
@@ -34,20 +32,14 @@ const RANGE: (u32, u32) = (0, 1_000_000);
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn put(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
-    body: Bytes,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, None)?;
+pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
+    let (context, named) = function.authorize(Scope::Write)?;
     let mut sent = Sent::read(&body)?;
     let member = "ReservedConcurrentExecutions";
     let max = sent.number(member, RANGE)?;
     let max = max.ok_or_else(|| mismatch(member, &Value::Null, "0 to 1000000"))?;
     sent.finish("")?;
-    set(&shared, &context, &named, Some(max)).await?;
+    set(&context, &named, Some(max)).await?;
     Ok(Json(json!({"ReservedConcurrentExecutions": max})))
 }
 
@@ -63,14 +55,9 @@ pub(crate) async fn put(
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
-) -> Result<StatusCode, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, None)?;
-    set(&shared, &context, &named, None).await?;
+pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {
+    let (context, named) = function.authorize(Scope::Write)?;
+    set(&context, &named, None).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -86,14 +73,9 @@ pub(crate) async fn delete(
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, None)?;
-    let stored = read(&shared, &context, &named).await?;
+pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error> {
+    let (context, named) = function.authorize(Scope::Read)?;
+    let stored = read(&context, &named).await?;
     let limits = &stored.record.limits;
     Ok(Json(
         match limits.as_ref().and_then(|limits| limits.concurrent) {
@@ -103,17 +85,12 @@ pub(crate) async fn get(
     ))
 }
 
-async fn set(
-    shared: &Shared,
-    context: &Context,
-    named: &Named,
-    max: Option<u32>,
-) -> Result<(), Error> {
+async fn set(context: &Context, named: &Named, max: Option<u32>) -> Result<(), Error> {
     let edit = |function: &mut Function| {
         reserve_concurrency(function, max);
         check_reserved(function)
     };
-    change(shared, context, named, (Image::Keep, None), edit)
+    change(context, named, (Image::Keep, None), edit)
         .await
         .map(|_| ())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use catalog::Versioned;
-use gateway_core::{AwsKind, Error, Shared};
+use gateway_core::{AwsKind, Error};
 use protocol::Function;
 use protocol::function::{ContainerProvider, Provider};
 use protocol::version::LATEST;
@@ -62,11 +62,7 @@ impl Changes {
     ///
     /// # Errors
     /// When a member is invalid, which the error names.
-    pub(crate) async fn take(
-        shared: &Shared,
-        context: &Context,
-        sent: &mut Sent,
-    ) -> Result<Self, Error> {
+    pub(crate) async fn take(context: &Context, sent: &mut Sent) -> Result<Self, Error> {
         let env = match sent.object("Environment")? {
             None => None,
             Some(mut environment) => {
@@ -89,8 +85,10 @@ impl Changes {
                 Some(image)
             }
         };
-        let seconds_max = u32::try_from(shared.lambda.timeout_max.as_secs()).unwrap_or(u32::MAX);
-        let mb_max = u32::try_from(shared.lambda.memory_max.as_u64() >> 20).unwrap_or(u32::MAX);
+        let seconds_max =
+            u32::try_from(context.shared.lambda.timeout_max.as_secs()).unwrap_or(u32::MAX);
+        let mb_max =
+            u32::try_from(context.shared.lambda.memory_max.as_u64() >> 20).unwrap_or(u32::MAX);
         Ok(Self {
             role: sent.text("Role")?,
             description: sent.short_text("Description", DESCRIPTION_CHARACTERS_MAX)?,
@@ -99,7 +97,7 @@ impl Changes {
             env,
             image,
             stored: stored::StoredMembers::take(sent)?,
-            package: package::PackageChanges::take(shared, context, sent).await?,
+            package: package::PackageChanges::take(context, sent).await?,
         })
     }
 

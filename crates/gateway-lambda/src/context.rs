@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use accounts::{Caller, Scope};
 use axum::extract::FromRequestParts;
-use config::settings::LambdaSettings;
-use gateway_core::{Error, InFlight, access};
+use catalog::Catalog;
+use gateway_core::{Error, InFlight, Shared, access};
 use http::request::Parts;
 use protocol::{FunctionId, InvocationId, Space};
 
@@ -22,6 +22,7 @@ pub struct LambdaCaller {
 /// What every operation needs of its request.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
+    pub(crate) shared: Arc<Shared>,
     pub(crate) id: InvocationId,
     pub(crate) caller: Caller,
     /// The space of everything that the request names.
@@ -33,11 +34,8 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(
-        id: &InvocationId,
-        verified: LambdaCaller,
-        settings: &LambdaSettings,
-    ) -> Self {
+    pub(crate) fn new(id: &InvocationId, verified: LambdaCaller, shared: &Arc<Shared>) -> Self {
+        let settings = &shared.lambda;
         let is_region = |text: &&str| {
             let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
             (1..=32).contains(&text.len()) && text.bytes().all(is_plain)
@@ -45,6 +43,7 @@ impl Context {
         let region = verified.region.as_deref().filter(is_region);
         let region = region.unwrap_or(&settings.region);
         Self {
+            shared: Arc::clone(shared),
             id: id.clone(),
             space: verified.caller.home_space(),
             region: region.into(),
@@ -52,6 +51,15 @@ impl Context {
             caller: verified.caller,
             _in_flight: Arc::new(verified.in_flight),
         }
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        self.shared.catalog()
+    }
+
+    /// The most items on a page of a list.
+    pub(crate) fn page_len_max(&self) -> usize {
+        self.shared.lambda.page_len_max
     }
 
     /// Checks that the caller has the scope in its space.

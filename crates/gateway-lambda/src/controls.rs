@@ -1,13 +1,10 @@
 //! Controls of AWS that deploy tools ask for: loop detection, and code signing and runtime updates, which Hearth does not have.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use catalog::attached::Attached;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::Error;
 use http::StatusCode;
 use protocol::function::LAMBDA_HOPS_MAX;
 use protocol::{Function, Qualifier};
@@ -15,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::attached;
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::invoke::Qualified;
 use crate::name::Named;
 use crate::sent::{Sent, mismatch};
@@ -60,14 +58,9 @@ const RUNTIME_UPDATES: Choice = Choice {
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn get_code_signing(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, None)?;
-    attached::read(&shared, &context, &named).await?;
+pub(crate) async fn get_code_signing(function: FunctionRequest) -> Result<Json<Value>, Error> {
+    let (context, named) = function.authorize(Scope::Read)?;
+    attached::read(&context, &named).await?;
     Ok(Json(json!({"FunctionName": named.id})))
 }
 
@@ -85,14 +78,9 @@ pub(crate) async fn get_code_signing(
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn delete_code_signing(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
-) -> Result<StatusCode, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, None)?;
-    attached::read(&shared, &context, &named).await?;
+pub(crate) async fn delete_code_signing(function: FunctionRequest) -> Result<StatusCode, Error> {
+    let (context, named) = function.authorize(Scope::Write)?;
+    attached::read(&context, &named).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -125,14 +113,9 @@ pub(crate) async fn list_code_signing(context: Context) -> Result<Json<Value>, E
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn get_recursion(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, None)?;
-    RECURSION.read(&shared, &context, &named).await
+pub(crate) async fn get_recursion(function: FunctionRequest) -> Result<Json<Value>, Error> {
+    let (context, named) = function.authorize(Scope::Read)?;
+    RECURSION.read(&context, &named).await
 }
 
 /// Change the setting for recursive loops (AWS Lambda's `PutFunctionRecursionConfig`).
@@ -153,14 +136,11 @@ pub(crate) async fn get_recursion(
     ),
 )]
 pub(crate) async fn put_recursion(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
+    function: FunctionRequest,
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, None)?;
-    RECURSION.write(&shared, &context, &named, &body).await
+    let (context, named) = function.authorize(Scope::Write)?;
+    RECURSION.write(&context, &named, &body).await
 }
 
 /// Read the setting for runtime updates (AWS Lambda's `GetRuntimeManagementConfig`).
@@ -178,15 +158,9 @@ pub(crate) async fn put_recursion(
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn get_runtime_updates(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    RUNTIME_UPDATES.read(&shared, &context, &named).await
+pub(crate) async fn get_runtime_updates(function: FunctionRequest) -> Result<Json<Value>, Error> {
+    let (context, named) = function.authorize_qualified(Scope::Read)?;
+    RUNTIME_UPDATES.read(&context, &named).await
 }
 
 /// Change the setting for runtime updates (AWS Lambda's `PutRuntimeManagementConfig`).
@@ -208,27 +182,16 @@ pub(crate) async fn get_runtime_updates(
     ),
 )]
 pub(crate) async fn put_runtime_updates(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
+    function: FunctionRequest,
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    RUNTIME_UPDATES
-        .write(&shared, &context, &named, &body)
-        .await
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
+    RUNTIME_UPDATES.write(&context, &named, &body).await
 }
 
 impl Choice {
-    async fn read(
-        &self,
-        shared: &Shared,
-        context: &Context,
-        named: &Named,
-    ) -> Result<Json<Value>, Error> {
-        let stored = attached::read(shared, context, named).await?;
+    async fn read(&self, context: &Context, named: &Named) -> Result<Json<Value>, Error> {
+        let stored = attached::read(context, named).await?;
         let is_other = (self.is_other)(&stored.record, named.qualifier.as_ref());
         let value = if is_other { self.other } else { self.default };
         Ok(self.answer(context, named, value))
@@ -236,7 +199,6 @@ impl Choice {
 
     async fn write(
         &self,
-        shared: &Shared,
         context: &Context,
         named: &Named,
         body: &Bytes,
@@ -261,7 +223,7 @@ impl Choice {
             );
             Ok(())
         };
-        attached::change(shared, context, named, None, edit).await?;
+        attached::change(context, named, None, edit).await?;
         Ok(self.answer(context, named, &value))
     }
 

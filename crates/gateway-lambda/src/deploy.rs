@@ -5,10 +5,9 @@ use std::sync::Arc;
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use catalog::Versioned;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::Error;
 use http::StatusCode;
 use protocol::{Function, Qualifier};
 use serde_json::{Map, Value, json};
@@ -17,6 +16,7 @@ use crate::code::Code;
 use crate::configuration::{self, Changes};
 use crate::context::Context;
 use crate::download::Endpoint;
+use crate::function_request::FunctionRequest;
 use crate::invoke::Qualified;
 use crate::name::{Named, invalid};
 use crate::record::{Image, change, changed_meanwhile, read};
@@ -28,7 +28,6 @@ pub(crate) mod list;
 
 /// Publishes the function that was just stored, unless it has been changed since.
 async fn publish_stored(
-    shared: &Shared,
     context: &Context,
     stored: &Versioned<Function>,
 ) -> Result<Map<String, Value>, Error> {
@@ -40,7 +39,7 @@ async fn publish_stored(
         true => Ok(()),
         false => Err(changed_meanwhile()),
     };
-    versions::publish_if(shared, context, &named, None, is_unchanged).await
+    versions::publish_if(context, &named, None, is_unchanged).await
 }
 
 /// Checks that the requested architecture is the node's, where the image runs.
@@ -73,24 +72,18 @@ fn check_architectures(sent: &mut Sent) -> Result<(), Error> {
         (status = 412, description = "`RevisionId` is not that of the function"),
     ),
 )]
-pub(crate) async fn update_code(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
-    body: Bytes,
-) -> Result<Response, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, None)?;
+pub(crate) async fn update_code(function: FunctionRequest, body: Bytes) -> Result<Response, Error> {
+    let (context, named) = function.authorize(Scope::Write)?;
     let mut sent = Sent::read(&body)?;
     let revision_id = sent.text("RevisionId")?;
     let is_dry_run = sent.flag("DryRun")?;
     let should_publish = sent.flag("Publish")?;
     check_architectures(&mut sent)?;
-    let code = Code::take(&shared, &context, &mut sent, "").await?;
+    let code = Code::take(&context, &mut sent, "").await?;
     sent.finish("")?;
     let reference = code.reference();
     // Tried first, so that a refused change stores no archive.
-    let mut stored = read(&shared, &context, &named).await?;
+    let mut stored = read(&context, &named).await?;
     if revision_id
         .as_ref()
         .is_some_and(|id| *id != configuration::revision_id(&stored))
@@ -98,15 +91,15 @@ pub(crate) async fn update_code(
         return Err(changed_meanwhile());
     }
     reference.apply(Arc::make_mut(&mut stored.record))?;
-    shared.catalog().check_package_size(&stored.record)?;
+    context.catalog().check_package_size(&stored.record)?;
     if !is_dry_run {
-        code.store(&shared, &context).await?;
+        code.store(&context).await?;
         let options = (Image::Resolve, revision_id.as_deref());
         let edit = |function: &mut Function| reference.apply(function);
-        stored = change(&shared, &context, &named, options, edit).await?;
+        stored = change(&context, &named, options, edit).await?;
     }
     let response = match should_publish && !is_dry_run {
-        true => publish_stored(&shared, &context, &stored).await?,
+        true => publish_stored(&context, &stored).await?,
         false => configuration::to_json(&context, &stored),
     };
     Ok(Json(response).into_response())
@@ -127,15 +120,12 @@ pub(crate) async fn update_code(
     ),
 )]
 pub(crate) async fn update_configuration(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
+    function: FunctionRequest,
     body: Bytes,
 ) -> Result<Json<Map<String, Value>>, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, None)?;
+    let (context, named) = function.authorize(Scope::Write)?;
     let mut sent = Sent::read(&body)?;
-    let changes = Changes::take(&shared, &context, &mut sent).await?;
+    let changes = Changes::take(&context, &mut sent).await?;
     let revision_id = sent.text("RevisionId")?;
     sent.finish("")?;
     let image = if changes.has_runtime() {
@@ -145,7 +135,7 @@ pub(crate) async fn update_configuration(
     };
     let options = (image, revision_id.as_deref());
     let edit = |function: &mut Function| changes.apply(function);
-    let stored = change(&shared, &context, &named, options, edit).await?;
+    let stored = change(&context, &named, options, edit).await?;
     Ok(Json(configuration::to_json(&context, &stored)))
 }
 
@@ -162,21 +152,17 @@ pub(crate) async fn update_configuration(
     ),
 )]
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
+    function: FunctionRequest,
     endpoint: Endpoint,
 ) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    let qualified = qualified::find(&shared, &context, &named).await?;
+    let (context, named) = function.authorize_qualified(Scope::Read)?;
+    let qualified = qualified::find(&context, &named).await?;
     let function = &qualified.stored.record;
     let code = match function.package() {
         None => configuration::code(function),
         Some(package) => {
             let location = endpoint
-                .location(&shared, &context.space, package.code)
+                .location(&context.shared, &context.space, package.code)
                 .await?;
             json!({"RepositoryType": "S3", "Location": location})
         }
@@ -186,7 +172,6 @@ pub(crate) async fn get(
         None => qualified.stored.clone(),
         Some(_) => {
             read(
-                &shared,
                 &context,
                 &Named {
                     qualifier: None,
@@ -221,14 +206,10 @@ pub(crate) async fn get(
     ),
 )]
 pub(crate) async fn get_configuration(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
+    function: FunctionRequest,
 ) -> Result<Json<Map<String, Value>>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    let qualified = qualified::find(&shared, &context, &named).await?;
+    let (context, named) = function.authorize_qualified(Scope::Read)?;
+    let qualified = qualified::find(&context, &named).await?;
     Ok(Json(qualified.configuration(&context)))
 }
 
@@ -245,18 +226,12 @@ pub(crate) async fn get_configuration(
         (status = 409, description = "Another record uses it"),
     ),
 )]
-pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-) -> Result<StatusCode, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
+pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
     match &named.qualifier {
         None | Some(Qualifier::Latest) => {}
         Some(Qualifier::Version(version)) => {
-            versions::delete(&shared, &context, &named, *version).await?;
+            versions::delete(&context, &named, *version).await?;
             return Ok(StatusCode::NO_CONTENT);
         }
         Some(Qualifier::Alias(name)) => {
@@ -264,7 +239,7 @@ pub(crate) async fn delete(
             return Err(invalid("qualifier", name.as_str(), expected));
         }
     }
-    let deleted = shared
+    let deleted = context
         .catalog()
         .delete::<Function>(context.space.as_str(), named.id.as_str(), None)
         .await;

@@ -2,14 +2,11 @@
 
 mod destinations;
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use catalog::Versioned;
-use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
 use protocol::Function;
 use protocol::function::DeliverySpec;
@@ -19,6 +16,7 @@ use serde_json::{Value, json};
 use self::destinations::{Destinations, SentConfig};
 use crate::configuration;
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::invoke::Qualified;
 use crate::name::Named;
 use crate::page::Page;
@@ -38,10 +36,7 @@ struct RequestedConfig {
 }
 
 impl RequestedConfig {
-    async fn read(
-        body: &Bytes,
-        (shared, context, named): (&Shared, &Context, &Named),
-    ) -> Result<Self, Error> {
+    async fn read(body: &Bytes, context: &Context, named: &Named) -> Result<Self, Error> {
         let mut sent = Sent::read(body)?;
         let config = sent.object("DestinationConfig")?;
         let retries = sent.number("MaximumRetryAttempts", ATTEMPTS)?;
@@ -58,7 +53,7 @@ impl RequestedConfig {
         Ok(Self {
             retries,
             age_seconds,
-            destinations: config.resolve(shared, context, named).await?,
+            destinations: config.resolve(context, named).await?,
         })
     }
 
@@ -83,7 +78,7 @@ fn clear(delivery: &mut DeliverySpec) {
 }
 
 /// A function's event invoke configuration, if it has one.
-fn to_json(shared: &Shared, context: &Context, stored: &Versioned<Function>) -> Option<Value> {
+fn to_json(context: &Context, stored: &Versioned<Function>) -> Option<Value> {
     let function = &stored.record;
     let delivery = function.delivery.clone().unwrap_or_default();
     let mut rest = delivery.clone();
@@ -92,7 +87,7 @@ fn to_json(shared: &Shared, context: &Context, stored: &Versioned<Function>) -> 
     if rest == delivery && modified.is_none() {
         return None;
     }
-    let registry = shared.node.registry();
+    let registry = context.shared.node.registry();
     let destination =
         |set: &Option<_>| destinations::destination_json(context, &registry, set.as_ref());
     let mut config = json!({
@@ -114,10 +109,10 @@ fn to_json(shared: &Shared, context: &Context, stored: &Versioned<Function>) -> 
 }
 
 /// Parses the name of a function. A qualifier is refused: deliveries are the same for all versions.
-fn parse_name(name: &str, query: &Qualified) -> Result<Named, Error> {
-    let named = Named::read(name, query.qualifier.as_deref())?;
+fn authorize(function: FunctionRequest, scope: Scope) -> Result<(Context, Named), Error> {
+    let (context, named) = function.authorize_qualified(scope)?;
     match &named.qualifier {
-        None => Ok(named),
+        None => Ok((context, named)),
         Some(qualifier) => Err(Error::aws(
             AwsKind::InvalidParameterValue,
             format!(
@@ -128,7 +123,6 @@ fn parse_name(name: &str, query: &Qualified) -> Result<Named, Error> {
 }
 
 async fn set(
-    shared: &Shared,
     context: &Context,
     named: &Named,
     is_set: bool,
@@ -139,12 +133,12 @@ async fn set(
         configuration::note_delivery(function, is_set);
         Ok(())
     };
-    change(shared, context, named, (Image::Keep, None), edit).await
+    change(context, named, (Image::Keep, None), edit).await
 }
 
 /// The configuration that was just set.
-fn answer(shared: &Shared, context: &Context, stored: &Versioned<Function>) -> Json<Value> {
-    Json(to_json(shared, context, stored).unwrap_or_else(|| json!({})))
+fn answer(context: &Context, stored: &Versioned<Function>) -> Json<Value> {
+    Json(to_json(context, stored).unwrap_or_else(|| json!({})))
 }
 
 fn missing(context: &Context, named: &Named) -> Error {
@@ -168,21 +162,14 @@ fn missing(context: &Context, named: &Named) -> Error {
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn put(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-    body: Bytes,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Write)?;
-    let named = parse_name(&name, &query)?;
-    let requested = RequestedConfig::read(&body, (&shared, &context, &named)).await?;
-    let stored = set(&shared, &context, &named, true, |delivery| {
+pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
+    let (context, named) = authorize(function, Scope::Write)?;
+    let requested = RequestedConfig::read(&body, &context, &named).await?;
+    let stored = set(&context, &named, true, |delivery| {
         clear(delivery);
         requested.apply(delivery);
     });
-    Ok(answer(&shared, &context, &stored.await?))
+    Ok(answer(&context, &stored.await?))
 }
 
 /// Change how asynchronous invocations of a function are delivered (AWS Lambda's `UpdateFunctionEventInvokeConfig`).
@@ -198,23 +185,16 @@ pub(crate) async fn put(
         (status = 404, description = "There is no such function, or it has no configuration"),
     ),
 )]
-pub(crate) async fn update(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-    body: Bytes,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Write)?;
-    let named = parse_name(&name, &query)?;
-    let requested = RequestedConfig::read(&body, (&shared, &context, &named)).await?;
-    let current = read(&shared, &context, &named).await?;
-    if to_json(&shared, &context, &current).is_none() {
+pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
+    let (context, named) = authorize(function, Scope::Write)?;
+    let requested = RequestedConfig::read(&body, &context, &named).await?;
+    let current = read(&context, &named).await?;
+    if to_json(&context, &current).is_none() {
         return Err(missing(&context, &named));
     }
     let edit = |delivery: &mut DeliverySpec| requested.apply(delivery);
-    let stored = set(&shared, &context, &named, true, edit).await?;
-    Ok(answer(&shared, &context, &stored))
+    let stored = set(&context, &named, true, edit).await?;
+    Ok(answer(&context, &stored))
 }
 
 /// Read how asynchronous invocations of a function are delivered (AWS Lambda's `GetFunctionEventInvokeConfig`).
@@ -229,16 +209,10 @@ pub(crate) async fn update(
         (status = 404, description = "There is no such function, or it has no configuration"),
     ),
 )]
-pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = parse_name(&name, &query)?;
-    let stored = read(&shared, &context, &named).await?;
-    let config = to_json(&shared, &context, &stored);
+pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error> {
+    let (context, named) = authorize(function, Scope::Read)?;
+    let stored = read(&context, &named).await?;
+    let config = to_json(&context, &stored);
     config.map(Json).ok_or_else(|| missing(&context, &named))
 }
 
@@ -254,19 +228,13 @@ pub(crate) async fn get(
         (status = 404, description = "There is no such function, or it has no configuration"),
     ),
 )]
-pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-) -> Result<StatusCode, Error> {
-    context.may(Scope::Write)?;
-    let named = parse_name(&name, &query)?;
-    let stored = read(&shared, &context, &named).await?;
-    if to_json(&shared, &context, &stored).is_none() {
+pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {
+    let (context, named) = authorize(function, Scope::Write)?;
+    let stored = read(&context, &named).await?;
+    if to_json(&context, &stored).is_none() {
         return Err(missing(&context, &named));
     }
-    set(&shared, &context, &named, false, clear).await?;
+    set(&context, &named, false, clear).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -283,15 +251,12 @@ pub(crate) async fn delete(
     ),
 )]
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
+    function: FunctionRequest,
     Query(page): Query<Page>,
-    context: Context,
 ) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, None)?;
-    let stored = read(&shared, &context, &named).await?;
-    let all: Vec<_> = to_json(&shared, &context, &stored).into_iter().collect();
-    let (all, _) = page.select(all, |_| named.id.to_string(), shared.lambda.page_len_max)?;
+    let (context, named) = function.authorize(Scope::Read)?;
+    let stored = read(&context, &named).await?;
+    let all: Vec<_> = to_json(&context, &stored).into_iter().collect();
+    let (all, _) = page.select(all, |_| named.id.to_string(), context.page_len_max())?;
     Ok(Json(json!({"FunctionEventInvokeConfigs": all})))
 }

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use accounts::Scope;
 use actors::invoker::{self, Completed, Failed};
 use axum::body::{Body, Bytes};
-use axum::extract::State;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use gateway_core::executions::{self, Wanted};
 use gateway_core::spans::{note_failure, open_span};
-use gateway_core::{AwsKind, Error, Query, Segments, Shared, headers, qualified};
+use gateway_core::{AwsKind, Error, Shared, headers, qualified};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use protocol::function::Contract;
 use protocol::invocation::{AnswerRule, Call, Chain, TraceContext};
@@ -25,6 +24,7 @@ use tracing::Instrument;
 use utoipa::IntoParams;
 
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::log_tail::{self, LOG_RESULT};
 use crate::name::{Named, invalid};
 
@@ -122,25 +122,22 @@ pub(crate) fn is_dry_stream(fields: &HeaderMap) -> Result<bool, Error> {
     ),
 )]
 pub(crate) async fn invoke(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
+    function: FunctionRequest,
     fields: HeaderMap,
     payload: Bytes,
 ) -> Result<Response, Error> {
-    context.may(Scope::Invoke)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    let called = find(&shared, &context, &named, &fields)?;
+    let (context, named) = function.authorize_qualified(Scope::Invoke)?;
+    let shared = &context.shared;
+    let called = find(&context, &named, &fields)?;
     let kind = Kind::read(&fields)?;
     let wants_log = log_tail::is_wanted(&fields)?;
-    let request = request(&shared, &context, (&called, &named), (&fields, payload))?;
+    let request = request(&context, (&called, &named), (&fields, payload))?;
     match kind {
         Kind::DryRun => Ok(dry_run_answer()),
         Kind::Event => {
             check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;
             let now = Wanted::default();
-            let submitted = executions::submit(&shared, (request, named.qualifier), &now, &fields);
+            let submitted = executions::submit(shared, (request, named.qualifier), &now, &fields);
             let (execution, _) = Box::pin(submitted).await?;
             let mut response = empty(StatusCode::ACCEPTED);
             let id = execution.invocation_id();
@@ -150,11 +147,11 @@ pub(crate) async fn invoke(
         }
         Kind::RequestResponse => {
             check_size(&request.payload, shared.lambda.payload_max.as_u64())?;
-            let mut response = run(&shared, request, &fields).await?;
+            let mut response = run(shared, request, &fields).await?;
             let version = called.executed_version();
             response.headers_mut().insert(EXECUTED_VERSION, version);
             if wants_log {
-                let log = log_tail::read(&shared, &context, &named.id).await;
+                let log = log_tail::read(&context, &named.id).await;
                 let log = headers::text(&log);
                 response.headers_mut().insert(LOG_RESULT, log);
             }
@@ -182,13 +179,8 @@ impl Called {
 }
 
 /// Finds the target of a call in this node's registry. An alias is resolved to one of its versions.
-pub(crate) fn find(
-    shared: &Shared,
-    context: &Context,
-    named: &Named,
-    fields: &HeaderMap,
-) -> Result<Called, Error> {
-    let registry = shared.node.registry();
+pub(crate) fn find(context: &Context, named: &Named, fields: &HeaderMap) -> Result<Called, Error> {
+    let registry = context.shared.node.registry();
     if !registry.is_loaded {
         return Err(Error::not_loaded());
     }
@@ -254,7 +246,6 @@ fn check_event_size(payload: &Bytes, bytes_max: u64) -> Result<(), Error> {
 
 /// The call of a function. As with AWS, an empty payload becomes an empty object.
 pub(crate) fn request(
-    shared: &Shared,
     context: &Context,
     (called, named): (&Called, &Named),
     (fields, payload): (&HeaderMap, Bytes),
@@ -273,7 +264,7 @@ pub(crate) fn request(
     let function = &called.function;
     // Functions that are called by HTTP get the attributes of the invocation, which a `Call` would replace.
     let call = (function.contract() == Some(Contract::Lambda)).then(|| {
-        let invoked = invoked_by_alias(shared, named);
+        let invoked = invoked_by_alias(&context.shared, named);
         let trace = fields.get(TRACE_ID).map(|value| {
             (
                 TRACE_ID.to_owned(),

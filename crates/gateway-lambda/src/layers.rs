@@ -6,7 +6,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use gateway_core::{AwsKind, Error, Segments, Shared};
 use http::StatusCode;
 use protocol::package::LayerVersion;
@@ -44,7 +43,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
     ),
 )]
 async fn publish(
-    State(shared): State<Arc<Shared>>,
     Segments(layer): Segments<String>,
     context: Context,
     endpoint: Endpoint,
@@ -54,7 +52,7 @@ async fn publish(
     let name = layer_name::parse(&layer)?.to_owned();
     let mut sent = Sent::read(&body)?;
     let mut source = sent.object("Content")?.unwrap_or_else(Sent::empty);
-    let code = Code::take(&shared, &context, &mut source, "Content.").await?;
+    let code = Code::take(&context, &mut source, "Content.").await?;
     source.finish("Content.")?;
     let CodeReference::Zip(content) = code.reference() else {
         return Err(refuse("Content.ImageUri is set, expected a zip archive"));
@@ -72,11 +70,11 @@ async fn publish(
     };
     sent.finish("")?;
     check_compatibility(&layer)?;
-    code.store(&shared, &context).await?;
-    let layer = shared.catalog().publish_layer(layer).await?;
+    code.store(&context).await?;
+    let layer = context.catalog().publish_layer(layer).await?;
     Ok((
         StatusCode::CREATED,
-        describe(&shared, &context, &endpoint, &layer).await?,
+        describe(&context, &endpoint, &layer).await?,
     ))
 }
 
@@ -93,20 +91,18 @@ async fn publish(
     ),
 )]
 async fn get(
-    State(shared): State<Arc<Shared>>,
     Segments((layer, version)): Segments<(String, String)>,
     context: Context,
     endpoint: Endpoint,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
     let layer = read(
-        &shared,
         &context,
         layer_name::parse(&layer)?,
         layer_name::parse_version(&version)?,
     )
     .await?;
-    describe(&shared, &context, &endpoint, &layer).await
+    describe(&context, &endpoint, &layer).await
 }
 
 /// Delete a version of a layer (AWS Lambda's `DeleteLayerVersion`).
@@ -121,7 +117,6 @@ async fn get(
     responses((status = 204, description = "Removed, or there was none")),
 )]
 async fn delete(
-    State(shared): State<Arc<Shared>>,
     Segments((layer, version)): Segments<(String, String)>,
     context: Context,
 ) -> Result<StatusCode, Error> {
@@ -130,7 +125,7 @@ async fn delete(
         layer_name::parse(&layer)?,
         layer_name::parse_version(&version)?,
     );
-    shared
+    context
         .catalog()
         .delete_layer(context.space.as_str(), name, version)
         .await?;
@@ -161,13 +156,8 @@ fn check_compatibility(layer: &LayerVersion) -> Result<(), Error> {
     Ok(())
 }
 
-async fn read(
-    shared: &Shared,
-    context: &Context,
-    name: &str,
-    version: u32,
-) -> Result<Arc<LayerVersion>, Error> {
-    let stored = shared
+async fn read(context: &Context, name: &str, version: u32) -> Result<Arc<LayerVersion>, Error> {
+    let stored = context
         .catalog()
         .layer(context.space.as_str(), name, version)
         .await?;
@@ -194,13 +184,12 @@ fn summary(context: &Context, layer: &LayerVersion) -> Value {
 }
 
 async fn describe(
-    shared: &Shared,
     context: &Context,
     endpoint: &Endpoint,
     layer: &LayerVersion,
 ) -> Result<Json<Value>, Error> {
     let location = endpoint
-        .location(shared, &layer.space, layer.content)
+        .location(&context.shared, &layer.space, layer.content)
         .await?;
     let mut fields = summary(context, layer);
     fields["LayerArn"] = context.layer_arn(&layer.name).into();

@@ -15,6 +15,7 @@ mod controls;
 mod deploy;
 mod download;
 mod event_invoke;
+mod function_request;
 mod invoke;
 mod layer_name;
 mod layers;

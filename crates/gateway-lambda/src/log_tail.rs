@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt;
-use gateway_core::{Error, Shared};
+use gateway_core::Error;
 use http::{HeaderMap, HeaderName};
 use protocol::{FunctionId, InvocationId};
 use serde::Deserialize;
@@ -62,9 +62,9 @@ pub(crate) fn is_wanted(fields: &HeaderMap) -> Result<bool, Error> {
 
 /// The end of what a function logged for this request, in base64. Its last lines may arrive shortly after its answer, so each
 /// further line is waited for up to `lambda.log_wait`.
-pub(crate) async fn read(shared: &Shared, context: &Context, function: &FunctionId) -> String {
-    let wait = shared.lambda.log_wait;
-    let lines = shared.node.output(&context.space, function, true);
+pub(crate) async fn read(context: &Context, function: &FunctionId) -> String {
+    let wait = context.shared.lambda.log_wait;
+    let lines = context.shared.node.output(&context.space, function, true);
     let mut lines = lines.await;
     let (started_at, mut tail) = (Instant::now(), Tail::default());
     loop {

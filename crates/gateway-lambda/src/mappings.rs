@@ -5,10 +5,9 @@ use std::sync::Arc;
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use catalog::Versioned;
 use events::sources::{Queue, SqsError};
-use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use gateway_core::{AwsKind, Error, Query, Segments};
 use http::StatusCode;
 use protocol::EventSourceMapping;
 use serde::Deserialize;
@@ -40,15 +39,14 @@ use self::fields::{invalid_value, to_json};
     ),
 )]
 pub(crate) async fn create(
-    State(shared): State<Arc<Shared>>,
     context: Context,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
     let mut mapping = fields::read_new(&context.space, Sent::read(&body)?)?;
     mapping.modified_at_ms = now_ms();
-    check_function_and_queue(&shared, &context, &mapping).await?;
-    let stored = shared.catalog().create(mapping).await?;
+    check_function_and_queue(&context, &mapping).await?;
+    let stored = context.catalog().create(mapping).await?;
     Ok((
         StatusCode::ACCEPTED,
         Json(to_json(&context, &stored.record)),
@@ -68,12 +66,11 @@ pub(crate) async fn create(
     ),
 )]
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
     Segments(uuid): Segments<String>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
-    let stored = read(&shared, &context, &uuid).await?;
+    let stored = read(&context, &uuid).await?;
     Ok(Json(to_json(&context, &stored.record)))
 }
 
@@ -101,13 +98,12 @@ pub(crate) struct MappingFilter {
     ),
 )]
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
     Query(filter): Query<MappingFilter>,
     Query(page): Query<Page>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
-    let all = shared
+    let all = context
         .catalog()
         .list::<EventSourceMapping>(context.space.as_str())
         .await?;
@@ -121,11 +117,8 @@ pub(crate) async fn list(
             mapping.function_id == id && (qualifier.is_none() || mapping.qualifier == qualifier)
         });
     }
-    let (mappings, next) = page.select(
-        all,
-        |mapping| mapping.uuid.clone(),
-        shared.lambda.page_len_max,
-    )?;
+    let (mappings, next) =
+        page.select(all, |mapping| mapping.uuid.clone(), context.page_len_max())?;
     let mappings: Vec<_> = mappings
         .iter()
         .map(|mapping| to_json(&context, mapping))
@@ -150,7 +143,6 @@ pub(crate) async fn list(
     ),
 )]
 pub(crate) async fn update(
-    State(shared): State<Arc<Shared>>,
     Segments(uuid): Segments<String>,
     context: Context,
     body: Bytes,
@@ -160,7 +152,7 @@ pub(crate) async fn update(
         mapping.modified_at_ms = now_ms();
         fields::apply(mapping, Sent::read(&body)?)
     };
-    let stored = change(&shared, &context, &uuid, edit).await?;
+    let stored = change(&context, &uuid, edit).await?;
     Ok((
         StatusCode::ACCEPTED,
         Json(to_json(&context, &stored.record)),
@@ -180,13 +172,12 @@ pub(crate) async fn update(
     ),
 )]
 pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
     Segments(uuid): Segments<String>,
     context: Context,
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
-    let stored = read(&shared, &context, &uuid).await?;
-    shared
+    let stored = read(&context, &uuid).await?;
+    context
         .catalog()
         .delete::<EventSourceMapping>(context.space.as_str(), &uuid, None)
         .await?;
@@ -205,16 +196,14 @@ pub(crate) fn uuid_in(arn: &str) -> Option<&str> {
 
 /// Reads a mapping of the caller's space.
 pub(crate) async fn read(
-    shared: &Shared,
     context: &Context,
     uuid: &str,
 ) -> Result<Versioned<EventSourceMapping>, Error> {
-    Ok(shared.catalog().get(context.space.as_str(), uuid).await?)
+    Ok(context.catalog().get(context.space.as_str(), uuid).await?)
 }
 
 /// Edits a mapping, again if another change came first.
 pub(crate) async fn change(
-    shared: &Shared,
     context: &Context,
     uuid: &str,
     edit: impl Fn(&mut EventSourceMapping) -> Result<(), Error>,
@@ -223,7 +212,7 @@ pub(crate) async fn change(
         let Versioned {
             record: before,
             revision,
-        } = read(shared, context, uuid).await?;
+        } = read(context, uuid).await?;
         let mut mapping = EventSourceMapping::clone(&before);
         edit(&mut mapping)?;
         fields::check(&mapping)?;
@@ -232,9 +221,9 @@ pub(crate) async fn change(
             || mapping.qualifier != before.qualifier
             || (mapping.enabled && !before.enabled)
         {
-            check_function_and_queue(shared, context, &mapping).await?;
+            check_function_and_queue(context, &mapping).await?;
         }
-        match shared.catalog().update(mapping, Some(revision)).await {
+        match context.catalog().update(mapping, Some(revision)).await {
             Err(catalog::Error::Changed { .. }) => {}
             outcome => return Ok(outcome?),
         }
@@ -245,7 +234,6 @@ pub(crate) async fn change(
 
 /// Checks that both exist, and that the queue hides a message for as long as the function may run.
 async fn check_function_and_queue(
-    shared: &Shared,
     context: &Context,
     mapping: &EventSourceMapping,
 ) -> Result<(), Error> {
@@ -253,7 +241,7 @@ async fn check_function_and_queue(
         id: mapping.function_id.clone(),
         qualifier: mapping.qualifier.clone(),
     };
-    let function = qualified::find(shared, context, &named).await;
+    let function = qualified::find(context, &named).await;
     let function = function.map_err(|error| match error.code() {
         protocol::ErrorCode::FunctionNotFound => invalid_value(format!(
             "Function does not exist: {}",
@@ -261,7 +249,11 @@ async fn check_function_and_queue(
         )),
         _ => error,
     })?;
-    let sqs = shared.sqs.get().ok_or_else(Error::plain_not_found)?;
+    let sqs = context
+        .shared
+        .sqs
+        .get()
+        .ok_or_else(Error::plain_not_found)?;
     let queue = Queue::open(Arc::clone(sqs), &mapping.space, &mapping.queue).await;
     let queue = queue.map_err(|error| {
         let kind = match error {

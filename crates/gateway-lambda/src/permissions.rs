@@ -1,13 +1,10 @@
 //! Resource policies of functions. They are stored for deploy tools and grant nothing: access is decided by spaces and keys.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use catalog::attached::Attached;
-use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use gateway_core::{AwsKind, Error, Query, Segments};
 use http::StatusCode;
 use protocol::Function;
 use serde::Deserialize;
@@ -15,6 +12,7 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::invoke::Qualified;
 use crate::name::{Named, is_account};
 use crate::sent::{Sent, mismatch};
@@ -72,14 +70,10 @@ pub(crate) struct ExpectedRevision {
     ),
 )]
 pub(crate) async fn add(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
+    function: FunctionRequest,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
     let mut sent = Sent::read(&body)?;
     let statement = take_statement(&mut sent, &attached::arn(&context, &named))?;
     let revision_id = sent.text("RevisionId")?;
@@ -108,7 +102,7 @@ pub(crate) async fn add(
             METADATA_BYTES_MAX,
         )
     };
-    attached::change(&shared, &context, &named, revision_id.as_deref(), edit).await?;
+    attached::change(&context, &named, revision_id.as_deref(), edit).await?;
     Ok((
         StatusCode::CREATED,
         Json(json!({"Statement": statement.to_string()})),
@@ -130,15 +124,9 @@ pub(crate) async fn add(
         (status = 404, description = "There is no such function, or it has no policy"),
     ),
 )]
-pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    let stored = attached::read(&shared, &context, &named).await?;
+pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error> {
+    let (context, named) = function.authorize_qualified(Scope::Read)?;
+    let stored = attached::read(&context, &named).await?;
     let all = statements(&stored.record, &named);
     if all.is_empty() {
         return Err(Error::aws(
@@ -170,7 +158,6 @@ pub(crate) async fn get(
     ),
 )]
 pub(crate) async fn remove(
-    State(shared): State<Arc<Shared>>,
     Segments((name, id)): Segments<(String, String)>,
     Query(query): Query<Qualified>,
     Query(expected): Query<ExpectedRevision>,
@@ -190,14 +177,7 @@ pub(crate) async fn remove(
         store(function, &named, &all);
         Ok(())
     };
-    attached::change(
-        &shared,
-        &context,
-        &named,
-        expected.revision_id.as_deref(),
-        edit,
-    )
-    .await?;
+    attached::change(&context, &named, expected.revision_id.as_deref(), edit).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

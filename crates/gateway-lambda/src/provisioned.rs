@@ -1,14 +1,12 @@
 //! Provisioned concurrency: the instances of a version or an alias that are kept running, like `scaling.min`.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use catalog::attached::{Attached, INSTANCES_MAX, Provisioned};
-use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
 use protocol::api::NodeScaling;
 use protocol::{Function, Qualifier, Version};
@@ -17,6 +15,7 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::invoke::Qualified;
 use crate::name::Named;
 use crate::page::Page;
@@ -49,14 +48,10 @@ pub(crate) struct Listing {
     ),
 )]
 pub(crate) async fn put(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
+    function: FunctionRequest,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
     let qualifier = qualifier_of(&named)?;
     let mut sent = Sent::read(&body)?;
     let member = "ProvisionedConcurrentExecutions";
@@ -82,9 +77,9 @@ pub(crate) async fn put(
         );
         check_reserved(function)
     };
-    attached::change(&shared, &context, &named, None, edit).await?;
-    let nodes = shared.node.scaling(&context.space, &named.id).await;
-    let versions = versions_of(&shared, &context, &named, qualifier);
+    attached::change(&context, &named, None, edit).await?;
+    let nodes = context.shared.node.scaling(&context.space, &named.id).await;
+    let versions = versions_of(&context, &named, qualifier);
     Ok((
         StatusCode::ACCEPTED,
         Json(describe(&provisioned, &versions, &nodes)),
@@ -111,21 +106,17 @@ pub(crate) async fn put(
     ),
 )]
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
+    function: FunctionRequest,
     Query(listing): Query<Listing>,
     Query(page): Query<Page>,
-    context: Context,
 ) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    let stored = attached::read(&shared, &context, &named).await?;
-    let nodes = shared.node.scaling(&context.space, &named.id).await;
+    let (context, named) = function.authorize_qualified(Scope::Read)?;
+    let stored = attached::read(&context, &named).await?;
+    let nodes = context.shared.node.scaling(&context.space, &named.id).await;
     let to_json = |(qualifier, provisioned): &(Qualifier, Provisioned)| {
         let mut item = describe(
             provisioned,
-            &versions_of(&shared, &context, &named, qualifier),
+            &versions_of(&context, &named, qualifier),
             &nodes,
         );
         item["FunctionArn"] = json!(context.arn(&named.id, Some(&qualifier.to_string())));
@@ -136,7 +127,7 @@ pub(crate) async fn get(
         let (items, next) = page.select(
             all,
             |(qualifier, _)| qualifier.to_string(),
-            shared.lambda.page_len_max,
+            context.page_len_max(),
         )?;
         let items: Vec<_> = items.iter().map(to_json).collect();
         return Ok(Json(
@@ -168,14 +159,8 @@ pub(crate) async fn get(
         (status = 404, description = "There is no such function"),
     ),
 )]
-pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-) -> Result<StatusCode, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
+pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
     let qualifier = qualifier_of(&named)?;
     let edit = |function: &mut Function| {
         Attached::Provisioned.set(function, Some(qualifier), None);
@@ -186,7 +171,7 @@ pub(crate) async fn delete(
         id: named.id.clone(),
         qualifier: None,
     };
-    attached::change(&shared, &context, &function, None, edit).await?;
+    attached::change(&context, &function, None, edit).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -219,17 +204,12 @@ fn qualifier_of(named: &Named) -> Result<&Qualifier, Error> {
         .ok_or_else(|| Error::aws(AwsKind::InvalidParameterValue, message))
 }
 
-fn versions_of(
-    shared: &Shared,
-    context: &Context,
-    named: &Named,
-    qualifier: &Qualifier,
-) -> Vec<Version> {
+fn versions_of(context: &Context, named: &Named, qualifier: &Qualifier) -> Vec<Version> {
     match qualifier {
         Qualifier::Latest => Vec::new(),
         Qualifier::Version(version) => vec![*version],
         Qualifier::Alias(name) => {
-            let registry = shared.node.registry();
+            let registry = context.shared.node.registry();
             let alias = registry.alias(&context.space, &named.id, name);
             alias
                 .into_iter()

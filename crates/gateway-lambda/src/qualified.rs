@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use catalog::{VersionError, Versioned};
-use gateway_core::{Error, Shared};
+use gateway_core::Error;
 use protocol::{Function, PublishedVersion, Qualifier};
 use serde_json::{Map, Value, json};
 
@@ -68,16 +68,12 @@ impl QualifiedFunction {
 ///
 /// # Errors
 /// When it does not exist.
-pub(crate) async fn find(
-    shared: &Shared,
-    context: &Context,
-    named: &Named,
-) -> Result<QualifiedFunction, Error> {
+pub(crate) async fn find(context: &Context, named: &Named) -> Result<QualifiedFunction, Error> {
     let (space, id) = (context.space.as_str(), named.id.as_str());
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     let version = match &named.qualifier {
         None | Some(Qualifier::Latest) => {
-            let stored = read(shared, context, named).await?;
+            let stored = read(context, named).await?;
             return Ok(QualifiedFunction::latest(stored));
         }
         Some(Qualifier::Version(version)) => catalog.version(space, id, *version).await,

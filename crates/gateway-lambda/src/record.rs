@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use accounts::Scope;
 use catalog::Versioned;
-use gateway_core::{AwsKind, Error, Shared};
+use gateway_core::{AwsKind, Error};
 use protocol::Function;
 use serde_json::Value;
 
@@ -28,15 +28,11 @@ pub(crate) enum Image {
 ///
 /// # Errors
 /// When there is none.
-pub(crate) async fn read(
-    shared: &Shared,
-    context: &Context,
-    named: &Named,
-) -> Result<Versioned<Function>, Error> {
+pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<Function>, Error> {
     if named.qualifier.is_some() {
         return Err(context.not_found(named));
     }
-    match shared
+    match context
         .catalog()
         .get::<Function>(context.space.as_str(), named.id.as_str())
         .await
@@ -52,7 +48,6 @@ pub(crate) async fn read(
 /// # Errors
 /// When there is no such function, or the change is refused.
 pub(crate) async fn change(
-    shared: &Shared,
     context: &Context,
     named: &Named,
     (image, expected_id): (Image, Option<&str>),
@@ -60,7 +55,7 @@ pub(crate) async fn change(
 ) -> Result<Versioned<Function>, Error> {
     context.may(Scope::Write)?;
     for _ in 0..TRIES {
-        let stored = read(shared, context, named).await?;
+        let stored = read(context, named).await?;
         if expected_id.is_some_and(|id| id != revision_id(&stored)) {
             return Err(changed_meanwhile());
         }
@@ -69,7 +64,7 @@ pub(crate) async fn change(
         edit(&mut function)?;
         configuration::note_change(&mut function);
         let function = validate(context, function)?;
-        let catalog = shared.catalog().on_behalf_of(&context.caller);
+        let catalog = context.catalog().on_behalf_of(&context.caller);
         let written = match image {
             Image::Keep => catalog.adjust(function, revision).await,
             Image::Resolve => catalog.update(function, Some(revision)).await,

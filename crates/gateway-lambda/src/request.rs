@@ -1,5 +1,7 @@
 //! Recognizes the requests to AWS's paths, reads their bodies, and prepares them for the router.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use gateway_core::{Error, Shared, body, headers};
 use http::request::Parts;
@@ -49,15 +51,13 @@ pub async fn read_body(
 
 /// The request as the handlers of operations expect it.
 pub fn prepare(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     id: &InvocationId,
     mut parts: Parts,
     body: Bytes,
     caller: LambdaCaller,
 ) -> Request<axum::body::Body> {
-    parts
-        .extensions
-        .insert(Context::new(id, caller, &shared.lambda));
+    parts.extensions.insert(Context::new(id, caller, shared));
     trim_trailing_slash(&mut parts.uri);
     Request::from_parts(parts, body.into())
 }

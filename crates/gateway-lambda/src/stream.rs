@@ -11,12 +11,11 @@ use std::sync::Arc;
 
 use accounts::Scope;
 use axum::body::{Body, Bytes};
-use axum::extract::State;
 use axum::response::Response;
 use bytes::{BufMut, BytesMut};
 use futures_util::{StreamExt, stream};
+use gateway_core::Error;
 use gateway_core::spans::{note_failure, open_span};
-use gateway_core::{Error, Query, Segments, Shared};
 use http::{HeaderMap, HeaderValue, header};
 use protocol::Failure;
 use protocol::invocation::{AnswerRule, Body as ReplyBody, Call, RedirectRule};
@@ -26,6 +25,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::invoke::{self, EXECUTED_VERSION, FUNCTION_ERROR, Qualified};
 use crate::log_tail;
 use crate::name::Named;
@@ -67,20 +67,17 @@ const CHUNK_BYTES_MAX: usize = 1024 * 1024;
     ),
 )]
 pub(crate) async fn invoke(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
+    function: FunctionRequest,
     fields: HeaderMap,
     payload: Bytes,
 ) -> Result<Response, Error> {
-    context.may(Scope::Invoke)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    let called = invoke::find(&shared, &context, &named, &fields)?;
+    let (context, named) = function.authorize_qualified(Scope::Invoke)?;
+    let shared = Arc::clone(&context.shared);
+    let called = invoke::find(&context, &named, &fields)?;
     let is_dry = invoke::is_dry_stream(&fields)?;
     let wants_log = log_tail::is_wanted(&fields)?;
     let sent = (&fields, payload);
-    let mut request = invoke::request(&shared, &context, (&called, &named), sent)?;
+    let mut request = invoke::request(&context, (&called, &named), sent)?;
     invoke::check_size(&request.payload, shared.lambda.payload_max.as_u64())?;
     if is_dry {
         return Ok(invoke::dry_run_answer());
@@ -99,7 +96,6 @@ pub(crate) async fn invoke(
     let start = outcome.as_ref().ok().map(|completed| completed.start);
     shared.invocations.duration(start).record(begun.elapsed());
     let end = End {
-        shared: Arc::clone(&shared),
         context,
         named,
         wants_log,
@@ -175,7 +171,6 @@ fn error_type_and_message(failure: &Failure) -> (String, String) {
 
 /// What the last frame needs. The request counts as in flight until this is dropped.
 struct End {
-    shared: Arc<Shared>,
     context: Context,
     named: Named,
     wants_log: bool,
@@ -189,7 +184,7 @@ impl End {
             payload["ErrorDetails"] = json!(details);
         }
         if self.wants_log {
-            let log = log_tail::read(&self.shared, &self.context, &self.named.id).await;
+            let log = log_tail::read(&self.context, &self.named.id).await;
             payload["LogResult"] = json!(log);
         }
         frame(&COMPLETE, payload.to_string().as_bytes())

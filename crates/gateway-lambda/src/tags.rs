@@ -1,12 +1,9 @@
 //! Tags of functions, which are the metadata of their records, and of event source mappings.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
-use gateway_core::{AwsKind, Error, Segments, Shared};
+use gateway_core::{AwsKind, Error, Segments};
 use http::{StatusCode, Uri};
 use protocol::{EventSourceMapping, Function};
 use serde_json::{Value, json};
@@ -31,17 +28,16 @@ use crate::sent::Sent;
     ),
 )]
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
     Segments(arn): Segments<String>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
     if let Some(uuid) = mappings::uuid_in(&arn) {
-        let stored = mappings::read(&shared, &context, uuid).await?;
+        let stored = mappings::read(&context, uuid).await?;
         return Ok(Json(json!({"Tags": stored.record.tags})));
     }
     let named = Named::read(&arn, None)?;
-    let stored = read(&shared, &context, &named).await?;
+    let stored = read(&context, &named).await?;
     Ok(Json(json!({"Tags": configuration::tags(&stored.record)})))
 }
 
@@ -59,7 +55,6 @@ pub(crate) async fn list(
     ),
 )]
 pub(crate) async fn add(
-    State(shared): State<Arc<Shared>>,
     Segments(arn): Segments<String>,
     context: Context,
     body: Bytes,
@@ -73,7 +68,7 @@ pub(crate) async fn add(
             mapping.tags.extend(tags.clone());
             Ok(())
         };
-        mappings::change(&shared, &context, uuid, edit).await?;
+        mappings::change(&context, uuid, edit).await?;
         return Ok(StatusCode::NO_CONTENT);
     }
     let named = Named::read(&arn, None)?;
@@ -88,7 +83,7 @@ pub(crate) async fn add(
             )),
         }
     };
-    change(&shared, &context, &named, (Image::Keep, None), edit).await?;
+    change(&context, &named, (Image::Keep, None), edit).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -108,7 +103,6 @@ pub(crate) async fn add(
     ),
 )]
 pub(crate) async fn remove(
-    State(shared): State<Arc<Shared>>,
     Segments(arn): Segments<String>,
     uri: Uri,
     context: Context,
@@ -127,7 +121,7 @@ pub(crate) async fn remove(
             mapping.tags.retain(|name, _| !names.contains(name));
             Ok(())
         };
-        mappings::change(&shared, &context, uuid, edit).await?;
+        mappings::change(&context, uuid, edit).await?;
         return Ok(StatusCode::NO_CONTENT);
     }
     let named = Named::read(&arn, None)?;
@@ -137,6 +131,6 @@ pub(crate) async fn remove(
         }
         Ok(())
     };
-    change(&shared, &context, &named, (Image::Keep, None), edit).await?;
+    change(&context, &named, (Image::Keep, None), edit).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,12 +1,9 @@
 //! The configurations of function URLs. `events/function_url.rs` serves them.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
-use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use gateway_core::{AwsKind, Error, Query, Shared};
 use http::StatusCode;
 use protocol::event::rfc3339;
 use protocol::function_url::{AuthType, InvokeMode};
@@ -18,6 +15,7 @@ mod requested;
 
 use self::requested::RequestedUrl;
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::invoke::Qualified;
 use crate::name::{Named, invalid};
 use crate::page::Page;
@@ -39,15 +37,11 @@ use crate::record::TRIES;
     ),
 )]
 pub(crate) async fn create(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
+    function: FunctionRequest,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
-    let requested = RequestedUrl::read(&body, &shared.lambda)?;
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
+    let requested = RequestedUrl::read(&body, &context.shared.lambda)?;
     requested.require_auth_type()?;
     let now_ms = now_ms();
     let url = requested.apply(FunctionUrl {
@@ -61,9 +55,9 @@ pub(crate) async fn create(
         created_at_ms: now_ms,
         modified_at_ms: now_ms,
     });
-    let stored = shared.catalog().create(url).await;
+    let stored = context.catalog().create(url).await;
     let stored = stored.map_err(|error| refused(error, &context, &named))?;
-    let answer = to_json(&shared, &context, &stored.record);
+    let answer = to_json(&context, &stored.record);
     Ok((StatusCode::CREATED, Json(answer)))
 }
 
@@ -79,19 +73,14 @@ pub(crate) async fn create(
         (status = 404, description = "There is no such URL"),
     ),
 )]
-pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let (space, id) = (context.space.as_str(), record_id(&name, &query)?);
-    let stored = shared
+pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error> {
+    let (context, named) = function.authorize_qualified(Scope::Read)?;
+    let (space, id) = (context.space.as_str(), record_id(&named)?);
+    let stored = context
         .catalog()
         .get_applied::<FunctionUrl>(space, &id)
         .await?;
-    Ok(Json(to_json(&shared, &context, &stored.record)))
+    Ok(Json(to_json(&context, &stored.record)))
 }
 
 /// Change the configuration of a URL (AWS Lambda's `UpdateFunctionUrlConfig`). Its address stays.
@@ -108,25 +97,19 @@ pub(crate) async fn get(
         (status = 409, description = "Other requests keep changing it"),
     ),
 )]
-pub(crate) async fn update(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-    body: Bytes,
-) -> Result<Json<Value>, Error> {
-    context.may(Scope::Write)?;
-    let (space, id) = (context.space.as_str(), record_id(&name, &query)?);
-    let requested = RequestedUrl::read(&body, &shared.lambda)?;
+pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
+    let (space, id) = (context.space.as_str(), record_id(&named)?);
+    let requested = RequestedUrl::read(&body, &context.shared.lambda)?;
     for _ in 0..TRIES {
-        let stored = shared.catalog().get::<FunctionUrl>(space, &id).await?;
+        let stored = context.catalog().get::<FunctionUrl>(space, &id).await?;
         let url = requested.apply(FunctionUrl {
             modified_at_ms: now_ms(),
             ..FunctionUrl::clone(&stored.record)
         });
-        match shared.catalog().update(url, Some(stored.revision)).await {
+        match context.catalog().update(url, Some(stored.revision)).await {
             Err(catalog::Error::Changed { .. }) => {}
-            written => return Ok(Json(to_json(&shared, &context, &written?.record))),
+            written => return Ok(Json(to_json(&context, &written?.record))),
         }
     }
     let message = format!("Other requests keep changing the URL of {id}.");
@@ -145,15 +128,10 @@ pub(crate) async fn update(
         (status = 404, description = "There is no such URL"),
     ),
 )]
-pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    Query(query): Query<Qualified>,
-    context: Context,
-) -> Result<StatusCode, Error> {
-    context.may(Scope::Write)?;
-    let (space, id) = (context.space.as_str(), record_id(&name, &query)?);
-    shared
+pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
+    let (space, id) = (context.space.as_str(), record_id(&named)?);
+    context
         .catalog()
         .delete::<FunctionUrl>(space, &id, None)
         .await?;
@@ -173,26 +151,20 @@ pub(crate) async fn delete(
     ),
 )]
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
+    function: FunctionRequest,
     Query(page): Query<Page>,
-    context: Context,
 ) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, None)?;
-    find(&shared, &context, &named).await?;
-    let all = shared
+    let (context, named) = function.authorize(Scope::Read)?;
+    find(&context, &named).await?;
+    let all = context
         .catalog()
         .list::<FunctionUrl>(context.space.as_str())
         .await?;
     let all = all.iter().map(|stored| &*stored.record);
     let own = all.filter(|url| url.function_id == named.id).collect();
     let id = |url: &&FunctionUrl| protocol::Record::id(*url);
-    let (urls, next) = page.select(own, id, shared.lambda.page_len_max)?;
-    let urls: Vec<_> = urls
-        .iter()
-        .map(|url| to_json(&shared, &context, url))
-        .collect();
+    let (urls, next) = page.select(own, id, context.page_len_max())?;
+    let urls: Vec<_> = urls.iter().map(|url| to_json(&context, url)).collect();
     Ok(Json(
         json!({"FunctionUrlConfigs": urls, "NextMarker": next}),
     ))
@@ -210,16 +182,15 @@ fn alias(named: &Named) -> Result<Option<&AliasName>, Error> {
     }
 }
 
-fn record_id(name: &str, query: &Qualified) -> Result<String, Error> {
-    let named = Named::read(name, query.qualifier.as_deref())?;
-    let alias = alias(&named)?.map(AliasName::as_str);
+fn record_id(named: &Named) -> Result<String, Error> {
+    let alias = alias(named)?.map(AliasName::as_str);
     Ok(FunctionUrl::id_of(named.id.as_str(), alias))
 }
 
-fn to_json(shared: &Shared, context: &Context, url: &FunctionUrl) -> Value {
+fn to_json(context: &Context, url: &FunctionUrl) -> Value {
     let alias = url.alias.as_ref().map(AliasName::as_str);
     let mut fields = json!({
-        "FunctionUrl": address(shared, url),
+        "FunctionUrl": address(&context.shared, url),
         "FunctionArn": context.arn(&url.function_id, alias),
         "AuthType": url.auth_type,
         "InvokeMode": url.invoke_mode,

@@ -1,20 +1,18 @@
 //! Versions of functions, as AWS's clients publish, list and read them.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use catalog::Versioned;
-use gateway_core::{AwsKind, Error, Query, Segments, Shared};
+use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
 use protocol::version::LATEST;
 use protocol::{Function, Version};
 use serde_json::{Map, Value, json};
 
 use crate::context::Context;
+use crate::function_request::FunctionRequest;
 use crate::name::Named;
 use crate::page::Page;
 use crate::qualified::{QualifiedFunction, find, refused};
@@ -27,15 +25,14 @@ use crate::{attached, configuration};
 /// # Errors
 /// When there is no such function, `check` refuses it, or it has too many versions.
 pub(crate) async fn publish_if(
-    shared: &Shared,
     context: &Context,
     named: &Named,
     description: Option<String>,
     check: impl Fn(&Versioned<Function>) -> Result<(), Error>,
 ) -> Result<Map<String, Value>, Error> {
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     for _ in 0..TRIES {
-        let stored = read(shared, context, named).await?;
+        let stored = read(context, named).await?;
         check(&stored)?;
         let (space, id) = (context.space.as_str(), named.id.as_str());
         let published = catalog.publish(space, id, description.clone(), Some(stored.revision));
@@ -65,14 +62,8 @@ pub(crate) async fn publish_if(
         (status = 412, description = "`RevisionId` is not that of the function"),
     ),
 )]
-pub(crate) async fn publish(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
-    context: Context,
-    body: Bytes,
-) -> Result<Response, Error> {
-    context.may(Scope::Write)?;
-    let named = Named::read(&name, None)?;
+pub(crate) async fn publish(function: FunctionRequest, body: Bytes) -> Result<Response, Error> {
+    let (context, named) = function.authorize(Scope::Write)?;
     let mut sent = Sent::read(&body)?;
     let description = sent.text("Description")?.filter(|text| !text.is_empty());
     let revision_id = sent.text("RevisionId")?;
@@ -95,7 +86,7 @@ pub(crate) async fn publish(
             _ => Ok(()),
         }
     };
-    let version = publish_if(&shared, &context, &named, description, check).await?;
+    let version = publish_if(&context, &named, description, check).await?;
     Ok((StatusCode::CREATED, Json(version)).into_response())
 }
 
@@ -112,22 +103,19 @@ pub(crate) async fn publish(
     ),
 )]
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
+    function: FunctionRequest,
     Query(page): Query<Page>,
-    context: Context,
 ) -> Result<Json<Value>, Error> {
-    context.may(Scope::Read)?;
-    let named = Named::read(&name, None)?;
-    let latest = find(&shared, &context, &named).await?;
-    let catalog = shared.catalog();
+    let (context, named) = function.authorize(Scope::Read)?;
+    let latest = find(&context, &named).await?;
+    let catalog = context.catalog();
     let (space, id) = (context.space.as_str(), named.id.as_str());
     let published = catalog.versions(space, id).await;
     let published = published.map_err(|error| refused(error, &context, &named))?;
     let published = published.into_iter().map(QualifiedFunction::of_version);
     let all: Vec<_> = std::iter::once(latest).chain(published).collect();
     let name = |function: &QualifiedFunction| sort_key(&function.stored.record);
-    let (versions, next) = page.select(all, name, shared.lambda.page_len_max)?;
+    let (versions, next) = page.select(all, name, context.page_len_max())?;
     let versions: Vec<_> = versions
         .iter()
         .map(|function| function.configuration(&context))
@@ -148,15 +136,14 @@ pub(crate) fn sort_key(function: &Function) -> String {
 /// # Errors
 /// When there is none, or an alias uses it.
 pub(crate) async fn delete(
-    shared: &Shared,
     context: &Context,
     named: &Named,
     version: Version,
 ) -> Result<(), Error> {
-    let catalog = shared.catalog();
+    let catalog = context.catalog();
     let deleted = catalog.delete_version(context.space.as_str(), named.id.as_str(), version);
     deleted
         .await
         .map_err(|error| refused(error, context, named))?;
-    attached::forget(shared, context, named).await
+    attached::forget(context, named).await
 }

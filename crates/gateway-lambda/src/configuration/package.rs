@@ -1,6 +1,6 @@
 //! The members of a configuration that only functions with a zip package have: `Runtime`, `Handler` and `Layers`.
 
-use gateway_core::{Error, Shared};
+use gateway_core::Error;
 use protocol::Function;
 use protocol::function::{ContainerProvider, Provider};
 use protocol::package::{Archive, LAYERS_MAX, LayerUse, Package};
@@ -31,11 +31,7 @@ struct NamedLayer {
 }
 
 impl PackageChanges {
-    pub(super) async fn take(
-        shared: &Shared,
-        context: &Context,
-        sent: &mut Sent,
-    ) -> Result<Self, Error> {
+    pub(super) async fn take(context: &Context, sent: &mut Sent) -> Result<Self, Error> {
         let mut changes = Self {
             handler: sent.text("Handler")?.filter(|text| !text.is_empty()),
             ..Self::default()
@@ -51,11 +47,11 @@ impl PackageChanges {
             ));
         }
         if let Some(runtime) = sent.text("Runtime")?.filter(|text| !text.is_empty()) {
-            let image = packages::base_image(shared.packages()?.settings(), &runtime)?;
+            let image = packages::base_image(context.shared.packages()?.settings(), &runtime)?;
             changes.runtime = Some((runtime, image));
         }
         if let Some(arns) = sent.list("Layers")? {
-            changes.layers = Some(find_layers(shared, context, arns).await?);
+            changes.layers = Some(find_layers(context, arns).await?);
         }
         Ok(changes)
     }
@@ -129,11 +125,7 @@ impl NamedLayer {
     }
 }
 
-async fn find_layers(
-    shared: &Shared,
-    context: &Context,
-    arns: Vec<String>,
-) -> Result<Vec<NamedLayer>, Error> {
+async fn find_layers(context: &Context, arns: Vec<String>) -> Result<Vec<NamedLayer>, Error> {
     if arns.len() > LAYERS_MAX {
         return Err(refuse(format!(
             "Cannot reference more than {LAYERS_MAX} layers."
@@ -148,7 +140,7 @@ async fn find_layers(
                 other.arn
             )));
         }
-        let stored = shared
+        let stored = context
             .catalog()
             .layer(context.space.as_str(), name, version)
             .await?;

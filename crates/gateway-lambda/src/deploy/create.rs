@@ -1,13 +1,10 @@
 //! Creates functions.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use gateway_core::{AwsKind, Error, Shared};
+use gateway_core::{AwsKind, Error};
 use http::StatusCode;
 use protocol::Function;
 use protocol::function::LAMBDA_HOPS_MAX;
@@ -35,17 +32,13 @@ use crate::sent::{Sent, mismatch, refuse};
         (status = 409, description = "There is a function of that name"),
     ),
 )]
-pub(crate) async fn create(
-    State(shared): State<Arc<Shared>>,
-    context: Context,
-    body: Bytes,
-) -> Result<Response, Error> {
+pub(crate) async fn create(context: Context, body: Bytes) -> Result<Response, Error> {
     context.may(Scope::Write)?;
     let mut sent = Sent::read(&body)?;
-    let (function, code) = new_function(&shared, &context, &mut sent).await?;
+    let (function, code) = new_function(&context, &mut sent).await?;
     let should_publish = sent.flag("Publish")?;
     sent.finish("")?;
-    let catalog = shared.catalog().on_behalf_of(&context.caller);
+    let catalog = context.catalog().on_behalf_of(&context.caller);
     let id = function.function_id.clone();
     catalog.check_package_size(&function)?;
     let exists = || {
@@ -61,23 +54,19 @@ pub(crate) async fn create(
     {
         return Err(exists());
     }
-    code.store(&shared, &context).await?;
+    code.store(&context).await?;
     let stored = match catalog.create(function).await {
         Err(catalog::Error::Exists { .. }) => return Err(exists()),
         stored => stored?,
     };
     let response = match should_publish {
-        true => publish_stored(&shared, &context, &stored).await?,
+        true => publish_stored(&context, &stored).await?,
         false => configuration::to_json(&context, &stored),
     };
     Ok((StatusCode::CREATED, Json(response)).into_response())
 }
 
-async fn new_function(
-    shared: &Shared,
-    context: &Context,
-    sent: &mut Sent,
-) -> Result<(Function, Code), Error> {
+async fn new_function(context: &Context, sent: &mut Sent) -> Result<(Function, Code), Error> {
     let name = sent.text("FunctionName")?;
     let expected = "a function's name";
     let name = name.ok_or_else(|| mismatch("FunctionName", &Value::Null, expected))?;
@@ -87,9 +76,9 @@ async fn new_function(
     }
     check_architectures(sent)?;
     let tags = configuration::take_tags(sent)?;
-    let changes = Changes::take(shared, context, sent).await?.with_defaults();
+    let changes = Changes::take(context, sent).await?.with_defaults();
     let mut source = sent.object("Code")?.unwrap_or_else(Sent::empty);
-    let code = Code::take(shared, context, &mut source, "Code.").await?;
+    let code = Code::take(context, &mut source, "Code.").await?;
     source.finish("Code.")?;
     let expected = match code {
         Code::Image(_) => "Image",

@@ -1,11 +1,8 @@
 //! Lists functions.
 
-use std::sync::Arc;
-
 use accounts::Scope;
 use axum::Json;
-use axum::extract::State;
-use gateway_core::{Error, Query, Shared};
+use gateway_core::{Error, Query};
 use protocol::Function;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -36,7 +33,6 @@ pub(crate) struct FunctionFilter {
     responses((status = 200, description = "A page of functions, sorted by name", body = Value)),
 )]
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
     Query(filter): Query<FunctionFilter>,
     Query(page): Query<Page>,
     context: Context,
@@ -47,7 +43,7 @@ pub(crate) async fn list(
         Some("ALL") => true,
         Some(other) => return Err(invalid("functionVersion", other, "ALL")),
     };
-    let (catalog, space) = (shared.catalog(), context.space.as_str());
+    let (catalog, space) = (context.catalog(), context.space.as_str());
     let latest = catalog.list::<Function>(space).await?;
     let mut all: Vec<_> = latest.into_iter().map(QualifiedFunction::latest).collect();
     if with_versions {
@@ -55,7 +51,7 @@ pub(crate) async fn list(
         all.extend(versions.into_iter().map(QualifiedFunction::of_version));
     }
     all.sort_by_cached_key(marker);
-    let (functions, next) = page.select(all, marker, shared.lambda.page_len_max)?;
+    let (functions, next) = page.select(all, marker, context.page_len_max())?;
     let describe = |function: &QualifiedFunction| {
         let (mut fields, record) = (function.configuration(&context), &function.stored.record);
         if with_versions && record.version.is_none() {

@@ -1,7 +1,7 @@
 //! Destinations of asynchronous invocations: AWS's ARNs, and what they stand for in Hearth.
 
 use catalog::Registry;
-use gateway_core::{AwsKind, Error, Shared};
+use gateway_core::{AwsKind, Error};
 use protocol::function::{AwsSqsProvider, DeliverySpec, Provider};
 use protocol::subscription::EventType;
 use protocol::{Destination, Function, FunctionId};
@@ -75,7 +75,6 @@ impl SentConfig {
     /// When an ARN names nothing that can be a destination of this function.
     pub(super) async fn resolve(
         &self,
-        shared: &Shared,
         context: &Context,
         source: &Named,
     ) -> Result<Destinations, Error> {
@@ -89,9 +88,7 @@ impl SentConfig {
                 Some("") => Some(None),
                 Some(arn) => {
                     let target = Target::read(arn).ok_or_else(|| self.refused())?;
-                    Some(Some(
-                        self.find(target, arn, (shared, context, source)).await?,
-                    ))
+                    Some(Some(self.find(target, arn, context, source).await?))
                 }
             };
         }
@@ -102,7 +99,8 @@ impl SentConfig {
         &self,
         target: Target,
         arn: &str,
-        (shared, context, source): (&Shared, &Context, &Named),
+        context: &Context,
+        source: &Named,
     ) -> Result<Destination, Error> {
         let space = context.space.as_str();
         let missing = |hint: &str| refuse(format!("The destination ARN {arn} is invalid.{hint}"));
@@ -111,14 +109,14 @@ impl SentConfig {
                 "You can't specify the function as a destination for itself.".to_owned(),
             )),
             Target::Function(id) => {
-                match shared.catalog().get::<Function>(space, id.as_str()).await {
+                match context.catalog().get::<Function>(space, id.as_str()).await {
                     Ok(_) => Ok(Destination::Function(id)),
                     Err(catalog::Error::NotFound { .. }) => Err(missing("")),
                     Err(error) => Err(error.into()),
                 }
             }
             Target::Queue { .. } => {
-                let functions = shared.catalog().list::<Function>(space).await?;
+                let functions = context.catalog().list::<Function>(space).await?;
                 let is_target = |provider: &Provider| match provider {
                     Provider::AwsSqs(queue) => queue_of(queue).as_ref() == Some(&target),
                     _ => false,

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use accounts::Scope;
 use axum::Json;
-use axum::extract::State;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, Query, Segments};
 use protocol::package::LayerVersion;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -52,7 +51,6 @@ pub(super) struct ByArn {
     ),
 )]
 pub(super) async fn layers(
-    State(shared): State<Arc<Shared>>,
     Query(by): Query<ByArn>,
     Query(compatible): Query<Compatible>,
     Query(page): Query<Page>,
@@ -62,16 +60,15 @@ pub(super) async fn layers(
     context.may(Scope::Read)?;
     if let Some(arn) = &by.arn {
         let (name, version) = layer_name::parse_version_arn("arn", arn)?;
-        let layer = read(&shared, &context, name, version).await?;
-        return describe(&shared, &context, &endpoint, &layer).await;
+        let layer = read(&context, name, version).await?;
+        return describe(&context, &endpoint, &layer).await;
     }
     let mut latest = BTreeMap::new();
-    for layer in compatible.read(&shared, &context).await? {
+    for layer in compatible.read(&context).await? {
         latest.insert(layer.name.clone(), layer);
     }
     let all: Vec<_> = latest.into_values().collect();
-    let (layers, next) =
-        page.select(all, |layer| layer.name.clone(), shared.lambda.page_len_max)?;
+    let (layers, next) = page.select(all, |layer| layer.name.clone(), context.page_len_max())?;
     let item = |layer: &Arc<LayerVersion>| json!({"LayerName": layer.name, "LayerArn": context.layer_arn(&layer.name), "LatestMatchingVersion": summary(&context, layer)});
     let layers: Vec<_> = layers.iter().map(item).collect();
     Ok(Json(json!({"Layers": layers, "NextMarker": next})))
@@ -87,7 +84,6 @@ pub(super) async fn layers(
     responses((status = 200, description = "A page of versions, newest first", body = Value)),
 )]
 pub(super) async fn versions(
-    State(shared): State<Arc<Shared>>,
     Segments(layer): Segments<String>,
     Query(compatible): Query<Compatible>,
     Query(page): Query<Page>,
@@ -95,11 +91,11 @@ pub(super) async fn versions(
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
     let name = layer_name::parse(&layer)?;
-    let mut all = compatible.read(&shared, &context).await?;
+    let mut all = compatible.read(&context).await?;
     all.retain(|layer| layer.name == name);
     all.reverse();
     let marker = |layer: &Arc<LayerVersion>| format!("{:010}", u32::MAX - layer.version);
-    let (versions, next) = page.select(all, marker, shared.lambda.page_len_max)?;
+    let (versions, next) = page.select(all, marker, context.page_len_max())?;
     let versions: Vec<_> = versions
         .iter()
         .map(|layer| summary(&context, layer))
@@ -108,12 +104,8 @@ pub(super) async fn versions(
 }
 
 impl Compatible {
-    async fn read(
-        &self,
-        shared: &Shared,
-        context: &Context,
-    ) -> Result<Vec<Arc<LayerVersion>>, Error> {
-        let all = shared.catalog().layers(context.space.as_str()).await?;
+    async fn read(&self, context: &Context) -> Result<Vec<Arc<LayerVersion>>, Error> {
+        let all = context.catalog().layers(context.space.as_str()).await?;
         let matching = all.into_iter().map(|stored| stored.record).filter(|layer| {
             self.runtime
                 .iter()

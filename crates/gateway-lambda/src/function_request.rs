@@ -1,0 +1,46 @@
+//! Extracts the function that the path of a request names, which a handler gets only by naming the scope that it needs.
+
+use accounts::Scope;
+use axum::extract::FromRequestParts;
+use gateway_core::{Error, Segments};
+use http::Uri;
+use http::request::Parts;
+
+use crate::context::Context;
+use crate::invoke::Qualified;
+use crate::name::Named;
+
+/// A request whose path has one parameter, the name of a function.
+pub(crate) struct FunctionRequest {
+    context: Context,
+    name: String,
+    uri: Uri,
+}
+
+impl FunctionRequest {
+    /// Checks that the caller has the scope, and parses the name.
+    pub(crate) fn authorize(self, scope: Scope) -> Result<(Context, Named), Error> {
+        self.context.may(scope)?;
+        Ok((self.context, Named::read(&self.name, None)?))
+    }
+
+    /// As [`Self::authorize`], with the `Qualifier` of the query.
+    pub(crate) fn authorize_qualified(self, scope: Scope) -> Result<(Context, Named), Error> {
+        let query = axum::extract::Query::<Qualified>::try_from_uri(&self.uri);
+        let query = query.map_err(|error| Error::invalid(error.body_text()))?;
+        self.context.may(scope)?;
+        let named = Named::read(&self.name, query.qualifier.as_deref())?;
+        Ok((self.context, named))
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for FunctionRequest {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
+        let Segments(name) = Segments::from_request_parts(parts, state).await?;
+        let context = Context::from_request_parts(parts, state).await?;
+        let uri = parts.uri.clone();
+        Ok(Self { context, name, uri })
+    }
+}

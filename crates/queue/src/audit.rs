@@ -1,6 +1,5 @@
 //! The task that regularly compares the counts of a node's queue with what the queue really contains.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ pub struct Args {
 }
 
 /// The metrics of audits.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Meters {
     /// Deliveries that must be in the queue according to the counts.
     pub pending: Gauge,
@@ -156,12 +155,6 @@ impl Meters {
             .increment((now.pending - before.pending) as f64);
         self.drift.increment((now.drift - before.drift) as f64);
         self.done.increment(1);
-    }
-}
-
-impl fmt::Debug for Meters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Meters")
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) struct Ledger {
 }
 
 /// A metric for each change.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Counters([Counter; Change::ALL.len()]);
 
 /// The counts at one moment, and what the queue really contains.
@@ -173,12 +173,6 @@ impl Counters {
 impl Default for Counters {
     fn default() -> Self {
         Self::none()
-    }
-}
-
-impl fmt::Debug for Counters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Counters")
     }
 }
 

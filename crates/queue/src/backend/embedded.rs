@@ -75,7 +75,7 @@ pub struct Options {
 }
 
 /// The metrics of a queue.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Meters {
     /// Deliveries that wait.
     pub backlog: Gauge,
@@ -490,12 +490,6 @@ impl Meters {
     )]
     fn bytes(&self, before: u64, now: u64) {
         self.bytes.increment(now as f64 - before as f64);
-    }
-}
-
-impl fmt::Debug for Meters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Meters")
     }
 }
 

@@ -84,7 +84,7 @@ pub struct Options {
 }
 
 /// The metrics of a queue.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Meters {
     /// Deliveries that wait on this node.
     pub backlog: Gauge,
@@ -439,12 +439,6 @@ impl Meters {
         let growth = |field: fn(&Stats) -> usize| count(field(&now)) - count(field(&before));
         self.backlog.increment(growth(|stats| stats.waiting));
         self.dead.increment(growth(|stats| stats.dead));
-    }
-}
-
-impl fmt::Debug for Meters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Meters")
     }
 }
 

@@ -121,11 +121,6 @@ impl<T> FairQueue<T> {
         self.lanes.values().map(|lane| lane.items.len()).sum()
     }
 
-    /// The items of all lanes.
-    pub(super) fn items(&self) -> impl Iterator<Item = &T> {
-        self.lanes.values().flat_map(|lane| &lane.items)
-    }
-
     /// Appends an item to its lane.
     pub(super) fn push(&mut self, key: &LaneKey, item: T) {
         let lane = self.lane(key);

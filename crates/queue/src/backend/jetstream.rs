@@ -78,7 +78,7 @@ pub struct Options {
 }
 
 /// The metrics of a queue.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Meters {
     /// Deliveries that wait on this node.
     pub backlog: Gauge,
@@ -413,12 +413,6 @@ impl Meters {
         self.backlog
             .increment(count(now.waiting) - count(before.waiting));
         self.dead.increment(count(now.dead) - count(before.dead));
-    }
-}
-
-impl fmt::Debug for Meters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Meters")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The part of a durable queue that is in memory: an entry for each delivery, the order in which they are leased, and the active
+//! The part of a queue that is in memory: an entry for each delivery, the order in which they are leased, and the active
 //! leases. `K` is what a backend needs to find a delivery in its storage.
 //!
 //! A plain struct without a clock: all times are microseconds since 1970, given by the caller.
@@ -202,26 +202,24 @@ impl<K: Clone> LeaseTable<K> {
 
     /// Queues the deliveries of expired leases again, and returns their number.
     pub(super) fn expire(&mut self, now: u64) -> usize {
-        if self.next_expiry.is_none_or(|next| now < next) {
-            return 0;
+        let expired = self.expired(now);
+        for lease in &expired {
+            self.requeue(lease, now, now);
         }
-        let is_expired = |(_, active): &(_, &ActiveLease)| active.until <= now;
-        let mut expired: Vec<(u64, DeliveryId)> = self
-            .leased
-            .iter()
-            .filter(is_expired)
-            .map(|(id, active)| (active.epoch, *id))
-            .collect();
-        expired.sort_unstable();
-        for (epoch, id) in &expired {
-            let lease = Lease {
-                id: *id,
-                epoch: *epoch,
-            };
-            self.requeue(&lease, now, now);
-        }
-        self.next_expiry = self.leased.values().map(|active| active.until).min();
         expired.len()
+    }
+
+    /// The leases that have expired, oldest first. The caller must end them.
+    pub(super) fn expired(&mut self, now: u64) -> Vec<Lease> {
+        if self.next_expiry.is_none_or(|next| now < next) {
+            return Vec::new();
+        }
+        let ends = self.leased.values().map(|active| active.until);
+        self.next_expiry = ends.filter(|until| now < *until).min();
+        let mut expired = self.leases();
+        expired.retain(|lease| self.leased[&lease.id].until <= now);
+        expired.sort_unstable_by_key(|lease| lease.epoch);
+        expired
     }
 
     /// Extends a lease; false when it was lost.

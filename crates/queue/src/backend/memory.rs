@@ -1,8 +1,6 @@
 //! An at-most-once queue in the memory of the node. Waiting deliveries are lost with the process, and those that were given up are
 //! only counted.
 
-use std::cmp::Ordering;
-use std::collections::{BinaryHeap, HashMap};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,19 +10,19 @@ use metrics::{Counter, Gauge};
 use parking_lot::Mutex;
 use protocol::Space;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::books::Ledger;
-use super::fair_queue::{FairQueue, LaneKey, Usage};
+use super::clock::Clock;
+use super::lease_table::{Entry, LeaseTable, Status, micros};
 pub use super::limits::Limits;
-use super::limits::{count, room};
+use super::limits::{count, room_of};
 use super::{
     Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
     Lease, Leased, Outcome, Permits, Queue, Stats,
 };
 
 /// The metrics of a queue.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Meters {
     /// Deliveries that wait.
     pub backlog: Gauge,
@@ -36,55 +34,27 @@ pub struct Meters {
 
 /// A queue in memory. It does not repeat a delivery whose lease was lost, as that may have run.
 pub struct MemoryQueue {
-    limits: Limits,
+    clock: Clock,
     state: Mutex<State>,
     changed: Notify,
     meters: Meters,
 }
 
-#[derive(Debug, Default)]
 struct State {
-    lanes: FairQueue<Waiting>,
-    /// Deliveries whose pause has not ended, the first one due on top.
-    paused: BinaryHeap<Paused>,
-    leased: HashMap<DeliveryId, LeasedDelivery>,
-    held: Usage,
+    table: LeaseTable<Arc<Delivery>>,
     ledger: Ledger,
-    epoch: u64,
-    /// No lease expires before this.
-    next_expiry: Option<Instant>,
-}
-
-#[derive(Debug)]
-struct Waiting {
-    delivery: Arc<Delivery>,
-    since: Instant,
-    attempts: u32,
-}
-
-#[derive(Debug)]
-struct Paused {
-    until: Instant,
-    waiting: Waiting,
-}
-
-/// A leased delivery.
-#[derive(Debug)]
-struct LeasedDelivery {
-    waiting: Waiting,
-    epoch: u64,
-    until: Instant,
 }
 
 impl MemoryQueue {
     /// Makes an empty queue.
     pub fn new(limits: Limits, meters: Meters) -> Self {
+        let clock = Clock::start();
         let state = State {
+            table: LeaseTable::new(limits, 0, clock.now()),
             ledger: Ledger::new(meters.changes.clone()),
-            ..State::default()
         };
         Self {
-            limits,
+            clock,
             state: Mutex::new(state),
             changed: Notify::new(),
             meters,
@@ -96,16 +66,26 @@ impl MemoryQueue {
     /// # Errors
     /// [`Error::Full`]; nothing was accepted.
     pub fn try_enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Error> {
-        let now = Instant::now();
+        self.change(|state, now| state.accept(deliveries, now))?;
+        self.changed.notify_one();
+        Ok(())
+    }
+
+    /// Changes the state, and the gauge by the difference, as other nodes in this process add to the same gauge.
+    fn change<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
         let mut state = self.state.lock();
-        let before = state.held.len;
-        let result = state.take_all(deliveries, &self.limits, now);
-        self.meters.update(before, &state);
-        drop(state);
-        if result.is_ok() {
+        let before = count(state.table.stats().waiting);
+        let result = change(&mut state, self.clock.now());
+        let after = count(state.table.stats().waiting);
+        self.meters.backlog.increment(after - before);
+        result
+    }
+
+    /// Wakes the caller of [`Queue::ready`] after a lease has ended, since its function may have another one now.
+    fn notify_if_waiting(&self) {
+        if self.stats().waiting > 0 {
             self.changed.notify_one();
         }
-        result
     }
 }
 
@@ -119,20 +99,14 @@ impl Queue for MemoryQueue {
         self.try_enqueue(deliveries)
     }
 
-    async fn lease(&self, mut permits: Permits) -> Result<Vec<Leased>, Error> {
-        let now = Instant::now();
-        let mut state = self.state.lock();
-        let before = state.held.len;
-        let lost = state.drop_expired(now);
-        state.ledger.note(Change::Lost, lost);
-        state.end_pauses(now);
-        let mut leased = Vec::with_capacity(permits.free.min(state.held.len));
-        while let Some(waiting) = state.lanes.take(permits, Waiting::bytes) {
-            permits.free -= 1;
-            leased.push(state.lease(waiting, now, self.limits.lease_timeout));
-        }
-        self.meters.update(before, &state);
-        drop(state);
+    async fn lease(&self, permits: Permits) -> Result<Vec<Leased>, Error> {
+        let (lost, taken, now) = self.change(|state, now| {
+            let expired = state.table.expired(now);
+            for lease in &expired {
+                state.end(lease.id, Change::Lost);
+            }
+            (expired.len(), state.table.take(permits, now), now)
+        });
         if lost > 0 {
             tracing::error!(
                 lost,
@@ -140,68 +114,44 @@ impl Queue for MemoryQueue {
             );
             self.meters.lost.increment(lost as u64);
         }
-        Ok(leased)
+        let leased = taken.into_iter().map(|entry| Leased {
+            lease: entry.lease,
+            delivery: entry.kept,
+            attempts: entry.attempts,
+            age: Duration::from_micros(now.saturating_sub(entry.since)),
+        });
+        Ok(leased.collect())
     }
 
     async fn ready(&self) {
-        let due = self.state.lock().next_due();
+        let due = self.state.lock().table.next_due();
         match due {
             // A shorter pause or lease notifies `changed` when it starts, and the caller comes back.
             Some(due) => tokio::select! {
                 () = self.changed.notified() => {}
-                () = tokio::time::sleep_until(due) => {}
+                () = tokio::time::sleep_until(self.clock.instant(due)) => {}
             },
             None => self.changed.notified().await,
         }
     }
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
-        let until = Instant::now() + self.limits.lease_timeout;
-        let mut state = self.state.lock();
-        match state.leased.get_mut(&lease.id) {
-            Some(entry) if entry.epoch == lease.epoch => {
-                entry.until = until;
-                Ok(())
-            }
-            _ => Err(Error::LeaseLost(*lease)),
-        }
+        let is_held = self.state.lock().table.extend(lease, self.clock.now());
+        is_held.then_some(()).ok_or(Error::LeaseLost(*lease))
     }
 
     async fn settle(&self, lease: &Lease, outcome: Outcome) -> Result<(), Error> {
-        let now = Instant::now();
-        let mut state = self.state.lock();
-        let before = state.held.len;
-        let Some(entry) = state.end_lease(lease) else {
+        if !self.change(|state, now| state.settle(lease, &outcome, now)) {
             return Err(Error::LeaseLost(*lease));
-        };
-        state.ledger.note(outcome.change(), 1);
-        if let Outcome::Retry { after, counts } = outcome {
-            let mut waiting = entry.waiting;
-            waiting.attempts -= u32::from(!counts);
-            state.pause(waiting, now + after);
         }
-        self.meters.update(before, &state);
-        // The function may have another lease now.
-        let has_waiting = state.held.len > 0;
-        drop(state);
-        if has_waiting {
-            self.changed.notify_one();
-        }
+        self.notify_if_waiting();
         Ok(())
     }
 
     async fn cancel(&self, id: DeliveryId) -> Result<bool, Error> {
-        let mut state = self.state.lock();
-        let before = state.held.len;
-        let is_cancelled = state.cancel(id);
-        state
-            .ledger
-            .note(Change::Cancelled, usize::from(is_cancelled));
-        self.meters.update(before, &state);
-        let must_notify = is_cancelled && state.held.len > 0;
-        drop(state);
-        if must_notify {
-            self.changed.notify_one();
+        let is_cancelled = self.change(|state, _| state.end(id, Change::Cancelled));
+        if is_cancelled {
+            self.notify_if_waiting();
         }
         Ok(is_cancelled)
     }
@@ -223,41 +173,22 @@ impl Queue for MemoryQueue {
     }
 
     fn stats(&self) -> Stats {
-        let state = self.state.lock();
-        Stats {
-            waiting: state.held.len,
-            waiting_bytes: state.held.bytes,
-            leased: state.leased.len(),
-            dead: 0,
-        }
+        self.state.lock().table.stats()
     }
 
     fn backlogs(&self) -> Vec<Backlog> {
-        let state = self.state.lock();
-        let paused = state.paused.iter().map(|paused| &paused.waiting);
-        let waiting = state.lanes.items().chain(paused).map(|item| (item, false));
-        let leased = state.leased.values().map(|leased| (&leased.waiting, true));
-        Backlog::sum(waiting.chain(leased).map(|(item, is_leased)| {
-            let delivery = &item.delivery;
-            (
-                &delivery.space,
-                &delivery.function_id,
-                is_leased,
-                delivery.accepted_at,
-            )
-        }))
+        self.state.lock().table.backlogs()
     }
 
     fn waiting_of(&self, space: &Space) -> usize {
-        self.state.lock().lanes.waiting_of(space)
+        self.state.lock().table.waiting_of(space)
     }
 
     async fn audit(&self) -> Result<Audit, Error> {
         let state = self.state.lock();
-        let held = state.lanes.len() + state.paused.len() + state.leased.len();
         Ok(Audit {
             books: state.ledger.books(),
-            held: held as u64,
+            held: state.table.count() as u64,
         })
     }
 }
@@ -265,147 +196,58 @@ impl Queue for MemoryQueue {
 impl fmt::Debug for MemoryQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MemoryQueue")
-            .field("limits", &self.limits)
             .field("stats", &self.stats())
             .finish_non_exhaustive()
     }
 }
 
 impl State {
-    /// Accepts all of these or none.
-    fn take_all(
-        &mut self,
-        deliveries: Vec<Delivery>,
-        limits: &Limits,
-        now: Instant,
-    ) -> Result<(), Error> {
-        let added = limits.admit(&mut self.held, &mut self.lanes, &deliveries)?;
-        self.ledger.note(Change::Accepted, deliveries.len());
-        let wall = SystemTime::now();
-        for (delivery, (key, _)) in deliveries.into_iter().zip(added) {
+    /// Accepts all of these or none. One that the queue has already is not queued again.
+    fn accept(&mut self, deliveries: Vec<Delivery>, now: u64) -> Result<(), Error> {
+        let admitted = self.table.admit(&deliveries)?;
+        for (delivery, (lane, room)) in deliveries.into_iter().zip(admitted) {
+            let id = delivery.id;
+            if self.table.entries.contains_key(&id) {
+                self.table.release_room(&lane, room);
+                continue;
+            }
             let delay = delivery
                 .not_before
-                .and_then(|moment| moment.duration_since(wall).ok());
-            let waiting = Waiting {
-                delivery: Arc::new(delivery),
-                since: now,
+                .map(|moment| moment.duration_since(SystemTime::now()));
+            let entry = Entry {
+                lane,
+                room: room_of(&delivery.event),
+                kept: Arc::new(delivery),
                 attempts: 0,
+                status: Status::Waiting,
+                since: now,
+                due: now + delay.and_then(Result::ok).map_or(0, micros),
+                cached: None,
             };
-            match delay {
-                Some(delay) => self.paused.push(Paused {
-                    until: now + delay,
-                    waiting,
-                }),
-                None => self.lanes.push(&key, waiting),
-            }
+            self.table.insert(id, entry, now);
+            self.ledger.note(Change::Accepted, 1);
         }
         Ok(())
     }
 
-    fn lease(&mut self, mut waiting: Waiting, now: Instant, lease_timeout: Duration) -> Leased {
-        self.held.remove(waiting.bytes());
-        self.epoch += 1;
-        let until = now + lease_timeout;
-        let attempts = waiting.attempts;
-        waiting.attempts += 1;
-        let leased = Leased {
-            lease: Lease {
-                id: waiting.delivery.id,
-                epoch: self.epoch,
-            },
-            delivery: Arc::clone(&waiting.delivery),
-            attempts,
-            age: now.saturating_duration_since(waiting.since),
+    /// Ends a lease; false when it was lost.
+    fn settle(&mut self, lease: &Lease, outcome: &Outcome, now: u64) -> bool {
+        let is_held = match *outcome {
+            Outcome::Retry { after, .. } => self.table.requeue(lease, now + micros(after), now),
+            _ => self.table.end_lease(lease) && self.table.remove(lease.id).is_some(),
         };
-        self.next_expiry = Some(self.next_expiry.map_or(until, |next| next.min(until)));
-        let entry = LeasedDelivery {
-            waiting,
-            epoch: self.epoch,
-            until,
-        };
-        self.leased.insert(leased.lease.id, entry);
-        leased
-    }
-
-    fn end_lease(&mut self, lease: &Lease) -> Option<LeasedDelivery> {
-        let is_held = |entry: &LeasedDelivery| entry.epoch == lease.epoch;
-        self.leased.get(&lease.id).filter(|entry| is_held(entry))?;
-        let entry = self.leased.remove(&lease.id)?;
-        self.lanes.end_lease(&LaneKey::of(&entry.waiting.delivery));
-        Some(entry)
-    }
-
-    fn pause(&mut self, waiting: Waiting, until: Instant) {
-        let bytes = waiting.bytes();
-        // It was accepted before, so it is not refused now, even if it exceeds a limit.
-        self.held.add(bytes);
-        self.lanes.reserve(&LaneKey::of(&waiting.delivery), bytes);
-        self.paused.push(Paused { until, waiting });
-    }
-
-    fn end_pauses(&mut self, now: Instant) {
-        while self.paused.peek().is_some_and(|paused| paused.until <= now) {
-            let Some(Paused { waiting, .. }) = self.paused.pop() else {
-                return;
-            };
-            self.lanes.push(&LaneKey::of(&waiting.delivery), waiting);
+        if is_held && matches!(outcome, Outcome::Retry { counts: false, .. }) {
+            self.table.uncount_attempt(lease.id);
         }
+        self.ledger.note(outcome.change(), usize::from(is_held));
+        is_held
     }
 
-    /// Drops deliveries whose lease expired, and returns their number.
-    fn drop_expired(&mut self, now: Instant) -> usize {
-        if self.next_expiry.is_none_or(|next| now < next) {
-            return 0;
-        }
-        let expired: Vec<Lease> = self
-            .leased
-            .iter()
-            .filter(|(_, entry)| entry.until <= now)
-            .map(|(id, entry)| Lease {
-                id: *id,
-                epoch: entry.epoch,
-            })
-            .collect();
-        for lease in &expired {
-            self.end_lease(lease);
-        }
-        self.next_expiry = self.leased.values().map(|entry| entry.until).min();
-        expired.len()
-    }
-
-    fn next_due(&self) -> Option<Instant> {
-        let paused = self.paused.peek().map(|paused| paused.until);
-        paused.into_iter().chain(self.next_expiry).min()
-    }
-
-    fn cancel(&mut self, id: DeliveryId) -> bool {
-        if let Some(epoch) = self.leased.get(&id).map(|entry| entry.epoch) {
-            return self.end_lease(&Lease { id, epoch }).is_some();
-        }
-        let matches = |waiting: &Waiting| waiting.delivery.id == id;
-        let removed = match self.lanes.remove(matches) {
-            Some(removed) => Some(removed),
-            None => {
-                let (cancelled, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.paused)
-                    .into_iter()
-                    .partition(|paused| matches(&paused.waiting));
-                self.paused = rest.into();
-                let waiting = cancelled.into_iter().next().map(|paused| paused.waiting);
-                waiting.map(|waiting| (LaneKey::of(&waiting.delivery), waiting))
-            }
-        };
-        let Some((key, waiting)) = removed else {
-            return false;
-        };
-        self.held.remove(waiting.bytes());
-        self.lanes.release(&key, waiting.bytes());
-        true
-    }
-}
-
-impl Waiting {
-    fn bytes(&self) -> usize {
-        room(&self.delivery)
+    /// Removes a delivery that waits or is leased; false when there is none.
+    fn end(&mut self, id: DeliveryId, change: Change) -> bool {
+        let is_removed = self.table.withdraw(id) && self.table.remove(id).is_some();
+        self.ledger.note(change, usize::from(is_removed));
+        is_removed
     }
 }
 
@@ -417,39 +259,6 @@ impl Meters {
             lost: Counter::noop(),
             changes: Counters::none(),
         }
-    }
-
-    /// Changes the gauge by the difference, as other nodes in this process add to the same gauge.
-    fn update(&self, before: usize, state: &State) {
-        self.backlog
-            .increment(count(state.held.len) - count(before));
-    }
-}
-
-impl fmt::Debug for Meters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Meters")
-    }
-}
-
-impl PartialEq for Paused {
-    fn eq(&self, other: &Self) -> bool {
-        self.until == other.until
-    }
-}
-
-impl Eq for Paused {}
-
-impl PartialOrd for Paused {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-/// The one that is due first is the greatest, so that it is on top of the heap.
-impl Ord for Paused {
-    fn cmp(&self, other: &Self) -> Ordering {
-        other.until.cmp(&self.until)
     }
 }
 
@@ -496,16 +305,12 @@ mod tests {
         };
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(next_audit(2).await, [0.0, 3.0]);
-        let forgotten = queue
-            .state
-            .lock()
-            .lanes
-            .remove(|waiting| waiting.delivery.ordinal == 1);
+        let forgotten = queue.state.lock().table.entries.remove(&sent[1].id);
         assert_eq!(next_audit(3).await, [1.0, 3.0]);
         assert!(queue.cancel(sent[0].id).await.unwrap());
         assert_eq!(next_audit(4).await, [1.0, 2.0]);
-        let (lane, waiting) = forgotten.unwrap();
-        queue.state.lock().lanes.push(&lane, waiting);
+        let (id, entry) = (sent[1].id, forgotten.unwrap());
+        queue.state.lock().table.entries.insert(id, entry);
         assert_eq!(next_audit(5).await, [0.0, 2.0]);
     }
 
@@ -529,9 +334,8 @@ mod tests {
                 .unwrap();
         }
         assert_eq!(queue.stats(), Stats::default());
-        assert_eq!(
-            format!("{:?}", queue.state.lock().lanes),
-            "FairQueue { lanes: {}, order: [], spaces: {} }"
-        );
+        let table = format!("{:?}", queue.state.lock().table);
+        let no_lanes = "FairQueue { lanes: {}, order: [], spaces: {} }";
+        assert!(table.contains(no_lanes), "{table}");
     }
 }

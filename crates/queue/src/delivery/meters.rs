@@ -1,13 +1,11 @@
 //! The metrics of a delivery loop. Their handles are looked up once.
 
-use std::fmt;
-
 use metrics::{Counter, Histogram};
 
 use crate::backend::{Leased, Origin, Outcome};
 
 /// The metrics of a delivery loop.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Meters {
     delivered: Counter,
     void: Counter,
@@ -73,11 +71,5 @@ impl Meters {
             Outcome::DeadLetter { .. } | Outcome::Failed => &self.failed,
             Outcome::Void => &self.void,
         }
-    }
-}
-
-impl fmt::Debug for Meters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Meters")
     }
 }

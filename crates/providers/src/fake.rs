@@ -43,7 +43,6 @@ struct Script {
     streams: VecDeque<mpsc::UnboundedReceiver<Result<Bytes, Failure>>>,
     stop_failures: VecDeque<Error>,
     freezer: FreezerScript,
-    images: Arc<Vec<String>>,
     up: BTreeMap<InstanceId, RunningInstance>,
     watcher: Option<mpsc::Sender<ProviderEvent>>,
     counts: Counts,
@@ -106,7 +105,6 @@ impl FakeProvider {
             streams: VecDeque::new(),
             stop_failures: VecDeque::new(),
             freezer: FreezerScript::default(),
-            images: Arc::default(),
             up: BTreeMap::new(),
             watcher: None,
             counts: Counts::default(),
@@ -179,11 +177,6 @@ impl FakeProvider {
         self.shared.held.send_replace(false);
     }
 
-    /// Sets the digests of the images that are present.
-    pub fn set_images(&self, images: Vec<String>) {
-        self.script().images = Arc::new(images);
-    }
-
     /// Adds an instance that an earlier generation left behind.
     pub fn add_leftover(&self, found: FoundInstance) {
         self.script().up.insert(
@@ -211,12 +204,6 @@ impl FakeProvider {
     pub fn make_unavailable(&self) {
         self.script().is_available = false;
         self.notify_watcher(ProviderEvent::Lost);
-    }
-
-    /// Makes the provider available again.
-    pub fn make_available(&self) {
-        self.script().is_available = true;
-        self.notify_watcher(ProviderEvent::Restored);
     }
 
     /// What happened so far.
@@ -468,21 +455,16 @@ impl Launch for FakeProvider {
     }
 
     fn images(&self) -> Arc<Vec<String>> {
-        Arc::clone(&self.script().images)
+        Arc::default()
     }
 
     fn is_available(&self) -> bool {
         self.script().is_available
     }
 
-    async fn resolve_present(&self, image: &str) -> Result<Option<String>, Error> {
+    async fn resolve_present(&self, _: &str) -> Result<Option<String>, Error> {
         self.check_available()?;
-        Ok(self
-            .script()
-            .images
-            .iter()
-            .find(|digest| *digest == image)
-            .cloned())
+        Ok(None)
     }
 
     async fn resolve_remote(&self, image: &str) -> Result<String, Error> {

@@ -1,6 +1,6 @@
 //! A peer client for tests that follows a script.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -123,9 +123,6 @@ pub struct ScriptedPeer(Arc<Mutex<Script>>);
 #[derive(Debug, Default)]
 struct Script {
     steps: HashMap<NodeId, VecDeque<Step>>,
-    silent: HashSet<NodeId>,
-    digests: HashMap<(NodeId, String), String>,
-    logs: HashMap<NodeId, Vec<Bytes>>,
     calls: Vec<Call>,
     probes: HashMap<NodeId, u64>,
     dropped: u64,
@@ -143,32 +140,6 @@ impl ScriptedPeer {
             .lock()
             .steps
             .insert(peer.clone(), steps.into_iter().collect());
-    }
-
-    /// Sets whether a peer leaves probes unanswered.
-    pub fn set_silent(&self, peer: &NodeId, is_silent: bool) {
-        let mut script = self.0.lock();
-        if is_silent {
-            script.silent.insert(peer.clone());
-        } else {
-            script.silent.remove(peer);
-        }
-    }
-
-    /// Sets the digest that a peer's engine has for an image.
-    pub fn set_digest(&self, peer: &NodeId, image: &str, digest: &str) {
-        self.0
-            .lock()
-            .digests
-            .insert((peer.clone(), image.to_owned()), digest.to_owned());
-    }
-
-    /// Sets the lines of output that a peer has.
-    pub fn set_logs(&self, peer: &NodeId, lines: impl IntoIterator<Item = Bytes>) {
-        self.0
-            .lock()
-            .logs
-            .insert(peer.clone(), lines.into_iter().collect());
     }
 
     /// The invocations so far, in order.
@@ -279,15 +250,8 @@ impl PeerClient for ScriptedPeer {
         outcome
     }
 
-    async fn probe(&self, peer: &Peer, timeout: Duration) -> Result<(), Error> {
+    async fn probe(&self, peer: &Peer, _: Duration) -> Result<(), Error> {
         *self.0.lock().probes.entry(peer.id.clone()).or_default() += 1;
-        let is_silent = self.0.lock().silent.contains(&peer.id);
-        if is_silent {
-            tokio::time::sleep(timeout).await;
-            return Err(Error::Deadline {
-                peer: peer.name.clone(),
-            });
-        }
         if self.is_known(&peer.id) {
             Ok(())
         } else {
@@ -298,18 +262,13 @@ impl PeerClient for ScriptedPeer {
     async fn resolve_image(
         &self,
         peer: &Peer,
-        image: &str,
+        _: &str,
         _: Deadline,
     ) -> Result<Option<String>, Error> {
         if !self.is_known(&peer.id) {
             return Err(refused(peer, false));
         }
-        Ok(self
-            .0
-            .lock()
-            .digests
-            .get(&(peer.id.clone(), image.to_owned()))
-            .cloned())
+        Ok(None)
     }
 
     async fn scaling(
@@ -342,18 +301,9 @@ impl PeerClient for ScriptedPeer {
         if !self.is_known(&peer.id) {
             return Err(refused(peer, false));
         }
-        let lines = self
-            .0
-            .lock()
-            .logs
-            .get(&peer.id)
-            .cloned()
-            .unwrap_or_default();
-        let lines = stream::iter(lines.into_iter().map(Ok));
-        Ok(if follow {
-            lines.chain(stream::pending()).boxed()
-        } else {
-            lines.boxed()
+        Ok(match follow {
+            true => stream::pending().boxed(),
+            false => stream::empty().boxed(),
         })
     }
 }

@@ -45,6 +45,7 @@ pub(super) struct Trouble {
 }
 
 /// The scheduler's metrics.
+#[derive(Debug)]
 pub(super) struct Meters {
     fired: Counter,
     missed: Counter,
@@ -298,11 +299,5 @@ impl AttemptRunner {
         if let Some(FailureSummary { times, seconds }) = due {
             tracing::warn!(schedule = %attempt.key, why, times, seconds, "cannot queue the event of a schedule slot; this node and others retry");
         }
-    }
-}
-
-impl std::fmt::Debug for Meters {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Meters")
     }
 }

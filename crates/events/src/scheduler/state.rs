@@ -21,6 +21,10 @@ use tokio::time::Instant;
 /// The delay between one node and the next in rank before they try to claim a slot.
 const RANK_DELAY: Duration = Duration::from_millis(500);
 
+/// How long the claim of a node that gossip calls dead stays valid. Gossip can be wrong for a moment, and a node that has just
+/// written to the store is probably still queueing its slot.
+const DEAD_GRACE: Duration = Duration::from_secs(2);
+
 /// The pause after another node was first, until the watch has reported its change.
 const LOST_PAUSE: Duration = Duration::from_millis(250);
 
@@ -350,10 +354,7 @@ impl State {
             if entry.queued == Some(slot_ms) && self.is_own(claim) {
                 return Some((now_ms, AttemptKind::Settle { slot_ms }));
             }
-            let at_ms = match self.is_over(claim) {
-                true => claim.at_ms + behind,
-                false => claim.at_ms + duration_ms(self.settings.takeover_after) + behind,
-            };
+            let at_ms = claim.at_ms + duration_ms(self.lifetime_of(claim)) + behind;
             return Some((at_ms, AttemptKind::Fire { slot_ms }));
         }
         let plan = &entry.registered.plan;
@@ -404,15 +405,15 @@ impl State {
         claim.node == self.node && claim.generation == self.generation
     }
 
-    /// Whether a claim is abandoned. One of a node that gossip does not know yet is not.
-    fn is_over(&self, claim: &Claim) -> bool {
-        if claim.node == self.node {
+    /// How long a claim is left to its node. One that gossip does not know yet counts as alive.
+    fn lifetime_of(&self, claim: &Claim) -> Duration {
+        match self.members.get(&claim.node) {
             // This node's attempt has ended, or the claim is from an earlier incarnation.
-            return true;
+            _ if claim.node == self.node => Duration::ZERO,
+            Some(member) if member.generation > claim.generation => Duration::ZERO,
+            Some(member) if !member.is_alive => DEAD_GRACE.min(self.settings.takeover_after),
+            _ => self.settings.takeover_after,
         }
-        self.members
-            .get(&claim.node)
-            .is_some_and(|member| !member.is_alive || member.generation > claim.generation)
     }
 
     fn revision_of(&self, key: &Key) -> Option<Revision> {

@@ -4,6 +4,8 @@ pub mod args;
 #[cfg(feature = "aws")]
 pub mod aws_account;
 pub mod dev;
+#[cfg(test)]
+mod docs_tests;
 mod events;
 pub mod node;
 pub mod open_files;

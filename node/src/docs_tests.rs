@@ -1,14 +1,13 @@
 //! Checks the documentation against the code: the page of the command line, links, commands, metrics, and the tests that
 //! guarantees refer to.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
-use node::args::Arguments;
-use node::telemetry::meters::{METERS, Meter};
+
+use crate::args::Arguments;
+use crate::telemetry::meters::{METERS, Meter};
 
 /// Set to write the generated page instead of comparing it.
 const REGENERATE: &str = "HEARTH_REGENERATE";
@@ -40,7 +39,7 @@ fn cli_page_matches_the_help_output() {
 fn event_gateway_flag_table_matches_the_code() {
     let path = root().join("docs/reference/event-gateway.md");
     let mut page = read(&path);
-    let table = node::args::event_gateway::table();
+    let table = crate::args::event_gateway::table();
     let head = table.lines().next().unwrap();
     let start = page.find(head).unwrap();
     let end = start + page[start..].find("\n\n").unwrap() + 1;

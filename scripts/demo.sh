@@ -193,8 +193,11 @@ case ${1:-} in
     announce
     scripts/deps.sh build demo
     step "Building"
-    cargo build --profile demo --package hearth --no-default-features --features native-standalone,process
-    scripts/examples.sh hello
+    scripts/examples.sh hello &
+    # Forced inlining makes zstd the slowest dependency to compile.
+    CFLAGS="${CFLAGS:-} -DZSTD_NO_INLINE" \
+      cargo build --profile demo --package hearth --no-default-features --features native-standalone,process
+    wait $!
     isolate
     ;;
   --no-build) isolate ;;

@@ -187,7 +187,7 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
         Vec::new()
     }
 
-    /// Accepts all of these or none. When it returns, they are as durable as the backend makes them. An at-least-once queue ignores a
+    /// Accepts all of these or none. When it returns, they are as durable as the backend makes them. A queue ignores a
     /// delivery whose id already waits or runs on this node, so a caller that does not know whether `enqueue` succeeded may repeat it.
     ///
     /// # Errors

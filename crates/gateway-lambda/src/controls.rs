@@ -12,8 +12,7 @@ use serde_json::{Value, json};
 
 use crate::attached;
 use crate::context::Context;
-use crate::function_request::FunctionRequest;
-use crate::invoke::Qualified;
+use crate::function_request::{FunctionRequest, Qualified};
 use crate::name::Named;
 use crate::sent::{Sent, mismatch};
 

@@ -5,10 +5,20 @@ use axum::extract::FromRequestParts;
 use gateway_core::{Error, Segments};
 use http::Uri;
 use http::request::Parts;
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::invoke::Qualified;
 use crate::name::Named;
+
+/// Selects a version or alias.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Qualified {
+    /// A version or an alias. Without it, the function as it is now.
+    #[serde(default, rename = "Qualifier")]
+    pub(crate) qualifier: Option<String>,
+}
 
 /// A request whose path has one parameter, the name of a function.
 pub(crate) struct FunctionRequest {

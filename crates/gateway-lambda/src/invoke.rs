@@ -16,15 +16,13 @@ use protocol::function::Contract;
 use protocol::invocation::{AnswerRule, Call, Chain, TraceContext};
 use protocol::version::LATEST;
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Qualifier, Reply, Version};
-use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::Instant;
 use tracing::Instrument;
-use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::function_request::FunctionRequest;
+use crate::function_request::{FunctionRequest, Qualified};
 use crate::log_tail::{self, LOG_RESULT};
 use crate::name::{Named, invalid};
 
@@ -48,15 +46,6 @@ const TRACE_ID: &str = "x-amzn-trace-id";
 
 /// The error of a function that failed without reporting an error itself.
 const UNHANDLED: HeaderValue = HeaderValue::from_static("Unhandled");
-
-/// Selects a version or alias.
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(crate) struct Qualified {
-    /// A version or an alias. Without it, the function as it is now.
-    #[serde(default, rename = "Qualifier")]
-    pub(crate) qualifier: Option<String>,
-}
 
 /// How a call is made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

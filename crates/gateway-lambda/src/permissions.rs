@@ -12,8 +12,7 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::function_request::FunctionRequest;
-use crate::invoke::Qualified;
+use crate::function_request::{FunctionRequest, Qualified};
 use crate::name::{Named, is_account};
 use crate::sent::{Sent, mismatch};
 use crate::{attached, configuration};

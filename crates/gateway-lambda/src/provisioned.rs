@@ -15,8 +15,7 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::function_request::FunctionRequest;
-use crate::invoke::Qualified;
+use crate::function_request::{FunctionRequest, Qualified};
 use crate::name::Named;
 use crate::page::Page;
 use crate::sent::{Sent, mismatch};

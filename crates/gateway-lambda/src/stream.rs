@@ -25,8 +25,8 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::context::Context;
-use crate::function_request::FunctionRequest;
-use crate::invoke::{self, EXECUTED_VERSION, FUNCTION_ERROR, Qualified};
+use crate::function_request::{FunctionRequest, Qualified};
+use crate::invoke::{self, EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::log_tail;
 use crate::name::Named;
 

@@ -15,8 +15,7 @@ mod requested;
 
 use self::requested::RequestedUrl;
 use crate::context::Context;
-use crate::function_request::FunctionRequest;
-use crate::invoke::Qualified;
+use crate::function_request::{FunctionRequest, Qualified};
 use crate::name::{Named, invalid};
 use crate::page::Page;
 use crate::qualified::{find, refused};

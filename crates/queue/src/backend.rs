@@ -183,7 +183,7 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     fn guarantee(&self) -> DeliveryGuarantee;
 
     /// The servers that its backend has told it about, as `HOST:PORT`. They may be more than the settings name.
-    fn announced_servers(&self) -> Vec<String> {
+    async fn announced_servers(&self, _timeout: Duration) -> Vec<String> {
         Vec::new()
     }
 

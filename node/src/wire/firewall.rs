@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::node::StartError;
 
-/// How long etcd may take to list its members, and a name to resolve. The first container of a node waits for both.
+/// How long etcd and NATS may take to list their members, and a name to resolve. The first container of a node waits for each.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The default ports of NATS for clients, and for the routes between its servers. NATS does not tell clients the second.
 const NATS_PORT: u16 = 4222;
@@ -74,7 +74,8 @@ impl ClusterEndpoints for Cluster {
             }
         }
         if let Some(queue) = self.queue.upgrade() {
-            servers.extend(queue.announced_servers().iter().map(|it| Server::nats(it)));
+            let announced = queue.announced_servers(LOOKUP_TIMEOUT).await;
+            servers.extend(announced.iter().map(|it| Server::nats(it)));
         }
         let resolved = join_all(servers.iter().map(Server::endpoints)).await;
         let members = Arc::clone(&self.members.borrow());

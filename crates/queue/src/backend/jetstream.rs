@@ -241,8 +241,17 @@ impl Queue for JetStreamQueue {
         DeliveryGuarantee::AtLeastOnce
     }
 
-    fn announced_servers(&self) -> Vec<String> {
-        self.shared.api.announced_servers()
+    async fn announced_servers(&self, timeout: Duration) -> Vec<String> {
+        let info = self.shared.api.client().server_info();
+        let mut servers = info.connect_urls;
+        if info.cluster.is_some() {
+            let settings = &self.shared.options.settings;
+            match tokio::time::timeout(timeout, connect::announced_servers(settings)).await {
+                Ok(Ok(current)) => servers.extend(current),
+                failed => tracing::debug!(?failed, "the servers of NATS were not listed"),
+            }
+        }
+        servers
     }
 
     async fn enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Error> {

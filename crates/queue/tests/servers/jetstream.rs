@@ -28,7 +28,7 @@ const MANY: Permits = Permits {
 };
 
 /// A queue of the node `n1`.
-fn options(url: &str, cluster: &str) -> Options {
+pub(crate) fn options(url: &str, cluster: &str) -> Options {
     options_of("n1", url, cluster)
 }
 
@@ -73,7 +73,7 @@ impl FailureDetector for Unknown {
     }
 }
 
-async fn open(options: Options) -> JetStreamQueue {
+pub(crate) async fn open(options: Options) -> JetStreamQueue {
     let opened = JetStreamQueue::open(options, Arc::new(Unknown), Meters::none()).await;
     opened.unwrap()
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 mod etcd;
 mod jetstream;
+mod system;
 
 /// How long something that must happen may take, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -152,11 +152,6 @@ impl Api {
         self.client.server_info().version
     }
 
-    /// The client addresses of all servers of the NATS cluster.
-    pub(super) fn announced_servers(&self) -> Vec<String> {
-        self.client.server_info().connect_urls
-    }
-
     /// The deadline of a request that starts now.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.timeout

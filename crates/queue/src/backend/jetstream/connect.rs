@@ -19,11 +19,6 @@ const REQUESTS: usize = 2_048;
 /// # Errors
 /// [`OpenError::Setting`] when a file cannot be read, or its content cannot be used.
 pub(super) async fn client(settings: &JetStreamSettings, name: &str) -> Result<Client, OpenError> {
-    let servers = settings.servers.iter().map(|server| {
-        let parsed = server.parse::<ServerAddr>();
-        parsed.map_err(|error| setting_error("servers", server, &error))
-    });
-    let servers: Vec<ServerAddr> = servers.collect::<Result<_, _>>()?;
     let options = ConnectOptions::new()
         .name(name)
         .retry_on_initial_connect()
@@ -33,6 +28,27 @@ pub(super) async fn client(settings: &JetStreamSettings, name: &str) -> Result<C
         .ping_interval(settings.session_timeout / 5)
         .reconnect_delay_callback(pause)
         .event_callback(async |event| log_event(&event));
+    connect(options, settings).await
+}
+
+/// The client addresses that the cluster has now. A client keeps only those that it was told when it connected, so this opens
+/// a connection of its own.
+pub(super) async fn announced_servers(
+    settings: &JetStreamSettings,
+) -> Result<Vec<String>, OpenError> {
+    let client = connect(ConnectOptions::new().name("hearth-lookup"), settings).await?;
+    Ok(client.server_info().connect_urls)
+}
+
+async fn connect(
+    options: ConnectOptions,
+    settings: &JetStreamSettings,
+) -> Result<Client, OpenError> {
+    let servers = settings.servers.iter().map(|server| {
+        let parsed = server.parse::<ServerAddr>();
+        parsed.map_err(|error| setting_error("servers", server, &error))
+    });
+    let servers: Vec<ServerAddr> = servers.collect::<Result<_, _>>()?;
     let options = configure_credentials(options, settings)?;
     let options = configure_tls(options, settings)?;
     options

@@ -1,0 +1,31 @@
+//! Tests with a cluster of NATS servers, for which `make test` installs a later version.
+
+use queue::Queue;
+use test_servers::nats::Trio;
+use test_servers::ports::Ports;
+
+use crate::jetstream::{open, options};
+use crate::{PATIENCE, until};
+
+/// The firewall for containers blocks the announced servers.
+#[tokio::test]
+async fn server_that_joins_after_the_queue_has_connected_is_announced() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let mut trio = Trio::start(dir.path(), "127.0.0.1", &ports).await;
+    let (first, late) = (trio.servers()[0].url(), trio.servers()[2].address());
+    trio.servers()[2].kill9();
+    until("the killed server is not announced", async || {
+        let client = async_nats::connect(&first).await.unwrap();
+        !client.server_info().connect_urls.contains(&late)
+    })
+    .await;
+    let queue = open(options(&first, "c")).await;
+    assert!(!queue.announced_servers(PATIENCE).await.contains(&late));
+
+    trio.servers_mut()[2].restart().await;
+
+    until("the restarted server is announced", async || {
+        queue.announced_servers(PATIENCE).await.contains(&late)
+    })
+    .await;
+}

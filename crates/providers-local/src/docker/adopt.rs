@@ -26,6 +26,11 @@ pub(super) async fn adopt(
     found: &FoundInstance,
     function: &Function,
 ) -> Result<Arc<dyn Invoke>, Error> {
+    // A paused container of another function was paused by someone else, and is not adopted.
+    // Thawed before it is recorded: the event of its pause may still arrive, and would count as someone else's.
+    if function.scaling().freeze {
+        freeze::thaw_inherited(&docker.shared.engine, found.id.as_str()).await?;
+    }
     let instances = &docker.shared.instances;
     // Recorded before the inspection, so that an exit after it is detected.
     let end = instances.insert(&found.id);
@@ -54,10 +59,6 @@ async fn inspect_running(
     found: &FoundInstance,
     function: &Function,
 ) -> Result<(SocketAddr, Option<InstanceToken>, Option<SecretDir>), Error> {
-    // A paused container of another function was paused by someone else, and is not adopted.
-    if function.scaling().freeze {
-        freeze::thaw_inherited(&docker.shared.engine, found.id.as_str()).await?;
-    }
     let inspected = inspect(docker, &found.id).await?;
     // The function may have had `scaling.freeze` earlier.
     freeze::thaw_cgroup(&inspected).await;

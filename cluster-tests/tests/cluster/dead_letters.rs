@@ -96,6 +96,8 @@ async fn progress_bar_is_shown_only_on_terminal() {
             None => watched.env_remove(name),
         };
     }
+    // Without it, as in a container, the terminal counts as one that cannot draw.
+    watched.env("TERM", "xterm");
     let watched = output(watched).await;
     let shown = text(&watched.stdout);
     assert!(watched.status.success(), "{shown}");

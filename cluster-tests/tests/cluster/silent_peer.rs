@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_tests::{Load, Record, Sandbox, Targets, full_length, outage, until};
+use cluster_tests::{Load, NodeOptions, Record, Sandbox, Targets, full_length, outage, until};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -87,4 +87,23 @@ async fn call_forwarded_to_silent_node_is_interrupted() {
         "failed after {:?}",
         stopped.elapsed()
     );
+}
+
+/// As when the machine of all of them stalls.
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_were_paused_together_stay_alive_for_each_other() {
+    let sandbox = Sandbox::processes(2).await;
+    let nodes = sandbox.nodes();
+
+    nodes.iter().for_each(|node| node.stop());
+    outage(NOTICED).await;
+    nodes.iter().for_each(|node| node.cont());
+
+    // A new member is seen only after several rounds of gossip.
+    sandbox.add_node(NodeOptions::default());
+    sandbox.wait_settled().await;
+    for node in nodes {
+        let log = node.log();
+        assert!(!log.contains("peer declared dead"), "{log}");
+    }
 }

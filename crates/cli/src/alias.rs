@@ -226,10 +226,7 @@ async fn list(
 ) -> Result<(), Failure> {
     let space = options.space.as_str();
     let path = ["v1", "spaces", space, "functions", id.as_str(), "aliases"];
-    let answer = Api::config(options)?
-        .call(Call::get(&path))
-        .await?
-        .accept()?;
+    let answer = Api::config(options)?.get(&path).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
@@ -266,10 +263,7 @@ async fn show(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let path = one(options, args);
-    let answer = Api::config(options)?
-        .call(Call::get(&path))
-        .await?
-        .accept()?;
+    let answer = Api::config(options)?.get(&path).await?;
     Ok(console.json(&answer.text())?)
 }
 

@@ -240,6 +240,11 @@ impl Api {
         }
     }
 
+    /// Sends a `GET`, and fails unless its status is a success.
+    pub(crate) async fn get(&self, path: &[&str]) -> Result<Answer, Failure> {
+        self.call(Call::get(path)).await?.accept()
+    }
+
     /// Sends a request and returns the response before its body is read, which may take any time.
     ///
     /// # Errors

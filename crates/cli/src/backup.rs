@@ -47,7 +47,7 @@ pub(crate) async fn export(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api.call(Call::get(&["v1", "export"])).await?.accept()?;
+    let answer = api.get(&["v1", "export"]).await?;
     let code = Code::of(answer.text().as_bytes());
     let Some(file) = &args.out else {
         if !code.is_empty() {

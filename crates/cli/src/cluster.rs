@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use protocol::api::{Cluster, ClusterHint, ClusterNode};
 
-use crate::api::{Api, Call};
+use crate::api::Api;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -48,10 +48,7 @@ pub(crate) async fn run(
     if let Some(ClusterCommand::RotateSecret(args)) = &args.command {
         return rotate_secret::run(options, args, console).await;
     }
-    let answer = Api::config(options)?
-        .call(Call::get(&["v1", "cluster"]))
-        .await?
-        .accept()?;
+    let answer = Api::config(options)?.get(&["v1", "cluster"]).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }

@@ -122,7 +122,7 @@ async fn set_enabled(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let (api, path) = (Api::config(options)?, one(options, id));
-    let read = api.call(Call::get(&path)).await?.accept()?;
+    let read = api.get(&path).await?;
     // Values stay text, so that numbers in the data do not change.
     let mut record: BTreeMap<String, Box<RawValue>> = read.json()?;
     let flag = RawValue::from_string(is_enabled.to_string());

@@ -128,10 +128,7 @@ async fn list(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let path = all(options, id.as_str());
-    let answer = Api::config(options)?
-        .call(Call::get(&path))
-        .await?
-        .accept()?;
+    let answer = Api::config(options)?.get(&path).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }

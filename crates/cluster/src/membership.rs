@@ -227,6 +227,7 @@ impl Membership {
             identity: identity.clone(),
             bounds,
             interval: settings.gossip_interval,
+            phi_threshold: settings.phi_threshold,
             entries,
             local,
             keyring: gossip_keyring,

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use container::Runtime;
 use futures_util::stream::BoxStream;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
 use tokio::sync::mpsc;
 
@@ -134,12 +134,8 @@ impl Native {
         }
     }
 
-    fn instances(&self) -> MutexGuard<'_, HashMap<InstanceId, Arc<Instance>>> {
-        self.0.instances.lock()
-    }
-
     fn instance(&self, id: &InstanceId) -> Result<Arc<Instance>, Error> {
-        let instance = self.instances().get(id).cloned();
+        let instance = self.0.instances.lock().get(id).cloned();
         instance.ok_or_else(|| Error::unreachable("the container is gone"))
     }
 }
@@ -190,7 +186,9 @@ impl Launch for Native {
 
     async fn list(&self) -> Result<Vec<FoundInstance>, Error> {
         Ok(self
-            .instances()
+            .0
+            .instances
+            .lock()
             .values()
             .map(|instance| adopt::describe(instance))
             .collect())

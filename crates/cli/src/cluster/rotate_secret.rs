@@ -14,7 +14,7 @@ use protocol::api::Cluster;
 use protocol::secret_id;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Api, Call};
+use crate::api::Api;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
@@ -216,7 +216,7 @@ async fn agree(
 ) -> Result<Vec<String>, Failure> {
     let until = Instant::now() + args.wait;
     loop {
-        let answer = api.call(Call::get(&["v1", "cluster"])).await?.accept()?;
+        let answer = api.get(&["v1", "cluster"]).await?;
         let cluster: Cluster = answer.json()?;
         let ids: Vec<String> = secrets
             .iter()

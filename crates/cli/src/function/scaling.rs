@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use protocol::api::{FunctionScaling, NodeScaling};
 use protocol::{FunctionId, Version};
 
-use crate::api::{Api, Call};
+use crate::api::Api;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -25,10 +25,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let space = options.space.as_str();
     let path = ["v1", "spaces", space, "functions", id.as_str(), "scaling"];
-    let answer = Api::config(options)?
-        .call(Call::get(&path))
-        .await?
-        .accept()?;
+    let answer = Api::config(options)?.get(&path).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState};
+use chitchat::{Chitchat, ChitchatHandle, ChitchatId, Heartbeat, NodeState};
 use config::Keyring;
 use protocol::{Generation, NodeId};
 use tokio::sync::{mpsc, watch};
@@ -17,9 +17,6 @@ use super::{LocalState, Member, Members};
 use crate::identity::Identity;
 use crate::peer::Peer;
 
-/// How often forgotten nodes are looked for: chitchat reports that a node is alive or dead, but not that it was removed.
-const FORGET_INTERVAL: Duration = Duration::from_secs(1);
-
 pub(super) struct Gossip {
     pub(super) handle: ChitchatHandle,
     /// Addresses to gossip with at once.
@@ -27,6 +24,7 @@ pub(super) struct Gossip {
     pub(super) identity: Identity,
     pub(super) bounds: Bounds,
     pub(super) interval: Duration,
+    pub(super) phi_threshold: f64,
     /// The entries that chitchat has.
     pub(super) entries: BTreeMap<String, String>,
     pub(super) local: watch::Receiver<LocalState>,
@@ -42,9 +40,12 @@ impl Gossip {
         let mut live = self.handle.chitchat().lock().await.live_nodes_watcher();
         let terminated = self.handle.termination_watcher();
         tokio::pin!(terminated);
-        let mut forget_ticks = interval(FORGET_INTERVAL);
-        forget_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut incarnations = KnownIncarnations::default();
+        let mut ticks = interval(self.interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut incarnations = KnownIncarnations {
+            silent_ticks_max: self.phi_threshold / 2.0,
+            ..KnownIncarnations::default()
+        };
         let mut publish_from = Instant::now();
         loop {
             tokio::select! {
@@ -57,7 +58,11 @@ impl Gossip {
                 // Fails only when gossip has stopped, which the arm above reports.
                 Some(address) = self.contacts.recv() => drop(self.handle.gossip(address)),
                 Ok(()) = live.changed() => self.publish_members(&mut incarnations).await,
-                _ = forget_ticks.tick() => self.publish_members(&mut incarnations).await,
+                // chitchat reports that a node is alive or dead, but not that it was removed.
+                _ = ticks.tick() => {
+                    incarnations.incarnations.values_mut().for_each(|known| known.silent_ticks += 1);
+                    self.publish_members(&mut incarnations).await;
+                }
                 Ok(()) = self.keyring.changed() => self.publish_local_state().await,
                 () = next_change(&mut self.local, publish_from) => {
                     self.publish_local_state().await;
@@ -133,11 +138,17 @@ fn is_same(left: &Members, right: &Members) -> bool {
 #[derive(Default)]
 struct KnownIncarnations {
     incarnations: HashMap<ChitchatId, Incarnation>,
+    /// A member stays alive for this many ticks after a heartbeat, whatever chitchat says. Its failure detector is too quick
+    /// after a burst of heartbeats, and after a pause of this node, which counts as one tick.
+    silent_ticks_max: f64,
     has_warned_of_duplicate_id: bool,
 }
 
+#[derive(Default)]
 struct Incarnation {
     version: u64,
+    heartbeat: Heartbeat,
+    silent_ticks: u32,
     member: Option<Arc<Member>>,
 }
 
@@ -169,10 +180,13 @@ impl KnownIncarnations {
     }
 
     fn read(&mut self, id: &ChitchatId, state: &NodeState, is_alive: bool) {
-        let known = self.incarnations.entry(id.clone()).or_insert(Incarnation {
-            version: 0,
-            member: None,
-        });
+        let known = self.incarnations.entry(id.clone()).or_default();
+        if known.heartbeat != state.heartbeat() {
+            (known.heartbeat, known.silent_ticks) = (state.heartbeat(), 0);
+        }
+        let was_alive = known.member.as_ref().is_some_and(|member| member.is_alive);
+        let is_recent = f64::from(known.silent_ticks) <= self.silent_ticks_max;
+        let is_alive = is_alive || (was_alive && is_recent);
         if known.version != state.max_version() {
             known.version = state.max_version();
             known.member = read_member(id, state, is_alive).map(Arc::new);

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
@@ -149,7 +149,7 @@ impl Firewall {
             return Ok(None);
         }
         // A bridge without rules may get them later, and needs this one then.
-        self.open_ports().insert(port, bridge.to_owned());
+        self.0.open_ports.lock().insert(port, bridge.to_owned());
         // Created before the change, so that a cancelled start also removes the rule.
         let firewall_rule = FirewallRule {
             firewall: self.clone(),
@@ -207,7 +207,7 @@ impl Firewall {
         // From here on containers need a rule for each port, even if the other rules fail.
         self.0.blocked_bridges.lock().insert(bridge.to_owned());
         let runtime_apis = || {
-            let ports = self.open_ports();
+            let ports = self.0.open_ports.lock();
             let of_bridge = ports.iter().filter(|(_, name)| *name == bridge);
             of_bridge.map(|(port, _)| *port).collect()
         };
@@ -231,17 +231,13 @@ impl Firewall {
     fn is_blocked(&self, bridge: &str) -> bool {
         self.0.blocked_bridges.lock().contains(bridge)
     }
-
-    fn open_ports(&self) -> MutexGuard<'_, HashMap<u16, String>> {
-        self.0.open_ports.lock()
-    }
 }
 
 impl Drop for FirewallRule {
     fn drop(&mut self) {
         let (firewall, port) = (self.firewall.clone(), self.port);
         let bridge = std::mem::take(&mut self.bridge);
-        firewall.open_ports().remove(&port);
+        firewall.0.open_ports.lock().remove(&port);
         // Without a runtime the process is ending; its successor removes the rule.
         if !firewall.is_blocked(&bridge) || tokio::runtime::Handle::try_current().is_err() {
             return;

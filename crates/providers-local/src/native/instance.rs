@@ -97,7 +97,7 @@ impl Instance {
     /// Lists it from now on, and reports its exit as a loss.
     pub(super) fn register(self: &Arc<Self>, native: &Native) -> Result<(), Error> {
         // An exit is recorded under this lock, so either this check or the report sees it.
-        let mut instances = native.instances();
+        let mut instances = native.0.instances.lock();
         if let Some(why) = self.end.why() {
             return Err(start_error(why));
         }
@@ -211,7 +211,7 @@ impl Instance {
             writer.log().clone()
         });
         let (is_requested, was_idle) = (self.terminate.is_cancelled(), self.running.is_idle());
-        let mut instances = native.instances();
+        let mut instances = native.0.instances.lock();
         match (&log, self.disk.why.get()) {
             (_, Some(why)) => self.end.record_out_of_disk(why),
             (Some(log), None) if exit.is_out_of_memory => {

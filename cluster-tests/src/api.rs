@@ -148,6 +148,8 @@ pub fn client() -> Client {
         .tls_certs_only([])
         .connect_timeout(Duration::from_secs(2))
         .timeout(Duration::from_secs(90))
+        // The pool may hold a connection that never carried a request. A node closes that after `limits.head_timeout`.
+        .pool_idle_timeout(Duration::from_secs(5))
         .build()
         .expect("a client without TLS roots can be built")
 }

@@ -10,7 +10,7 @@ export PATH="$PWD/target/tools/bin:$PATH"
 # The suite builds everything once: incremental compilation would only cost time and disk.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
-profile=default
+profile=${NEXTEST_PROFILE:-default}
 groups=(build test)
 if [ "${1:-}" = --all ]; then
   profile=all

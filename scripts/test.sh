@@ -40,6 +40,8 @@ scripts/lint.sh format shell clippy console scripts
 cargo build --workspace --bins --tests &
 build=$!
 trap 'kill "$build" 2>/dev/null || true' EXIT
+# nextest reads the manifests of all crates, also of those that only other features need.
+cargo fetch --quiet --locked
 scripts/plugins.sh
 scripts/clients.sh
 scripts/examples.sh

@@ -181,8 +181,10 @@ async fn restored_deliveries_of_an_idle_node_are_delivered() {
         let settled = queue.settle(&leased.lease, Outcome::Delivered);
         settled.await.unwrap();
     }
-    // Returns when all earlier changes are written.
-    super::dead::listed(&queue).await;
+    // Nobody waits for the end of a delivery, but a cancellation returns when it and all earlier changes are written.
+    for id in enqueue(&queue, 1).await {
+        assert_eq!(queue.cancel(id).await, Ok(true));
+    }
     etcd.restore().await;
     lease_all(&queue, &ids).await;
 }

@@ -314,7 +314,10 @@ impl Invoke for LambdaInstance {
 
     fn is_working(&self) -> bool {
         let shared = &self.instance.shared;
-        shared.extensions.working().is_some() || shared.telemetry.has_undelivered()
+        // In the order in which work passes through them, so that none is missed in between.
+        shared.extensions.working().is_some()
+            || shared.reports.has_pending()
+            || shared.telemetry.has_undelivered()
     }
 }
 

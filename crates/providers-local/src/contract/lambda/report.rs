@@ -118,6 +118,11 @@ impl Drop for Report {
 }
 
 impl Reports {
+    /// Whether an invocation has ended that is not reported yet.
+    pub(super) fn has_pending(&self) -> bool {
+        !self.pending.lock().runs.is_empty()
+    }
+
     pub(super) fn last_status(&self) -> Option<Status> {
         self.pending.lock().last_status
     }

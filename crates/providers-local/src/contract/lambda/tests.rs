@@ -249,6 +249,18 @@ async fn successive_invocations_are_answered() {
     assert_eq!(reply.content_type.as_deref(), Some("application/json"));
 }
 
+/// A frozen extension would not get the report.
+#[tokio::test]
+async fn instance_works_until_its_invocation_is_reported() {
+    let (scene, _runtime) = Scene::one().await;
+    let shared = &scene.instance.instance.shared;
+    let (id, until) = ("one".parse().unwrap(), Instant::now() + PATIENCE);
+    drop(super::report::Report::start(shared, &id, "trace", until));
+    assert!(scene.instance.is_working());
+    shared.flush_reports();
+    assert!(!scene.instance.is_working());
+}
+
 #[tokio::test]
 async fn invocation_waits_for_the_next_request_and_is_refused_without_one() {
     let (scene, mut runtime) = Scene::one().await;

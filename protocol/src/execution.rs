@@ -58,6 +58,12 @@ pub struct Execution {
     /// The notifications of its end that were queued.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub told: Vec<QueuedNotification>,
+    /// The failed execution that this one repeats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_of: Option<ExecutionId>,
+    /// The execution that repeats this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retried_as: Option<ExecutionId>,
 }
 
 /// The status of an execution. The last four are final, and an execution reaches only one of them.
@@ -66,7 +72,7 @@ pub struct Execution {
 pub enum Status {
     /// It is being queued; the client has no answer yet.
     Accepted,
-    /// In a queue, before its first attempt or between two.
+    /// In a queue, before its first attempt or between two, or waiting for a slot.
     Queued,
     /// The function was called.
     Running,

@@ -263,6 +263,8 @@ impl Executions {
                 error: None,
                 callback: new.callback.map(str::to_owned),
                 told: Vec::new(),
+                retry_of: None,
+                retried_as: None,
             },
             claim: 1,
             expires_at_ms: unix_ms(new.expires_at),

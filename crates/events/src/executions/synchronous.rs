@@ -57,6 +57,8 @@ impl Executions {
                 error: None,
                 callback: None,
                 told: Vec::new(),
+                retry_of: None,
+                retried_as: None,
             },
             claim: 1,
             expires_at_ms: unix_ms(now + limit),

@@ -34,6 +34,7 @@ use self::stream::{Rest, Streaming};
 use self::target::Target;
 use crate::cloud::RetryPolicy;
 use crate::{AnswerLimits, Error, Remote};
+use providers::Start;
 use providers::headers::{EventHeaders, status_failure, timeout_error};
 
 pub use self::client::BuildError;
@@ -313,11 +314,19 @@ impl Webhook {
     }
 }
 
-#[async_trait]
-impl Remote for Webhook {
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
+impl Webhook {
+    /// Makes a call that counts as one of its endpoint's calls in flight.
+    async fn send(
+        &self,
+        start: Option<Start<'_>>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
         let limits = function.limits();
         let mut attempt = Attempt::begin(self.endpoint(function)?, limits.concurrency)?;
+        if let Some(start) = start {
+            start.await?;
+        }
         let bounds = Bounds::new(limits.timeout, invocation.deadline);
         let endpoint = &*attempt.endpoint;
         let outcome = match &self.authorize {
@@ -343,6 +352,22 @@ impl Remote for Webhook {
         };
         let body = Body::Stream(streaming.into_body());
         Ok(Reply { body, ..reply })
+    }
+}
+
+#[async_trait]
+impl Remote for Webhook {
+    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
+        self.send(None, function, invocation).await
+    }
+
+    async fn invoke_after(
+        &self,
+        start: Start<'_>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
+        self.send(Some(start), function, invocation).await
     }
 
     fn forget(&self, space: &Space, function_id: &FunctionId) {

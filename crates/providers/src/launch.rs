@@ -227,6 +227,9 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     }
 }
 
+/// What must succeed before a job is sent to a remote function.
+pub type Start<'a> = std::pin::Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
+
 /// A remote provider: it has no instances to start.
 #[async_trait]
 pub trait Remote: Send + Sync + fmt::Debug + 'static {
@@ -235,6 +238,20 @@ pub trait Remote: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// Of the call.
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error>;
+
+    /// Like [`Remote::invoke`], but awaits `start` first, as soon as the call has its place among the function's calls in flight.
+    ///
+    /// # Errors
+    /// Of the call, or of `start`; then nothing was sent.
+    async fn invoke_after(
+        &self,
+        start: Start<'_>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
+        start.await?;
+        self.invoke(function, invocation).await
+    }
 
     /// Drops the state of a function that was deleted or replaced.
     fn forget(&self, space: &Space, function_id: &FunctionId);

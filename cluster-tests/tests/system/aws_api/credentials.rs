@@ -17,6 +17,11 @@ const CONFIG: &str = r#"
 [profile assumed]
 role_arn = arn:aws:iam::123456789012:role/r
 source_profile = base
+[profile own]
+role_arn = arn:aws:iam::123456789012:role/r
+source_profile = own
+[profile login]
+login_session = arn:aws:iam::123456789012:user/me
 [profile process]
 credential_process = echo '{"Version": 1, "AccessKeyId": "process", "SecretAccessKey": "issued-secret"}'
 [profile sso]
@@ -31,6 +36,16 @@ sso_start_url = https://sso.invalid/start
 /// Named by the SHA-1 of the session's name.
 const SSO_CACHE: &str = ".aws/sso/cache/d25187dc137f35c88bc80ec8c3ffbdb17b5eb873.json";
 
+/// Named by the SHA-256 of the session's ARN.
+const LOGIN_CACHE: &str =
+    ".aws/login/cache/286187707741fc2ccb93cf9e56dbd0ee0a16208feed5fbc8ae1baa86d44c283f.json";
+
+const LOGIN_TOKEN: &str = r#"{
+    "accessToken": {"accessKeyId": "login-1", "secretAccessKey": "issued-secret",
+        "sessionToken": "token-login-1", "accountId": "123456789012", "expiresAt": "2099-01-01T00:00:00Z"},
+    "tokenType": "aws_sigv4", "refreshToken": "r", "idToken": "i", "clientId": "c", "dpopKey": "k"
+}"#;
+
 struct Sources {
     url: String,
     home: TempDir,
@@ -41,7 +56,9 @@ struct Sources {
 impl Sources {
     async fn start() -> Self {
         let home = TempDir::new().expect("a directory");
-        fs::create_dir_all(home.path().join(".aws/sso/cache")).expect("a directory");
+        for cache in [".aws/sso/cache", ".aws/login/cache"] {
+            fs::create_dir_all(home.path().join(cache)).expect("a directory");
+        }
         for (path, text) in [
             (".aws/config", CONFIG),
             (
@@ -51,6 +68,11 @@ impl Sources {
             (
                 SSO_CACHE,
                 r#"{"accessToken": "sso-token", "expiresAt": "2099-01-01T00:00:00Z"}"#,
+            ),
+            (LOGIN_CACHE, LOGIN_TOKEN),
+            (
+                "keys",
+                "[own]\naws_access_key_id=base\naws_secret_access_key=issued-secret\n",
             ),
             ("token", "file-token"),
         ] {
@@ -136,8 +158,16 @@ async fn each_source_is_used_in_order_and_only_on_demand() {
         ("process", "AWS_PROFILE=process"),
         ("sso", "AWS_PROFILE=sso"),
         (
+            "login",
+            "AWS_PROFILE=login HEARTH_AWS__CREDENTIALS_FILE=$HOME/missing",
+        ),
+        (
             "assumed",
             "HEARTH_AWS__PROFILE=assumed HEARTH_AWS__CREDENTIALS_FILE=$HOME/.aws/credentials",
+        ),
+        (
+            "assumed",
+            "HEARTH_AWS__PROFILE=own HEARTH_AWS__CREDENTIALS_FILE=~/keys",
         ),
         (
             "variable",

@@ -33,6 +33,7 @@ pub(super) fn client(settings: &AwsSettings, is_open: bool) -> AwsClient {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut settings = settings.clone();
     settings.region = Some("eu-west-1".to_owned());
+    settings.profile = "hearth-test".into();
     settings
         .credentials_file
         .get_or_insert_with(|| "/nonexistent".into());
@@ -406,7 +407,7 @@ async fn only_allowed_spaces_use_the_nodes_credentials() {
     );
     let none = refusal_message(ask(&AwsSettings::default(), true).await);
     assert!(
-        none.contains("is /nonexistent, expected a file that can be read"),
+        none.contains("is /nonexistent, expected a file with aws_access_key_id"),
         "{none}"
     );
     let with_own = kinesis("http://h");
@@ -435,7 +436,7 @@ async fn refused_credentials_are_replaced_by_those_that_the_file_has_now() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("credentials");
     let write = |id: &str| {
-        let key = format!("[default]\naws_access_key_id={id}\naws_secret_access_key=s\n");
+        let key = format!("[hearth-test]\naws_access_key_id={id}\naws_secret_access_key=s\n");
         std::fs::write(&path, key).unwrap();
     };
     let settings = AwsSettings {

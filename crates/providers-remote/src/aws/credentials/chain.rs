@@ -1,5 +1,10 @@
 //! AWS's chain of credential sources: profile, web identity, container, instance metadata.
 
+#![expect(
+    deprecated,
+    reason = "the new names of the types of profile files are in an internal crate of the SDK"
+)]
+
 use std::error::Error;
 use std::sync::Arc;
 
@@ -8,6 +13,7 @@ use aws_config::ecs::EcsCredentialsProvider;
 use aws_config::imds::credentials::ImdsCredentialsProvider;
 use aws_config::meta::credentials::CredentialsProviderChain;
 use aws_config::meta::region::ProvideRegion;
+use aws_config::profile::profile_file::{ProfileFileKind, ProfileFiles};
 use aws_config::profile::{ProfileFileCredentialsProvider, ProfileFileRegionProvider};
 use aws_config::provider_config::ProviderConfig;
 use aws_config::web_identity_token::WebIdentityTokenCredentialsProvider;
@@ -34,8 +40,10 @@ pub(in crate::aws) async fn region(settings: &AwsSettings) -> Option<String> {
     if settings.region.is_some() {
         return settings.region.clone();
     }
+    let named = read_named_file(settings).await.ok()?;
     let profile = ProfileFileRegionProvider::builder()
         .profile_name(&settings.profile)
+        .profile_files(profile_files(named))
         .build();
     ProvideRegion::region(&profile)
         .await
@@ -46,10 +54,12 @@ pub(in crate::aws) async fn region(settings: &AwsSettings) -> Option<String> {
 impl Load for Chain {
     async fn load(&self) -> Result<Credentials, String> {
         let settings = &*self.settings;
-        if let Some(path) = &settings.credentials_file
-            && let Some(credentials) = file::read(path, &settings.profile).await?
+        let named = read_named_file(settings).await?;
+        if let Some(text) = &named
+            && let Some(key) = file::find(text, &settings.profile)
+            && !may_have_configured_role(&settings.profile).await
         {
-            return Ok(credentials);
+            return Ok(key);
         }
         let region = region(settings)
             .await
@@ -58,7 +68,12 @@ impl Load for Chain {
             .with_region(Some(Region::new(region)))
             .with_behavior_version(Some(BehaviorVersion::latest()))
             .with_http_client(transport::adapt(Arc::clone(&self.http)));
-        let mut chain = CredentialsProviderChain::first_try("profile", self.profile(&config));
+        let profile = ProfileFileCredentialsProvider::builder()
+            .configure(&config)
+            .profile_name(&settings.profile)
+            .profile_files(profile_files(named))
+            .build();
+        let mut chain = CredentialsProviderChain::first_try("profile", profile);
         // A mistake in a named profile or file must not select the machine's role instead.
         if settings.credentials_file.is_none() && settings.profile == "default" {
             let web_identity = WebIdentityTokenCredentialsProvider::builder().configure(&config);
@@ -75,25 +90,6 @@ impl Load for Chain {
 }
 
 impl Chain {
-    #[expect(
-        deprecated,
-        reason = "the new names of these types are in an internal crate of the SDK"
-    )]
-    fn profile(&self, config: &ProviderConfig) -> ProfileFileCredentialsProvider {
-        use aws_config::profile::profile_file::{ProfileFileKind, ProfileFiles};
-
-        let files = ProfileFiles::builder().include_default_config_file(true);
-        let files = match &self.settings.credentials_file {
-            Some(path) => files.with_file(ProfileFileKind::Credentials, path),
-            None => files.include_default_credentials_file(true),
-        };
-        ProfileFileCredentialsProvider::builder()
-            .configure(config)
-            .profile_name(&self.settings.profile)
-            .profile_files(files.build())
-            .build()
-    }
-
     fn explain(&self, error: &CredentialsError) -> String {
         if !matches!(error, CredentialsError::CredentialsNotLoaded(_)) {
             let causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
@@ -113,4 +109,37 @@ impl Chain {
             (None, profile) => format!("aws.profile is {profile:?}, expected a profile with credentials"),
         }
     }
+}
+
+/// The text of `aws.credentials_file`, if that is set.
+async fn read_named_file(settings: &AwsSettings) -> Result<Option<String>, String> {
+    match &settings.credentials_file {
+        Some(path) => file::read(path).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// The config file, and the text of a named credentials file or else the default one.
+fn profile_files(named: Option<String>) -> ProfileFiles {
+    let files = ProfileFiles::builder().include_default_config_file(true);
+    let files = match named {
+        Some(text) => files.with_contents(ProfileFileKind::Credentials, text),
+        None => files.include_default_credentials_file(true),
+    };
+    files.build()
+}
+
+/// Whether the config file gives a profile a role, or cannot be parsed.
+async fn may_have_configured_role(name: &str) -> bool {
+    let files = profile_files(Some(String::new()));
+    // The real file system and environment, whose types are in another internal crate.
+    let (fs, env) = (Default::default(), Default::default());
+    let Ok(profiles) = aws_config::profile::load(&fs, &env, &files, None).await else {
+        return true;
+    };
+    profiles.get_profile(name).is_some_and(|profile| {
+        file::ROLE_PROPERTIES
+            .iter()
+            .any(|property| profile.get(property).is_some())
+    })
 }

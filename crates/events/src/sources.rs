@@ -16,6 +16,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 mod batch;
+mod fields;
 mod leases;
 mod message;
 mod meters;

@@ -4,9 +4,10 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use protocol::QueueArn;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
-use super::Pattern;
+use super::{Pattern, fields};
 
 /// Bytes of an event besides its records.
 pub(super) const ENVELOPE_BYTES: usize = r#"{"Records":[]}"#.len();
@@ -58,19 +59,31 @@ impl Message {
         self.record.len() + 1
     }
 
-    /// Whether there are no filters, or one matches. A body that is a JSON object is matched as that object, any other as text.
+    /// Whether there are no filters, or one matches. A message whose named fields cannot be read passes, so that it is not deleted
+    /// unseen.
     pub(super) fn passes(&self, filters: &[Pattern]) -> bool {
-        if filters.is_empty() {
-            return true;
+        filters.is_empty() || self.matches(filters).unwrap_or(true)
+    }
+
+    /// Matches a body that is a JSON object by its fields, an array by its elements or as text, and any other as text. `None` if
+    /// that is undecided.
+    fn matches(&self, filters: &[Pattern]) -> Option<bool> {
+        let is_match = |record: &Value| filters.iter().any(|filter| filter.matches(record));
+        let mut record = fields::read(&self.record, None, filters)?;
+        let matches_as_text = is_match(&record);
+        let body = record["body"].as_str().unwrap_or_default();
+        let body = body.trim_start_matches('\u{feff}').trim_start();
+        let is_object = body.starts_with('{');
+        let is_array = body.starts_with('[') && serde_json::from_str::<IgnoredAny>(body).is_ok();
+        if !is_object && !is_array {
+            return Some(matches_as_text);
         }
-        let mut record: Value = serde_json::from_str(&self.record).expect("it was written as JSON");
-        if let Some(Ok(body)) = record["body"]
-            .as_str()
-            .map(serde_json::from_str::<Map<_, _>>)
-        {
-            record["body"] = Value::Object(body);
-        }
-        filters.iter().any(|filter| filter.matches(&record))
+        let Some(content) = fields::read(body, Some("body"), filters) else {
+            let needs_fields = filters.iter().any(|filter| filter.names_inside("body"));
+            return (!needs_fields).then_some(matches_as_text);
+        };
+        record["body"] = content;
+        Some(is_match(&record) || (is_array && matches_as_text))
     }
 }
 
@@ -171,6 +184,63 @@ mod tests {
         let filters = [r#"{"body":{"a":[1]}}"#, r#"{"body":[{"prefix":"{"}]}"#];
         let passes = |body| filters.map(|text| message("a", body).passes(&[text.parse().unwrap()]));
         assert_eq!(passes(r#"{"a":1}"#), [true, false]);
-        assert_eq!(passes("{a"), [false, true]);
+        assert_eq!(passes(r#"[{"a":1}]"#), [true, false]);
+        assert_eq!(passes("[a] text"), [false, false]);
+        assert_eq!(passes("text"), [false, false]);
+    }
+
+    fn passes(pattern: &str, body: &str) -> bool {
+        let pattern = format!(r#"{{"body":{pattern}}}"#);
+        message("a", body).passes(&[pattern.parse().unwrap()])
+    }
+
+    fn nested_arrays(levels: usize) -> String {
+        "[".repeat(levels) + &"]".repeat(levels)
+    }
+
+    #[test]
+    fn fields_that_no_filter_names_do_not_matter() {
+        let deep = nested_arrays(10_000);
+        for other in [r#""cut \ud83d""#, "1e999", deep.as_str()] {
+            let body = |kind: &str| format!(r#"{{"kind":"{kind}","other":{other}}}"#);
+            let results =
+                ["order", "refund"].map(|kind| passes(r#"{"kind":["order"]}"#, &body(kind)));
+            assert_eq!(results, [true, false], "{other:.20}");
+        }
+    }
+
+    #[test]
+    fn dots_in_keys_are_the_same_as_nesting() {
+        for pattern in [r#"{"a":{"b":{"c":[1]}}}"#, r#"{"a.b.c":[1]}"#] {
+            for body in [
+                r#"{"a.b.c":1}"#,
+                r#"{"a.b":[{"c":1}]}"#,
+                r#"{"a":[{"b.c":1}]}"#,
+                r#"{"a":{"b":{"d":0}},"a.b":{"c":1}}"#,
+            ] {
+                assert!(passes(pattern, body), "{pattern} {body}");
+                assert!(
+                    !passes(pattern, &body.replace('1', "2")),
+                    "{pattern} {body}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn body_that_cannot_be_read_is_not_filtered_out() {
+        let deep = format!(r#"{{"a":{}}}"#, nested_arrays(10_000));
+        for body in [
+            r#"{"a":{"b":"\ud83d"}}"#,
+            r#"{"a":{"b":1e999}}"#,
+            r#"{"a":{"b":2},"a.b":3}"#,
+            r#"{"a":{"b":2},"c":NaN}"#,
+            r#"{"a":"#,
+            deep.as_str(),
+        ] {
+            assert!(passes(r#"{"a":{"b":[1]}}"#, body), "{body:.40}");
+        }
+        assert!(passes(r#"[{"prefix":"{"}]"#, "{a"));
+        assert!(!passes(r#"["other"]"#, "{a"));
     }
 }

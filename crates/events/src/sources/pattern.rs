@@ -7,7 +7,10 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use serde_json::{Map, Value};
 
-/// Conditions on the fields of a JSON object, all of which must hold.
+/// The most levels of a pattern, where each dot in a name adds one. Matching recurses through them.
+const DEPTH_MAX: usize = 128;
+
+/// Conditions on the fields of a JSON object, all of which must hold. As in EventBridge, `a.b` names the field `b` in `a`.
 #[derive(Debug)]
 pub struct Pattern(Vec<Condition>);
 
@@ -40,51 +43,112 @@ impl FromStr for Pattern {
     fn from_str(text: &str) -> Result<Self, String> {
         let value = serde_json::from_str(text)
             .map_err(|error| format!("the pattern is not JSON: {error}"))?;
-        Self::read("the pattern", &value)
+        Self::read("the pattern", &value, 0)
     }
 }
 
 impl Pattern {
-    /// Whether an event meets all conditions. An array matches if one of its elements does.
-    pub fn matches(&self, event: &Value) -> bool {
+    /// Whether an event without dots in its keys meets all conditions. An array matches if one of its elements does.
+    pub(super) fn matches(&self, event: &Value) -> bool {
         if let Some(items) = event.as_array().filter(|items| !items.is_empty()) {
             return items.iter().any(|item| self.matches(item));
         }
         self.0.iter().all(|condition| match condition {
-            Condition::Field(name, rules) => rules
-                .iter()
-                .any(|rule| rule.matches_field(field(event, name))),
+            Condition::Field(name, rules) => {
+                rules.iter().any(|rule| rule.matches_field(event.get(name)))
+            }
             Condition::Nested(name, pattern) => {
-                pattern.matches(field(event, name).unwrap_or(&Value::Null))
+                pattern.matches(event.get(name).unwrap_or(&Value::Null))
             }
             Condition::Or(patterns) => patterns.iter().any(|pattern| pattern.matches(event)),
         })
     }
 
-    fn read(name: &str, value: &Value) -> Result<Self, String> {
+    /// Whether it has a condition on the field at this dotted path, or on one inside it.
+    pub(super) fn names(&self, path: &str) -> bool {
+        self.0.iter().any(|condition| match condition {
+            Condition::Field(name, _) => name == path,
+            Condition::Nested(name, pattern) => match path.split_once('.') {
+                Some((first, rest)) => name == first && pattern.names(rest),
+                None => name == path,
+            },
+            Condition::Or(patterns) => patterns.iter().any(|pattern| pattern.names(path)),
+        })
+    }
+
+    /// Whether it has a condition on a field inside this top-level one.
+    pub(super) fn names_inside(&self, field: &str) -> bool {
+        self.0.iter().any(|condition| match condition {
+            Condition::Field(..) => false,
+            Condition::Nested(name, _) => name == field,
+            Condition::Or(patterns) => patterns.iter().any(|pattern| pattern.names_inside(field)),
+        })
+    }
+
+    fn read(name: &str, value: &Value, depth: usize) -> Result<Self, String> {
         let fields = value.as_object().filter(|fields| !fields.is_empty());
         let fields =
             fields.ok_or_else(|| format!("{name} is {value}, expected an object with fields"))?;
-        let conditions = fields.iter().map(|(name, value)| match value {
-            Value::Object(_) => Ok(Condition::Nested(name.clone(), Self::read(name, value)?)),
+        let mut pattern = Self(Vec::new());
+        for (name, value) in fields {
+            pattern.add(Condition::read(name, value, depth)?);
+        }
+        Ok(pattern)
+    }
+
+    /// Joins the conditions inside one field, so that they must hold for the same element of an array.
+    fn add(&mut self, added: Condition) {
+        let Condition::Nested(name, inner) = added else {
+            self.0.push(added);
+            return;
+        };
+        for condition in &mut self.0 {
+            if let Condition::Nested(known, pattern) = condition
+                && *known == name
+            {
+                for condition in inner.0 {
+                    pattern.add(condition);
+                }
+                return;
+            }
+        }
+        self.0.push(Condition::Nested(name, inner));
+    }
+}
+
+impl Condition {
+    fn read(name: &str, value: &Value, depth: usize) -> Result<Self, String> {
+        let depth = depth + name.split('.').count();
+        if depth > DEPTH_MAX {
+            return Err(format!(
+                "the pattern has {depth} levels, expected at most {DEPTH_MAX}"
+            ));
+        }
+        let mut parts = name.rsplit('.').map(str::to_owned);
+        let last = parts.next().unwrap_or_default();
+        let innermost = match value {
+            Value::Object(_) => Self::Nested(last, Pattern::read(name, value, depth)?),
             Value::Array(items) if !items.is_empty() && name == "$or" => {
-                let patterns = items.iter().map(|item| Self::read("an item of $or", item));
-                patterns.collect::<Result<_, _>>().map(Condition::Or)
+                let patterns = items
+                    .iter()
+                    .map(|item| Pattern::read("an item of $or", item, depth));
+                Self::Or(patterns.collect::<Result<_, _>>()?)
             }
             Value::Array(items) if !items.is_empty() => {
                 let rules = items.iter().map(|item| {
                     Rule::read(item).ok_or_else(|| format!("{name} has {item}, expected {RULES}"))
                 });
-                Ok(Condition::Field(
-                    name.clone(),
-                    rules.collect::<Result<_, _>>()?,
-                ))
+                Self::Field(last, rules.collect::<Result<_, _>>()?)
             }
-            _ => Err(format!(
-                "{name} is {value}, expected an object or a list of rules"
-            )),
-        });
-        conditions.collect::<Result<_, String>>().map(Self)
+            _ => {
+                return Err(format!(
+                    "{name} is {value}, expected an object or a list of rules"
+                ));
+            }
+        };
+        Ok(parts.fold(innermost, |inner, part| {
+            Self::Nested(part, Pattern(vec![inner]))
+        }))
     }
 }
 
@@ -215,14 +279,6 @@ impl Rule {
             (Self::Glob { .. } | Self::Cidr(..), _) => false,
         }
     }
-}
-
-/// Finds a field. As in EventBridge, `a.b` also names the field `b` of the object `a`.
-fn field<'a>(event: &'a Value, name: &str) -> Option<&'a Value> {
-    event.get(name).or_else(|| {
-        name.split('.')
-            .try_fold(event, |value, part| value.get(part))
-    })
 }
 
 fn only_field(fields: &Map<String, Value>) -> Option<(&str, &Value)> {

@@ -53,6 +53,23 @@ fn conditions_combine_and_nest() {
 }
 
 #[test]
+fn dotted_names_lead_through_one_element_of_an_array() {
+    check(r#"{"a.b":[1]}"#, r#"{"a":[{"b":1}]}"#, r#"{"a":[1]}"#);
+    check(
+        r#"{"a.b":[1],"a":{"c":[2]}}"#,
+        r#"{"a":[{"b":1,"c":2}]}"#,
+        r#"{"a":[{"b":1},{"c":2}]}"#,
+    );
+}
+
+#[test]
+fn dots_count_as_levels() {
+    let dotted = |dots: usize| format!(r#"{{"a{}":[1]}}"#, ".a".repeat(dots)).parse::<Pattern>();
+    assert!(dotted(DEPTH_MAX - 1).is_ok());
+    assert!(dotted(DEPTH_MAX).is_err());
+}
+
+#[test]
 fn invalid_patterns_are_refused() {
     for pattern in [
         "",

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future, stream};
 use protocol::{Effect, ErrorCode};
 use support::Backoff;
 use tokio::time::Instant;
@@ -137,33 +137,68 @@ impl Batch {
     /// Invokes the function, more than once if the messages exceed one payload, and deletes those that it processed. Returns whether
     /// all invocations succeeded.
     pub(super) async fn process(mut self) -> bool {
-        let Consumer { queue, meters, .. } = self.consumer.clone();
-        // A later attempt could still run when the queue delivers the messages again.
-        let retry_until = Instant::now()
-            + queue
-                .visibility_timeout()
-                .saturating_sub(self.target.function.limits().timeout);
+        let visibility = self.consumer.queue.visibility_timeout();
+        let timeout = self.target.function.limits().timeout;
+        let mut hidden_until = Instant::now() + visibility;
+        let mut longest_part = Duration::ZERO;
         let mut has_succeeded = true;
         while !self.is_empty() {
-            let len = self.target.fitting(&self.messages).max(1);
-            let mut messages: Vec<_> = self.messages.drain(..len).collect();
-            match self.invoke(&messages, retry_until).await {
-                Ok(failed) => messages.retain(|message| !failed.contains(&message.id)),
-                Err(error) => {
-                    meters.report_failure("invoke", &error);
-                    messages.clear();
-                    has_succeeded = false;
-                }
+            let began_at = Instant::now();
+            let hidden_for = hidden_until.saturating_duration_since(began_at);
+            // If an extension failed, a part runs only if it is likely to end before the queue delivers it again.
+            if hidden_for < timeout.min(longest_part * 2) {
+                break;
             }
-            self.consumer.delete(&messages, "succeeded").await;
-            meters.count("failed", len - messages.len());
-            if messages.len() < len && self.target.mapping.queue.is_fifo() {
+            let len = self.target.fitting(&self.messages).max(1);
+            let part: Vec<_> = self.messages.drain(..len).collect();
+            // A later attempt could still run when the queue delivers the messages again.
+            let retry_until = began_at + hidden_for.min(visibility).saturating_sub(timeout);
+            // The remaining messages need the time of this part, and then their own.
+            let extension = visibility.max(timeout) * 2;
+            let (failed, is_extended) = future::join(
+                self.process_part(part, retry_until),
+                self.hide_remaining(extension),
+            )
+            .await;
+            if is_extended {
+                hidden_until = began_at + extension;
+            }
+            longest_part = longest_part.max(began_at.elapsed());
+            has_succeeded &= failed.is_some();
+            if failed != Some(0) && self.target.mapping.queue.is_fifo() {
                 // The remaining messages must not overtake the failed ones.
-                meters.count("failed", self.messages.len());
                 break;
             }
         }
+        self.consumer.meters.count("failed", self.messages.len());
         has_succeeded
+    }
+
+    /// Invokes the function once, and deletes the messages that it processed. Returns how many it reported as failed; `None` if the
+    /// invocation failed.
+    async fn process_part(&self, mut part: Vec<Message>, retry_until: Instant) -> Option<usize> {
+        let (meters, len) = (&self.consumer.meters, part.len());
+        let outcome = self.invoke(&part, retry_until).await;
+        match &outcome {
+            Ok(failed) => part.retain(|message| !failed.contains(&message.id)),
+            Err(error) => {
+                meters.report_failure("invoke", error);
+                part.clear();
+            }
+        }
+        self.consumer.delete(&part, "succeeded").await;
+        let failed = len - part.len();
+        meters.count("failed", failed);
+        outcome.is_ok().then_some(failed)
+    }
+
+    /// Extends the visibility timeout of the messages that wait for a later invocation. Returns whether that succeeded.
+    async fn hide_remaining(&self, time: Duration) -> bool {
+        let outcome = self.consumer.queue.hide(&self.messages, time).await;
+        if let Err(error) = &outcome {
+            self.consumer.meters.report_failure("extend", error);
+        }
+        outcome.is_ok()
     }
 
     /// Returns the ids of the messages that the function reports as failed.

@@ -29,7 +29,7 @@ impl Meters {
         metrics::counter!("hearth_event_source_messages_total", "space" => space, "outcome" => outcome).increment(messages as u64);
     }
 
-    /// Counts a failure of `receive`, `invoke` or `delete`, and logs one a minute for each step.
+    /// Counts a failure of `receive`, `invoke`, `extend` or `delete`, and logs one a minute for each step.
     pub(super) fn report_failure(&self, step: &'static str, error: &dyn Display) {
         let EventSourceMapping {
             space, uuid, queue, ..

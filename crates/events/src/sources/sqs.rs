@@ -131,30 +131,42 @@ impl Queue {
         messages.ok_or_else(|| malformed("MessageId, ReceiptHandle and Body in each message"))
     }
 
+    /// Hides received messages for this time from now. After an error, some of them may keep their earlier timeout.
+    pub(super) async fn hide(&self, messages: &[Message], time: Duration) -> Result<(), SqsError> {
+        let seconds = whole_seconds(time).min(VISIBILITY_SECONDS_MAX);
+        for chunk in messages.chunks(REQUEST_MESSAGES_MAX) {
+            let mut entries = batch_entries(chunk);
+            for entry in &mut entries {
+                entry["VisibilityTimeout"] = seconds.into();
+            }
+            self.call_batch("ChangeMessageVisibilityBatch", &mut entries)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Deletes up to ten messages, with retries.
     pub(super) async fn delete(&self, messages: &[Message]) -> Result<(), SqsError> {
-        let mut entries: Vec<_> = (messages.iter().enumerate())
-            .map(|(index, message)| json!({"Id": index.to_string(), "ReceiptHandle": message.receipt_handle}))
-            .collect();
+        let (operation, mut entries) = ("DeleteMessageBatch", batch_entries(messages));
         for pause in DELETE_PAUSES {
-            match self.delete_entries(&mut entries).await {
+            match self.call_batch(operation, &mut entries).await {
                 Err(SqsError::Unavailable(_)) => tokio::time::sleep(pause).await,
                 outcome => return outcome,
             }
         }
-        self.delete_entries(&mut entries).await
+        self.call_batch(operation, &mut entries).await
     }
 
     /// Makes one attempt, and keeps the entries that failed.
-    async fn delete_entries(&self, entries: &mut Vec<Value>) -> Result<(), SqsError> {
+    async fn call_batch(&self, operation: &str, entries: &mut Vec<Value>) -> Result<(), SqsError> {
         let request = json!({"QueueUrl": self.url, "Entries": entries});
-        let response = self.call("DeleteMessageBatch", &request, TIMEOUT).await?;
+        let response = self.call(operation, &request, TIMEOUT).await?;
         let Some(failed @ [first, ..]) = response["Failed"].as_array().map(Vec::as_slice) else {
             return Ok(());
         };
         entries.retain(|entry| failed.iter().any(|failure| failure["Id"] == entry["Id"]));
         let why = format!(
-            "{} messages were not deleted: {}",
+            "{operation} failed for {} messages: {}",
             failed.len(),
             first["Code"]
         );
@@ -177,6 +189,12 @@ impl Queue {
             .await?;
         serde_json::from_slice(&response).map_err(|_| malformed("JSON"))
     }
+}
+
+fn batch_entries(messages: &[Message]) -> Vec<Value> {
+    (messages.iter().enumerate())
+        .map(|(index, message)| json!({"Id": index.to_string(), "ReceiptHandle": message.receipt_handle}))
+        .collect()
 }
 
 fn malformed(expected: &str) -> SqsError {

@@ -481,8 +481,11 @@ pub const METERS: &[Meter] = &[
     ),
     counter(
         "hearth_event_source_failures_total",
-        &[("space", &[]), ("step", &["receive", "invoke", "delete"])],
-        "failures of event source mappings on this node: `receive` (the queue was not read), `invoke` (a whole batch failed), `delete` (processed messages stay in the queue)",
+        &[
+            ("space", &[]),
+            ("step", &["receive", "invoke", "extend", "delete"]),
+        ],
+        "failures of event source mappings on this node: `receive` (the queue was not read), `invoke` (a whole batch failed), `extend` (the rest of a split batch was not hidden for longer), `delete` (processed messages stay in the queue)",
     ),
     counter(
         "hearth_schedule_slots_total",

@@ -33,6 +33,10 @@ struct State {
     failures: VecDeque<Effect>,
     /// The second and the number of messages of each invocation.
     invocations: Vec<(u64, usize)>,
+    /// How much longer than a second an invocation takes.
+    delay: Duration,
+    /// The number of messages and their timeout in seconds, of each change of visibility.
+    extensions: Vec<(usize, u64)>,
     deleted: usize,
 }
 
@@ -65,6 +69,12 @@ impl SqsApi for Fake {
                 let message = json!({"MessageId": "m", "ReceiptHandle": "r", "Body": "x".repeat(state.body_bytes)});
                 json!({"Messages": vec![message; count]})
             }
+            "ChangeMessageVisibilityBatch" => {
+                let entries = request["Entries"].as_array().unwrap();
+                let seconds = entries[0]["VisibilityTimeout"].as_u64().unwrap();
+                state.extensions.push((entries.len(), seconds));
+                json!({})
+            }
             _ => {
                 state.deleted += request["Entries"].as_array().unwrap().len();
                 json!({})
@@ -87,7 +97,8 @@ impl Node for Fake {
             event["Records"].as_array().unwrap().len(),
         );
         self.state.lock().invocations.push(invocation);
-        sleep(SECOND).await;
+        let delay = self.state.lock().delay;
+        sleep(SECOND + delay).await;
         match self.state.lock().failures.pop_front() {
             Some(effect) => Err(Box::new(Failed {
                 failure: Failure::new(ErrorCode::FunctionFailed, Component::Function, effect, "no"),
@@ -249,6 +260,36 @@ async fn large_batch_is_split_and_fifo_stops_at_a_failed_part() {
     );
     let state = poll(mapping("q.fifo"), large()).await;
     assert_eq!((state.invocations, state.deleted), (vec![(0, 2)], 0));
+}
+
+/// Ten messages that need an invocation of 4 s each, which is longer than their visibility timeout.
+fn slow_parts() -> State {
+    State {
+        body_bytes: 6000,
+        delay: 3 * SECOND,
+        ..queued(10)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_parts_of_a_split_batch_stay_hidden() {
+    let state = poll(mapping("q.fifo"), slow_parts()).await;
+    let expected: Vec<(usize, u64)> = (1..10).rev().map(|waiting| (waiting, 60)).collect();
+    assert_eq!((state.extensions, state.deleted), (expected, 10));
+    assert!(poll(mapping("q"), queued(10)).await.extensions.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn part_that_could_outlast_its_visibility_is_not_started() {
+    let refused = State {
+        outages: vec!["ChangeMessageVisibilityBatch"; 10],
+        ..slow_parts()
+    };
+    let state = poll(mapping("q.fifo"), refused).await;
+    assert_eq!(
+        (state.invocations.last(), state.deleted),
+        (Some(&(24, 1)), 7)
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -65,9 +65,14 @@ impl S3 {
     /// [`RequestError`].
     pub async fn delete(&self, bucket: &str, key: &str) -> Result<(), RequestError> {
         let path = object_path(bucket, key)?;
-        self.send("DELETE", &path, Bytes::new(), RECEIPT_BYTES_MAX)
-            .await
-            .map(drop)
+        let deletion = self.send("DELETE", &path, Bytes::new(), RECEIPT_BYTES_MAX);
+        match deletion.await {
+            // Google Cloud Storage's answer for a missing object. With a wrong bucket, the object may still exist in the right one.
+            Err(RequestError::Service {
+                status: 404, code, ..
+            }) if code != "NoSuchBucket" => Ok(()),
+            outcome => outcome.map(drop),
+        }
     }
 
     async fn send(

@@ -100,3 +100,19 @@ async fn get_checks_space_and_size_and_retries_only_transient_errors() {
         Err(RequestError::TooLarge { bytes_max: 4 })
     );
 }
+
+#[tokio::test]
+async fn deleting_a_missing_object_succeeds() {
+    for (status, code, is_deleted) in [
+        ("404 Not Found", "NoSuchKey", true),
+        ("404 Not Found", "", true),
+        ("404 Not Found", "NoSuchBucket", false),
+        ("403 Forbidden", "AccessDenied", false),
+    ] {
+        let body = format!("<Error><Code>{code}</Code></Error>");
+        let (address, _requests) = server(vec![answer(status, "", &body)]).await;
+        let s3 = s3(format!("http://{address}"));
+        let outcome = s3.delete("bucket", "key").await;
+        assert_eq!(outcome.is_ok(), is_deleted, "{status} {code}");
+    }
+}

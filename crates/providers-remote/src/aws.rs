@@ -37,6 +37,16 @@ use crate::{AnswerLimits, Error, Remote};
 /// The region of S3 and STS if neither the settings nor the profile name one.
 const DEFAULT_REGION: &str = "us-east-1";
 
+/// The prefixes of regions that are not under `amazonaws.com`, with their domains: `partitions.json` of AWS's SDKs.
+const DOMAINS: [(&str, &str); 6] = [
+    ("cn-", "amazonaws.com.cn"),
+    ("eusc-", "amazonaws.eu"),
+    ("eu-isoe-", "cloud.adc-e.uk"),
+    ("us-iso-", "c2s.ic.gov"),
+    ("us-isob-", "sc2s.sgov.gov"),
+    ("us-isof-", "csp.hci.ic.gov"),
+];
+
 /// Calls functions of the AWS types.
 #[derive(Debug)]
 pub struct Aws {
@@ -193,11 +203,10 @@ impl Remote for Aws {
 
 /// AWS's endpoint of a service in a region.
 fn default_endpoint(service: &str, region: &str) -> String {
-    // China is a partition of its own: https://docs.aws.amazon.com/general/latest/gr/rande.html
-    let domain = match region.starts_with("cn-") {
-        true => "amazonaws.com.cn",
-        false => "amazonaws.com",
-    };
+    let domain = DOMAINS
+        .iter()
+        .find(|(prefix, _)| region.starts_with(*prefix))
+        .map_or("amazonaws.com", |(_, domain)| *domain);
     format!("https://{service}.{region}.{domain}")
 }
 

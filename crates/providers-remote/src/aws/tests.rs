@@ -158,6 +158,21 @@ fn requests_follow_the_api_of_each_service() {
 }
 
 #[test]
+fn each_partition_has_its_domain() {
+    for (region, domain) in [
+        ("eu-west-1", "amazonaws.com"),
+        ("us-gov-west-1", "amazonaws.com"),
+        ("cn-north-1", "amazonaws.com.cn"),
+        ("eusc-de-east-1", "amazonaws.eu"),
+        ("us-iso-east-1", "c2s.ic.gov"),
+        ("us-isob-east-1", "sc2s.sgov.gov"),
+    ] {
+        let expected = format!("https://sqs.{region}.{domain}");
+        assert_eq!(default_endpoint("sqs", region), expected);
+    }
+}
+
+#[test]
 fn invalid_payload_is_not_sent_to_aws() {
     let aws = open();
     for (type_name, fields, bytes_max) in [

@@ -214,7 +214,7 @@ async fn aws_refusal_is_reported_with_its_message() {
     let answer = node.invoke("text", json!({"a": 1})).await;
     let error = not_taken(&answer);
     assert!(
-        error.contains("the function cannot be reached: AWS SQS, queue http://"),
+        error.contains("the function cannot be reached: AWS SQS, queue "),
         "{error}"
     );
     let retries = node

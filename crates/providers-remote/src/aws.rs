@@ -24,7 +24,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use protocol::function::{AwsCredentials, Provider};
 use protocol::invocation::Body;
 use protocol::{Function, FunctionId, Invocation, Reply, Space};
-use url::Url;
+use url::{Position, Url};
 
 pub use self::client::{AwsClient, Request, RequestError, Response};
 use self::credentials::NodeCredentials;
@@ -171,8 +171,8 @@ impl Aws {
         let request = sign::sign_request(call, credentials, SystemTime::now())?;
         let response = self.client.post(request, self.answer_bytes_max).await;
         let response = response.map_err(|error| {
-            let authority = call.url.authority();
-            cloud::add_location(error, &format!("{} at {authority}", call.location()))
+            let host = &call.url[Position::BeforeHost..Position::AfterPort];
+            cloud::add_location(error, &format!("{} at {host}", call.location()))
         })?;
         if !(200..300).contains(&response.status) {
             return Err(refusal::to_error(call, &response));
@@ -217,7 +217,7 @@ fn url(service: Service, region: &str, endpoint: Option<&str>, path: &str) -> Re
     let url = Url::parse(&format!("{base}{path}"));
     url.map_err(|error| {
         let title = service.title();
-        crate::http::unreachable(format!("the endpoint of {title}, {base:?}: {error}"))
+        crate::http::unreachable(format!("the endpoint of {title} is not a URL: {error}"))
     })
 }
 

@@ -235,8 +235,9 @@ impl AwsClient {
     /// # Errors
     /// [`RequestError`], also for a status that is no success.
     pub async fn download(&self, url: &str, bytes_max: usize) -> Result<Bytes, RequestError> {
-        let url =
-            Url::parse(url).map_err(|_| RequestError::invalid("the location", url, "a URL"))?;
+        let url = Url::parse(url).map_err(|error| RequestError::Invalid {
+            why: format!("the location is not a URL: {error}"),
+        })?;
         let request = ApiRequest {
             url: url.clone(),
             headers: HeaderMap::new(),
@@ -260,7 +261,9 @@ impl AwsClient {
             }
         };
         let url = Url::parse(&format!("{base}{}", request.path));
-        url.map_err(|_| RequestError::invalid("the endpoint", &base, "a URL"))
+        url.map_err(|error| RequestError::Invalid {
+            why: format!("the endpoint is not a URL: {error}"),
+        })
     }
 
     async fn send_signed(
@@ -294,17 +297,14 @@ impl AwsClient {
         request: ApiRequest,
         bytes_max: usize,
     ) -> Result<Response, RequestError> {
-        let origin = request.url.origin().ascii_serialization();
-        let query = request.url.query().map(|query| format!("?{query}"));
         let response = self
             .http
             .send(method, request, bytes_max.max(ERROR_BYTES_MAX))
             .await;
         let response = response.map_err(|error| match error {
             Error::AnswerTooLarge { .. } => RequestError::TooLarge { bytes_max },
-            // The query of a presigned URL is a credential.
             error => RequestError::Unreachable {
-                why: format!("{origin}: {error}").replace(&query.unwrap_or_default(), ""),
+                why: error.to_string(),
             },
         })?;
         let status = response.status;

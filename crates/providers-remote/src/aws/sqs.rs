@@ -34,7 +34,7 @@ pub(super) fn call<'a>(
     Ok(Call {
         service: Service::Sqs,
         region: &provider.region,
-        resource: format!("queue {}", provider.queue_url),
+        resource: format!("queue {}", name(&provider.queue_url)),
         url: url(Service::Sqs, &provider.region, endpoint, "/")?,
         headers: vec![
             ("content-type", "application/x-amz-json-1.0"),
@@ -50,6 +50,13 @@ fn message_group_id(invocation: &Invocation) -> String {
     let (space, function) = (&invocation.space, &invocation.function_id);
     let name = format!("{space}/{function}");
     name[name.len().saturating_sub(128)..].to_owned()
+}
+
+/// The name of a queue, which is the last segment of the path of its URL.
+fn name(queue_url: &str) -> String {
+    let url = Url::parse(queue_url).ok();
+    let name = url.as_ref().and_then(|url| url.path().rsplit('/').next());
+    name.unwrap_or_default().to_owned()
 }
 
 /// The origin of a queue's URL; `None` for legacy hosts, which do not take JSON.

@@ -356,6 +356,30 @@ async fn an_error_names_the_unreachable_endpoint() {
 }
 
 #[tokio::test]
+async fn errors_show_only_the_origin_of_a_url() {
+    let address = closed_port().await;
+    let url = format!("http://me:hidden@{address}/hidden/q");
+    let mut messages = Vec::new();
+    for function in [kinesis(&url), function("awssqs", &json!({"queueUrl": url}))] {
+        let error = open().invoke(&function, &invocation()).await.unwrap_err();
+        messages.push(error.to_string());
+    }
+    let node = client(&AwsSettings::default(), true);
+    let error = node
+        .download(&format!("{url}?hidden"), 1)
+        .await
+        .unwrap_err();
+    messages.push(error.to_string());
+    let origin = format!("http://{address}");
+    for message in messages {
+        assert!(
+            message.contains(&origin) && !message.contains("hidden"),
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_lambda_function_returns_its_answer_or_its_failure() {
     let ran = answer("200 OK", "", r#"{"b":2}"#);
     let failed = answer(

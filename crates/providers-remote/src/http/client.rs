@@ -146,7 +146,7 @@ impl Client {
             true => request.body(invocation.payload.clone()),
             false => request,
         };
-        let response = request.send().await.map_err(|error| classify(&error))?;
+        let response = request.send().await.map_err(classify)?;
         self.client.check_response(&target.url, &response);
         let fields = response.headers();
         Ok(Answer {
@@ -193,7 +193,7 @@ impl Client {
             .request(method, url.clone())
             .headers(headers)
             .body(body);
-        let response = request.send().await.map_err(|error| classify(&error))?;
+        let response = request.send().await.map_err(classify)?;
         self.client.check_response(&url, &response);
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let options = AnswerOptions {
@@ -267,18 +267,24 @@ async fn content(mut response: Response, options: AnswerOptions) -> Result<Conte
 
 /// The next piece of a body; `None` at its end.
 pub(super) async fn next(response: &mut Response) -> Result<Option<Bytes>, Error> {
-    response.chunk().await.map_err(|error| classify(&error))
+    response.chunk().await.map_err(classify)
 }
 
-fn classify(error: &reqwest::Error) -> Error {
-    if let Some(forbidden) = find_forbidden(error) {
+fn classify(error: reqwest::Error) -> Error {
+    if let Some(forbidden) = find_forbidden(&error) {
         return forbidden.clone().into();
     }
-    let why = describe(error);
+    // The path and query of a URL may be a credential.
+    let origin = error.url().map(|url| url.origin().ascii_serialization());
+    let error = error.without_url();
+    let why = match origin {
+        Some(origin) => format!("{origin}: {}", describe(&error)),
+        None => describe(&error),
+    };
     if error.is_builder() || error.is_connect() {
         return super::unreachable(why);
     }
-    match is_parse_error(error) {
+    match is_parse_error(&error) {
         true => Error::Malformed { why },
         false => Error::Interrupted { why },
     }

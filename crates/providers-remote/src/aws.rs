@@ -26,6 +26,7 @@ use protocol::invocation::Body;
 use protocol::{Function, FunctionId, Invocation, Reply, Space};
 use url::{Position, Url};
 
+use self::client::is_region;
 pub use self::client::{AwsClient, Request, RequestError, Response};
 use self::credentials::NodeCredentials;
 pub use self::s3::S3;
@@ -50,7 +51,10 @@ const DOMAINS: [(&str, &str); 6] = [
 /// Calls functions of the AWS types.
 #[derive(Debug)]
 pub struct Aws {
+    /// For endpoints that a record may have chosen: with the guard, and never through a proxy.
     client: Client,
+    /// For AWS's own endpoints.
+    node_client: Arc<Client>,
     calls: CloudCaller,
     credentials: Arc<NodeCredentials>,
     endpoint: Option<String>,
@@ -107,6 +111,12 @@ impl Call<'_> {
         let (title, resource, region) = (self.service.title(), &self.resource, self.region);
         format!("{title}, {resource} in {region}")
     }
+
+    /// Whether it goes to AWS's own endpoint of its service, whose address no user controls.
+    fn has_default_endpoint(&self) -> bool {
+        let origin = self.url.origin().ascii_serialization();
+        is_region(self.region) && origin == default_endpoint(self.service.name(), self.region)
+    }
 }
 
 impl Aws {
@@ -126,6 +136,7 @@ impl Aws {
         let (http, cloud) = settings;
         Ok(Self {
             client: Client::new(http, guard)?,
+            node_client: Arc::clone(&node.http),
             calls: CloudCaller::new(http, cloud),
             credentials: Arc::clone(&node.credentials),
             endpoint: node.settings.endpoint.clone(),
@@ -169,7 +180,12 @@ impl Aws {
         credentials: &Credentials,
     ) -> Result<Reply, Error> {
         let request = sign::sign_request(call, credentials, SystemTime::now())?;
-        let response = self.client.post(request, self.answer_bytes_max).await;
+        let client = if call.has_default_endpoint() {
+            &*self.node_client
+        } else {
+            &self.client
+        };
+        let response = client.post(request, self.answer_bytes_max).await;
         let response = response.map_err(|error| {
             let host = &call.url[Position::BeforeHost..Position::AfterPort];
             cloud::add_location(error, &format!("{} at {host}", call.location()))

@@ -1,6 +1,7 @@
 //! Signed requests to any AWS service, with the node's credentials.
 //!
-//! The policy for URLs of users does not apply: endpoints are AWS's own or come from the operator.
+//! The policy for URLs of users does not apply: endpoints are AWS's own or come from the operator. So these requests may
+//! pass the proxies of the environment, as those of AWS's programs do.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -17,7 +18,7 @@ use super::sign::{Unsigned, sign};
 use super::{default_endpoint, refusal};
 use crate::Error;
 use crate::http::BuildError;
-use crate::http::client::{ApiRequest, Client};
+use crate::http::client::{ApiRequest, Client, Proxies};
 
 /// The time limit for an upload or download of an object.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -31,7 +32,7 @@ const SQS_RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Sends requests with the node's credentials. Clones share connections and credentials.
 #[derive(Debug, Clone)]
 pub struct AwsClient {
-    http: Arc<Client>,
+    pub(super) http: Arc<Client>,
     pub(super) credentials: Arc<NodeCredentials>,
     pub(super) settings: Arc<AwsSettings>,
 }
@@ -161,7 +162,7 @@ impl AwsClient {
     /// # Panics
     /// When the process has not installed its rustls provider.
     pub fn new(http: &HttpSettings, aws: &AwsSettings, is_open: bool) -> Result<Self, BuildError> {
-        let http = Arc::new(Client::new(http, None)?);
+        let http = Arc::new(Client::with_proxies(http, Proxies::from_environment())?);
         let settings = Arc::new(aws.clone());
         let credentials = Arc::new(NodeCredentials::new(&settings, is_open, &http));
         Ok(Self {
@@ -342,7 +343,7 @@ async fn within(
 }
 
 /// Whether a text has the form of a region. It becomes a part of a host name, where `s3-us-west-1` would name someone's bucket.
-fn is_region(text: &str) -> bool {
+pub(super) fn is_region(text: &str) -> bool {
     text.rsplit_once('-').is_some_and(|(words, number)| {
         number.bytes().all(|byte| byte.is_ascii_digit())
             && words.contains('-')

@@ -173,6 +173,33 @@ fn each_partition_has_its_domain() {
 }
 
 #[test]
+fn only_endpoints_of_aws_may_pass_a_proxy() {
+    let aws = open();
+    for (field, value, expected) in [
+        ("region", "eu-west-1", true),
+        ("endpoint", "https://kinesis.eu-west-1.amazonaws.com", true),
+        (
+            "endpoint",
+            "https://kinesis.eu-west-1.amazonaws.com:8443",
+            false,
+        ),
+        (
+            "endpoint",
+            "https://kinesis.eu-west-1.amazonaws.com.invalid",
+            false,
+        ),
+        ("endpoint", "http://127.0.0.1:4001", false),
+        ("region", "s3-us-west-1", false),
+    ] {
+        let mut fields = json!({"streamName": "s"});
+        fields[field] = json!(value);
+        let function = function("awskinesis", &fields);
+        let call = aws.call(&function, &invocation()).unwrap();
+        assert_eq!(call.has_default_endpoint(), expected, "{value}");
+    }
+}
+
+#[test]
 fn invalid_payload_is_not_sent_to_aws() {
     let aws = open();
     for (type_name, fields, bytes_max) in [

@@ -1,5 +1,7 @@
 //! Calls webhooks by TLS, or with a password in the URL, through a library's client with connections of its own.
 
+mod proxy;
+
 use std::error::Error as _;
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use reqwest::header::{
 };
 use url::Url;
 
+pub(crate) use self::proxy::Proxies;
 use super::outbound::{OutboundPolicy, find_forbidden};
 use super::resetting_client::ResettingClient;
 use super::target::Target;
@@ -80,6 +83,7 @@ impl From<BuildError> for Error {
 pub(super) fn build(
     settings: &HttpSettings,
     guard: Option<&Arc<OutboundPolicy>>,
+    proxies: &Proxies,
 ) -> Result<reqwest::Client, BuildError> {
     let builder = || {
         let builder = reqwest::Client::builder()
@@ -88,9 +92,8 @@ pub(super) fn build(
             .redirect(reqwest::redirect::Policy::none())
             .pool_max_idle_per_host(settings.idle_connections_max)
             .pool_idle_timeout(settings.idle_timeout)
-            .tcp_nodelay(true)
-            // The environment's proxies are ignored, since settings come from one place only.
-            .no_proxy();
+            .tcp_nodelay(true);
+        let builder = proxies.apply(builder);
         match guard {
             Some(guard) => builder.dns_resolver(Arc::clone(guard)),
             None => builder,
@@ -116,6 +119,17 @@ impl Client {
     ) -> Result<Self, BuildError> {
         let client = ResettingClient::new(settings, guard.clone())?;
         Ok(Self { client, guard })
+    }
+
+    /// Makes a client for hosts that no user chooses. It has no guard, which could not see the addresses that a proxy connects to.
+    pub(crate) fn with_proxies(
+        settings: &HttpSettings,
+        proxies: Proxies,
+    ) -> Result<Self, BuildError> {
+        Ok(Self {
+            client: ResettingClient::with_proxies(settings, proxies)?,
+            guard: None,
+        })
     }
 
     /// Makes one request.

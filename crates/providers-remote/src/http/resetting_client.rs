@@ -11,7 +11,7 @@ use reqwest::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSF
 use reqwest::{Client, Response};
 use url::{Origin, Url};
 
-use super::client::{BuildError, build};
+use super::client::{BuildError, Proxies, build};
 use super::outbound::OutboundPolicy;
 
 /// A client that drops all its connections when it cannot trust one, as the library cannot close a single one.
@@ -19,6 +19,7 @@ use super::outbound::OutboundPolicy;
 pub(super) struct ResettingClient {
     settings: HttpSettings,
     guard: Option<Arc<OutboundPolicy>>,
+    proxies: Proxies,
     state: Mutex<State>,
 }
 
@@ -38,13 +39,29 @@ impl ResettingClient {
         settings: &HttpSettings,
         guard: Option<Arc<OutboundPolicy>>,
     ) -> Result<Self, BuildError> {
+        Self::create(settings, guard, Proxies::default())
+    }
+
+    pub(super) fn with_proxies(
+        settings: &HttpSettings,
+        proxies: Proxies,
+    ) -> Result<Self, BuildError> {
+        Self::create(settings, None, proxies)
+    }
+
+    fn create(
+        settings: &HttpSettings,
+        guard: Option<Arc<OutboundPolicy>>,
+        proxies: Proxies,
+    ) -> Result<Self, BuildError> {
         let state = State {
-            client: Some(build(settings, guard.as_ref())?),
+            client: Some(build(settings, guard.as_ref(), &proxies)?),
             distrusted: HashSet::new(),
         };
         Ok(Self {
             settings: settings.clone(),
             guard,
+            proxies,
             state: Mutex::new(state),
         })
     }
@@ -61,7 +78,7 @@ impl ResettingClient {
         if let Some(client) = &state.client {
             return Ok(client.clone());
         }
-        let client = build(&self.settings, self.guard.as_ref())?;
+        let client = build(&self.settings, self.guard.as_ref(), &self.proxies)?;
         Ok(state.client.insert(client).clone())
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cli::{AccountArgs, AccountError, LambdaAccount};
 use config::Settings;
 use futures_util::future::BoxFuture;
-use providers_remote::aws::{AwsClient, Request, RequestError};
+use providers_remote::aws::{AwsClient, Request, RequestError, S3};
 
 /// AWS's limit for the unpacked code of a function, 250 MiB, and room for the structure of the archive.
 const ARCHIVE_BYTES_MAX: usize = 300 * 1024 * 1024;
@@ -55,6 +55,19 @@ impl LambdaAccount for Account {
                 .download(url, ARCHIVE_BYTES_MAX)
                 .await
                 .map_err(convert)
+        })
+    }
+
+    fn read_object<'a>(
+        &'a self,
+        bucket: &'a str,
+        key: &'a str,
+        version: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Bytes, AccountError>> {
+        Box::pin(async move {
+            let s3 = S3::new(self.0.clone());
+            let object = s3.get(None, bucket, key, version, ARCHIVE_BYTES_MAX).await;
+            object.map_err(convert)
         })
     }
 }

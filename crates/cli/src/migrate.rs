@@ -8,6 +8,7 @@ mod code;
 mod endpoint;
 mod function;
 mod layers;
+mod location;
 mod mappings;
 mod plan;
 mod settings;

@@ -30,6 +30,14 @@ pub trait LambdaAccount: Send + Sync {
 
     /// Downloads an archive from a presigned URL.
     fn download<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Bytes, AccountError>>;
+
+    /// Reads an archive from S3 with the account's credentials, and retries after transient errors.
+    fn read_object<'a>(
+        &'a self,
+        bucket: &'a str,
+        key: &'a str,
+        version: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Bytes, AccountError>>;
 }
 
 /// Why a request to an account failed.

@@ -4,6 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::endpoint::{Endpoint, failed};
+use super::location::Location;
 use super::plan::Action;
 use super::{FUNCTIONS, Migration, differences, items, pick, text};
 use crate::failure::Failure;
@@ -142,6 +143,10 @@ impl Migration<'_> {
             return Err(failed(format!("its environment cannot be read: {why}")));
         }
         let mut wanted = Definition::of(source);
+        if !wanted.is_image {
+            // So that the plan already shows code that cannot be copied.
+            Location::of(&source["Code"])?;
+        }
         // The tag may have moved since the function was deployed.
         if let Some(image) = source["Code"]["ResolvedImageUri"]
             .as_str()
@@ -237,11 +242,7 @@ impl Migration<'_> {
         let source = self.source.require(source_path).await?;
         let code = match wanted.is_image {
             true => json!({"ImageUri": wanted.code}),
-            false => {
-                self.source
-                    .archive(text(&source["Code"]["Location"]))
-                    .await?
-            }
+            false => self.source.archive(Location::of(&source["Code"])?).await?,
         };
         Ok((code, source["Configuration"]["Architectures"].clone()))
     }

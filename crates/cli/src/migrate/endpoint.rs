@@ -10,6 +10,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use support::Backoff;
 
+use super::location::Location;
 use super::{AccountError, LambdaAccount, items, text};
 use crate::api::{Answer, Api, Call};
 use crate::failure::{Exit, Failure};
@@ -87,10 +88,24 @@ impl Endpoint for Source {
 
 impl Source {
     /// Downloads an archive, and returns it as requests carry it.
-    pub(super) async fn archive(&self, location: &str) -> Result<Value, Failure> {
-        let archive = with_retries(|| self.0.download(location)).await;
-        let archive = archive
-            .map_err(|error| failed(format!("cannot download its code: {}", error.message)))?;
+    pub(super) async fn archive(&self, location: Location<'_>) -> Result<Value, Failure> {
+        let (archive, place) = match location {
+            Location::Url(url) => (with_retries(|| self.0.download(url)).await, String::new()),
+            Location::Object {
+                bucket,
+                key,
+                version,
+            } => (
+                self.0.read_object(bucket, key, version).await,
+                format!(" from the bucket {bucket}"),
+            ),
+        };
+        let archive = archive.map_err(|error| {
+            failed(format!(
+                "cannot download its code{place}: {}",
+                error.message
+            ))
+        })?;
         Ok(json!({"ZipFile": STANDARD.encode(archive)}))
     }
 }

@@ -4,6 +4,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 use super::endpoint::{Endpoint, encode, failed};
+use super::location::Location;
 use super::plan::Action;
 use super::{Migration, pick, text};
 use crate::failure::Failure;
@@ -38,6 +39,7 @@ impl Migration<'_> {
                 "layer {arn} was deleted, so it cannot be downloaded"
             ))
         })?;
+        let location = Location::of(&source["Content"])?;
         let path = format!("{LAYERS}/{name}/versions");
         let (action, version) = match self
             .find_layer(&path, &source["Content"]["CodeSha256"])
@@ -55,10 +57,7 @@ impl Migration<'_> {
                         "CompatibleArchitectures",
                     ],
                 );
-                body["Content"] = self
-                    .source
-                    .archive(text(&source["Content"]["Location"]))
-                    .await?;
+                body["Content"] = self.source.archive(location).await?;
                 (
                     Action::Create,
                     self.target.write(Method::POST, &path, &body).await?,

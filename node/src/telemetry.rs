@@ -193,24 +193,14 @@ impl Metrics {
     /// Makes a request's span a child of the trace in its headers; `None` if no traces are exported.
     pub fn request_context(&self) -> Option<gateway::Propagate> {
         self.traces.as_ref()?;
-        Some(Arc::new(
-            |headers: &http::HeaderMap, span: &tracing::Span| {
-                let text = |name| {
-                    headers
-                        .get(name)
-                        .and_then(|value| value.to_str().ok())
-                        .map(str::to_owned)
-                };
-                let trace = TraceContext {
-                    parent: text("traceparent"),
-                    state: text("tracestate"),
-                    chain: None,
-                };
-                OtelPropagate.set_parent(span, &trace);
-                OtelPropagate.context(span)
-            },
-        ))
+        Some(Arc::new(continue_trace))
     }
+}
+
+/// Makes a span a child of the trace in a request's headers, and returns the context to pass on.
+fn continue_trace(headers: &http::HeaderMap, span: &tracing::Span) -> TraceContext {
+    OtelPropagate.set_parent(span, &gateway::incoming_trace(headers, None));
+    OtelPropagate.context(span)
 }
 
 impl Propagate for OtelPropagate {
@@ -260,5 +250,26 @@ impl fmt::Debug for Metrics {
         f.debug_struct("Metrics")
             .field("has_traces", &self.traces.is_some())
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_tracestate_header_is_passed_on() {
+        let parent = format!("00-{}-{}-01", "1".repeat(32), "2".repeat(16));
+        let mut headers = http::HeaderMap::new();
+        headers.append("traceparent", parent.parse().unwrap());
+        headers.append("tracestate", "one=1".parse().unwrap());
+        headers.append("tracestate", "two=2".parse().unwrap());
+        let provider = SdkTracerProvider::builder().build();
+        let spans = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
+        let subscriber = tracing_subscriber::registry().with(spans);
+        let trace = tracing::subscriber::with_default(subscriber, || {
+            continue_trace(&headers, &tracing::info_span!("invoke"))
+        });
+        assert_eq!(trace.state.as_deref(), Some("one=1,two=2"));
     }
 }

@@ -39,8 +39,8 @@ pub fn note_failure(span: &Span, code: ErrorCode) {
         .record("error", code.as_str());
 }
 
-/// The unchanged trace context of a request, for a node that records no traces.
-fn incoming_trace(fields: &HeaderMap, chain: Option<Arc<Chain>>) -> TraceContext {
+/// The unchanged trace context of a request. Several `tracestate` headers are one list.
+pub fn incoming_trace(fields: &HeaderMap, chain: Option<Arc<Chain>>) -> TraceContext {
     let text = |value: &HeaderValue| value.to_str().ok().map(str::to_owned);
     let parent = fields
         .get(const { HeaderName::from_static("traceparent") })

@@ -356,7 +356,10 @@ pub fn hearth() -> Command {
 fn without_settings(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
-        if text.starts_with("HEARTH_") || text.starts_with("AWS_") {
+        if ["HEARTH_", "AWS_", "OTEL_"]
+            .iter()
+            .any(|prefix| text.starts_with(*prefix))
+        {
             command.env_remove(name);
         }
     }

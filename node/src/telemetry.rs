@@ -10,11 +10,10 @@ use config::settings::LogFormat;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
 use opentelemetry::trace::TracerProvider;
-use opentelemetry_otlp::{Protocol, WithExportConfig, WithHttpConfig};
-use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
-use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
+use opentelemetry_sdk::trace::SdkTracerProvider;
 use protocol::invocation::TraceContext;
+use tracing::Level;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::filter::{FilterExt, filter_fn};
 use tracing_subscriber::layer::SubscriberExt;
@@ -22,6 +21,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
 pub mod meters;
+mod traces;
 
 /// Targets without logs and spans: the exporter's own traffic must not create spans that are exported in turn.
 const SILENCED_TARGETS: &str = "async_nats=off,hyper=off,h2=off,reqwest=off,tonic=off,tower=off,bollard=off,rustls=off,aws_=off,chitchat=off,ractor=warn";
@@ -75,43 +75,20 @@ impl Telemetry {
             )?
             .install_recorder()?;
         meters::register();
-        let traces = settings
-            .telemetry
-            .otlp_endpoint
-            .as_deref()
-            .map(|endpoint| Traces::start(settings, endpoint));
-        let traces = traces.transpose()?;
-        let directives = format!("{SILENCED_TARGETS},{}", settings.logs.level);
-        // bollard logs its requests, which contain the environment of containers, and AWS's libraries log responses with
-        // credentials: no directive may enable that.
-        let is_safe = filter_fn(|metadata| {
-            let target = metadata.target();
-            !target.starts_with("bollard") && !target.starts_with("aws_")
-        });
-        let filter = EnvFilter::try_new(directives)?.and(is_safe);
-        let logs: Box<dyn Layer<Registry> + Send + Sync> = match settings.logs.format {
-            LogFormat::Json => tracing_subscriber::fmt::layer()
-                .json()
-                .with_writer(std::io::stderr)
-                .with_filter(filter)
-                .boxed(),
-            LogFormat::Text => {
-                let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
-                tracing_subscriber::fmt::layer()
-                    .with_ansi(is_terminal)
-                    .with_writer(std::io::stderr)
-                    .with_filter(filter)
-                    .boxed()
-            }
-        };
+        // The start of the export warns about invalid variables, before the subscriber of the process can exist.
+        let early = tracing_subscriber::registry().with(log_layer(settings)?);
+        let provider = tracing::subscriber::with_default(early, || traces::start(settings))?;
+        let traces = provider.map(|provider| Traces { provider });
         let spans = traces.as_ref().map(|traces| {
             let tracer = traces.provider.tracer("hearth");
             tracing_opentelemetry::layer()
                 .with_tracer(tracer)
-                .with_filter(EnvFilter::new(format!("{SILENCED_TARGETS},info")))
+                .with_filter(EnvFilter::new(format!(
+                    "{SILENCED_TARGETS},opentelemetry=off,info"
+                )))
         });
         tracing_subscriber::registry()
-            .with(logs)
+            .with(log_layer(settings)?)
             .with(spans)
             .try_init()?;
         Ok(Self {
@@ -137,35 +114,37 @@ const BUCKETS: [f64; 15] = [
     30.0,
 ];
 
-impl Traces {
-    fn start(settings: &Settings, endpoint: &str) -> anyhow::Result<Self> {
-        // The exporter runs on its own thread with a blocking client, which must be created outside the runtime.
-        let client = std::thread::spawn(reqwest::blocking::Client::new)
-            .join()
-            .map_err(|_| {
-                anyhow::anyhow!("creating the HTTP client of the trace exporter failed")
-            })?;
-        let exporter = opentelemetry_otlp::SpanExporter::builder()
-            .with_http()
-            .with_http_client(client)
-            .with_protocol(Protocol::HttpBinary)
-            .with_endpoint(endpoint)
-            .build()?;
-        let node = opentelemetry::KeyValue::new("hearth.node", settings.node.name.clone());
-        let provider = SdkTracerProvider::builder()
-            .with_resource(
-                Resource::builder()
-                    .with_service_name("hearth")
-                    .with_attribute(node)
-                    .build(),
-            )
-            .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(
-                settings.telemetry.sample_ratio,
-            ))))
-            .with_batch_exporter(exporter)
-            .build();
-        Ok(Self { provider })
+fn log_layer(settings: &Settings) -> anyhow::Result<Box<dyn Layer<Registry> + Send + Sync>> {
+    let directives = format!("{SILENCED_TARGETS},{}", settings.logs.level);
+    let is_allowed =
+        filter_fn(|metadata| may_log(metadata.target(), *metadata.level(), metadata.name()));
+    let filter = EnvFilter::try_new(directives)?.and(is_allowed);
+    let logs: Box<dyn Layer<Registry> + Send + Sync> = match settings.logs.format {
+        LogFormat::Json => tracing_subscriber::fmt::layer()
+            .json()
+            .with_writer(std::io::stderr)
+            .with_filter(filter)
+            .boxed(),
+        LogFormat::Text => {
+            let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
+            tracing_subscriber::fmt::layer()
+                .with_ansi(is_terminal)
+                .with_writer(std::io::stderr)
+                .with_filter(filter)
+                .boxed()
+        }
+    };
+    Ok(logs)
+}
+
+/// Whether a directive may enable a log line.
+fn may_log(target: &str, level: Level, name: &str) -> bool {
+    if target.starts_with("opentelemetry") {
+        // Its lower levels show the collector's URL and responses, and `traces` logs failed exports itself.
+        return level <= Level::WARN && !name.starts_with("Export.Failed.");
     }
+    // bollard logs its requests, which contain the environment of containers, and AWS's libraries log responses with credentials.
+    !target.starts_with("bollard") && !target.starts_with("aws_")
 }
 
 impl Metrics {
@@ -256,6 +235,24 @@ impl fmt::Debug for Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn libraries_log_nothing_that_can_have_a_credential() {
+        for (target, level, name, expected) in [
+            ("gateway", Level::TRACE, "event", true),
+            ("aws_config", Level::ERROR, "event", false),
+            ("opentelemetry_sdk", Level::WARN, "SpansDropped", true),
+            ("opentelemetry-otlp", Level::DEBUG, "StatusError", false),
+            (
+                "opentelemetry-otlp",
+                Level::WARN,
+                "Export.Failed.Exhausted",
+                false,
+            ),
+        ] {
+            assert_eq!(may_log(target, level, name), expected, "{target} {name}");
+        }
+    }
 
     #[test]
     fn every_tracestate_header_is_passed_on() {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_tests::{Record, Sandbox, eventually};
+use cluster_tests::{Record, Sandbox, eventually, until};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -23,7 +23,7 @@ struct Span {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trace_covers_forward_cold_start_and_run() {
-    let (endpoint, spans) = collector().await;
+    let (endpoint, spans) = collector("200 OK").await;
     let sandbox = Sandbox::builder()
         .nodes(2)
         .env("HEARTH_TELEMETRY__OTLP_ENDPOINT", &endpoint)
@@ -68,8 +68,41 @@ async fn trace_covers_forward_cold_start_and_run() {
     assert_eq!(parent_of("serve").as_deref(), Some("forward"));
 }
 
-/// Starts a server for OTLP over HTTP that collects the spans.
-async fn collector() -> (String, Arc<Mutex<Vec<Span>>>) {
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_export_to_the_standard_endpoint_is_logged() {
+    let (endpoint, spans) = collector("401 Unauthorized").await;
+    let sandbox = Sandbox::builder()
+        .embedded()
+        .env(
+            "OTEL_EXPORTER_OTLP_ENDPOINT",
+            &endpoint.replace("/v1/traces", "/private-path"),
+        )
+        .env("OTEL_BSP_SCHEDULE_DELAY", "50")
+        .start()
+        .await;
+    sandbox.register(&Record::process("hello", "hello")).await;
+    sandbox.node(0).invoke("hello", json!({})).await.result();
+    let warning = || {
+        let log = sandbox.node(0).log();
+        let line = log
+            .lines()
+            .find(|line| line.contains("export of traces failed"));
+        line.map(str::to_owned)
+    };
+    until("the failure is logged", Duration::from_secs(20), || async {
+        warning().is_some()
+    })
+    .await;
+    let line = warning().unwrap();
+    assert!(
+        line.contains("code: 401") && !line.contains("private-path"),
+        "{line}"
+    );
+    assert!(!spans.lock().is_empty());
+}
+
+/// Starts a server for OTLP over HTTP that collects the spans, and responds with this status.
+async fn collector(status: &'static str) -> (String, Arc<Mutex<Vec<Span>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}/v1/traces", listener.local_addr().unwrap());
     let spans = Arc::new(Mutex::new(Vec::new()));
@@ -79,14 +112,18 @@ async fn collector() -> (String, Arc<Mutex<Vec<Span>>>) {
             let collected = Arc::clone(&collected);
             tokio_util::task::TaskTracker::new().spawn(async move {
                 // The exporter reconnects after a broken connection.
-                let _ = receive(connection, &collected).await;
+                let _ = receive(connection, status, &collected).await;
             });
         }
     });
     (endpoint, spans)
 }
 
-async fn receive(connection: TcpStream, collected: &Mutex<Vec<Span>>) -> std::io::Result<()> {
+async fn receive(
+    connection: TcpStream,
+    status: &str,
+    collected: &Mutex<Vec<Span>>,
+) -> std::io::Result<()> {
     let mut connection = BufReader::new(connection);
     loop {
         let mut length = 0;
@@ -111,9 +148,10 @@ async fn receive(connection: TcpStream, collected: &Mutex<Vec<Span>>) -> std::io
                 collected.lock().extend(fields(scope, 2).map(span));
             }
         }
-        let answer =
-            b"HTTP/1.1 200 OK\r\ncontent-type: application/x-protobuf\r\ncontent-length: 0\r\n\r\n";
-        connection.write_all(answer).await?;
+        let answer = format!(
+            "HTTP/1.1 {status}\r\ncontent-type: application/x-protobuf\r\ncontent-length: 0\r\n\r\n"
+        );
+        connection.write_all(answer.as_bytes()).await?;
     }
 }
 

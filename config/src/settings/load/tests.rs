@@ -77,6 +77,17 @@ fn credentials_of_aws_have_the_names_that_people_know() {
 }
 
 #[test]
+fn refused_endpoint_is_shown_without_its_credentials() {
+    for name in ["AWS_ENDPOINT_URL", "HEARTH_TELEMETRY__OTLP_ENDPOINT"] {
+        let message = refused("", &[(name, "grpc://me:hidden@host:1/hidden?hidden")], &[]);
+        assert!(
+            message.contains("grpc://host:1…") && !message.contains("hidden"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
 fn flag_text_is_parsed_by_setting_type() {
     let flags = [
         ("queue.permits", json!("7")),

@@ -73,6 +73,10 @@ impl Telemetry {
                 Matcher::Full("gateway_config_request_duration_seconds".to_owned()),
                 &doubling_buckets(0.0005, 16),
             )?
+            .set_buckets_for_metric(
+                Matcher::Full("hearth_function_call_duration_seconds".to_owned()),
+                &monitor::call_duration_bounds(),
+            )?
             .install_recorder()?;
         meters::register();
         // The start of the export warns about invalid variables, before the subscriber of the process can exist.

@@ -3,13 +3,18 @@
 use std::collections::{BTreeMap, HashMap};
 
 use actors::calls::{FUNCTIONS_MAX, FunctionKey, Sample, buckets};
-use metrics::{Counter, Gauge, counter, gauge};
+use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use queue::backend::Backlog;
 
 use crate::api::Placement;
 
 /// The bounds of the exported buckets, as powers of two of microseconds: 256 µs to 67 s.
 const BOUND_POWERS: [u32; 16] = [8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24, 26];
+
+/// The bounds that the recorder must give the histogram of calls, in seconds. Each of the sampled buckets lies within one of these.
+pub fn call_duration_bounds() -> [f64; 16] {
+    BOUND_POWERS.map(|power| f64::from(power).exp2() / 1e6)
+}
 
 /// The series of the first [`FUNCTIONS_MAX`] functions. A series is never removed, so later functions share one with empty labels.
 #[derive(Default)]
@@ -22,6 +27,7 @@ struct Series {
     forwards: Counter,
     /// With their upper bounds in microseconds.
     durations: Vec<(f64, Counter)>,
+    histogram: Histogram,
     warm: Gauge,
     frozen: Gauge,
     queued: Gauge,
@@ -49,7 +55,12 @@ impl Exporter {
                 .increment(sample.details.forwards.values().sum());
             for (bucket, count) in &sample.durations {
                 series.calls.increment(*count);
-                let (_, end) = buckets::bounds(*bucket);
+                let (start, end) = buckets::bounds(*bucket);
+                // Calls are sampled by bucket, so each counts with the middle of its bucket: at most 12.5% off.
+                let times = usize::try_from(*count).unwrap_or_default();
+                series
+                    .histogram
+                    .record_many(f64::midpoint(start, end) / 1e6, times);
                 let covering = series.durations.iter().filter(|(bound, _)| end <= *bound);
                 covering.for_each(|(_, counter)| counter.increment(*count));
             }
@@ -118,10 +129,45 @@ impl Series {
             cold_starts: counter!("hearth_function_cold_starts_total", &labels),
             forwards: counter!("hearth_function_forwards_total", &labels),
             durations: finite.chain([(f64::INFINITY, bucket("+Inf"))]).collect(),
+            histogram: histogram!("hearth_function_call_duration_seconds", &labels),
             warm: gauge!("hearth_function_instances", &with("state", "warm")),
             frozen: gauge!("hearth_function_instances", &with("state", "frozen")),
             queued: gauge!("hearth_function_queued", &labels),
             oldest: gauge!("hearth_function_queued_oldest_seconds", &labels),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics_exporter_prometheus::PrometheusBuilder;
+
+    use super::*;
+
+    #[test]
+    fn durations_are_a_histogram_that_agrees_with_the_counters() {
+        let builder = PrometheusBuilder::new().set_buckets(&call_duration_bounds());
+        let recorder = builder.unwrap().build_recorder();
+        let sample = Sample {
+            durations: vec![(buckets::of(1_000), 3), (buckets::of(1_100), 1)],
+            ..Sample::default()
+        };
+        metrics::with_local_recorder(&recorder, || {
+            Exporter::default().count_calls(&[(None, sample)]);
+        });
+        let text = recorder.handle().render();
+        let value = |name: &str, label: &str| {
+            let start = format!("hearth_function_{name}{{");
+            let mut lines = text.lines().filter(|line| line.starts_with(&start));
+            let line = lines.find(|line| line.contains(label)).unwrap();
+            line.rsplit(' ').next().unwrap().to_owned()
+        };
+        assert!(text.contains("# TYPE hearth_function_call_duration_seconds histogram"));
+        for (bound, count) in [("0.000512", "0"), ("0.001024", "3"), ("+Inf", "4")] {
+            assert_eq!(value("call_duration_seconds_bucket", bound), count);
+            assert_eq!(value("duration_seconds_bucket", bound), count);
+        }
+        let sum: f64 = value("call_duration_seconds_sum", "").parse().unwrap();
+        assert!((sum / 0.0041 - 1.0).abs() < 0.125, "{sum}");
     }
 }

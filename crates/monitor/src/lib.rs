@@ -16,5 +16,6 @@ pub mod matching;
 mod monitor;
 mod query;
 
+pub use export::call_duration_bounds;
 pub use live::STREAMS_MAX;
 pub use monitor::{Monitor, Scope};

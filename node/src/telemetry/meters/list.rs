@@ -151,6 +151,14 @@ pub const METERS: &[Meter] = &[
         "those that took at most `le` seconds, for `histogram_quantile`",
     ),
     Meter {
+        kind: Kind::Histogram,
+        ..counter(
+            "hearth_function_call_duration_seconds",
+            OF_FUNCTION,
+            "histogram of the durations of those calls, with the same bounds. Its sum is an estimate, at most 12.5% off for calls from 16 µs to 18 minutes",
+        )
+    },
+    Meter {
         kind: Kind::Gauge,
         ..counter(
             "hearth_function_instances",

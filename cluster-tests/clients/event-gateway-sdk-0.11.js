@@ -66,7 +66,7 @@ main(async () => {
     assert.deepEqual(await gateway().subscribe(waits),
       { space: 'default', subscriptionId: ids[0], ...waits, method: 'POST' })
     assert.deepEqual(await gateway().subscribe(queued),
-      { space: 'default', subscriptionId: ids[1], ...queued, method: 'POST', path: '/' })
+      { space: 'default', subscriptionId: ids[1], ...queued, method: 'POST', path: '/', delivery: { whenFull: 'deadLetter' } })
     assert.equal((await gateway().subscribe(page)).subscriptionId, ids[2])
     const failed = (event, id) => `Failed to subscribe the event ${event} to the function ${id} due the error: `
     await refused(gateway().subscribe(waits), `${failed('user.created', 'hook')}Subscription "${ids[0]}" already exists.`)

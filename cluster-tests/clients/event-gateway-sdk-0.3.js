@@ -56,7 +56,7 @@ main(async () => {
       cors: { origins: ['*'], methods: ['HEAD', 'GET', 'POST'], headers: ['Origin', 'Accept', 'Content-Type'], allowCredentials: false }
     },
     { space: 'default', subscriptionId: 'invoke,hook,%2F', ...invoked, path: '/' },
-    { space: 'default', subscriptionId: 'user.created,hook,%2F', ...custom, path: '/' }
+    { space: 'default', subscriptionId: 'user.created,hook,%2F', ...custom, path: '/', delivery: { whenFull: 'deadLetter' } }
   ]
   await step('subscribe answers with the record', async () => {
     for (const [place, subscription] of [page, invoked, custom].entries()) {

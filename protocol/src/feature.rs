@@ -10,11 +10,21 @@ pub enum Feature {
     LoopLimit,
     /// An access key carries its secret, since it was imported from a cluster with another data key.
     ImportedAccessKey,
+    /// A function or a subscription names further statuses to retry.
+    RetryOn,
+    /// A node that is forwarded a job asks the sender before it starts the job.
+    JobStart,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 3] = [Self::DiskLimit, Self::LoopLimit, Self::ImportedAccessKey];
+    pub const ALL: [Self; 5] = [
+        Self::DiskLimit,
+        Self::LoopLimit,
+        Self::ImportedAccessKey,
+        Self::RetryOn,
+        Self::JobStart,
+    ];
 
     /// Its name in gossip and in messages. A released name never changes.
     pub const fn name(self) -> &'static str {
@@ -22,6 +32,8 @@ impl Feature {
             Self::DiskLimit => "limits.diskMb",
             Self::LoopLimit => "delivery.hopsMax",
             Self::ImportedAccessKey => "keys.sealedSecret",
+            Self::RetryOn => "delivery.retryOn",
+            Self::JobStart => "jobs.start",
         }
     }
 

@@ -32,7 +32,7 @@ pub use cloud::{
 pub use event_format::EventFormat;
 pub use hops::LAMBDA_HOPS_MAX;
 pub use parse::Invalid;
-pub(crate) use parse::check_delivery;
+pub(crate) use parse::{check_delivery, check_retry_on};
 
 /// A registered function. A field that was not set is absent from answers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -228,6 +228,9 @@ pub struct DeliverySpec {
     /// Seconds after which a queued event or invocation is no longer started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_age_seconds: Option<u32>,
+    /// Statuses of the function's answer that are retried, besides those that always are: at most 32, each from 300 to 599.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_on: Option<Vec<u16>>,
     /// The destination that is notified when a queued event or invocation succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_success: Option<Destination>,
@@ -375,7 +378,10 @@ impl Record for Function {
     fn features(&self) -> Vec<Feature> {
         let disk = self.limits().disk_mb.map(|_| Feature::DiskLimit);
         let hops = self.has_own_hops_max().then_some(Feature::LoopLimit);
-        disk.into_iter().chain(hops).collect()
+        let delivery = self.delivery.as_ref();
+        let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
+        let retry_on = retry_on.map(|_| Feature::RetryOn);
+        [disk, hops, retry_on].into_iter().flatten().collect()
     }
 }
 

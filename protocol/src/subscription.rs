@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
+use crate::feature::Feature;
 use crate::id::{FunctionId, InvalidId, Space};
 use crate::record::Record;
 
@@ -85,6 +86,23 @@ pub struct DeliverySpec {
     /// Seconds after which the function is no longer called for an event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_age_seconds: Option<u32>,
+    /// Statuses of the function's answer that are retried, besides those that always are: at most 32, each from 300 to 599.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_on: Option<Vec<u16>>,
+    /// What happens to an event while the function fails and its share of the queue is full; `refuse` when absent. A new subscription
+    /// gets `deadLetter`. An update without the field keeps the stored value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when_full: Option<WhenFull>,
+}
+
+/// What happens to an event for a subscriber that fails and whose share of the queue is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum WhenFull {
+    /// The event is refused, for all its subscribers.
+    Refuse,
+    /// The other subscribers get the event, and the delivery to this one becomes a dead letter.
+    DeadLetter,
 }
 
 /// The CORS settings of an `http` subscription.
@@ -153,6 +171,14 @@ impl Record for Subscription {
         self.subscription_id == derived
     }
 
+    /// `delivery.whenFull` is none: subscriptions get it without asking for it, and earlier nodes refuse events as they did.
+    fn features(&self) -> Vec<Feature> {
+        let delivery = self.delivery.as_ref();
+        let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
+        let retry_on = retry_on.map(|_| Feature::RetryOn);
+        retry_on.into_iter().collect()
+    }
+
     fn key_of(space: &str, id: &str) -> String {
         let id = SubscriptionId::from_url(id);
         format!("{}{space}/{}", Self::PREFIX, id.key())
@@ -170,6 +196,18 @@ impl Subscription {
                 OneOrMany::Many(wanted) => wanted.iter().any(|wanted| wanted == value),
             })
         })
+    }
+
+    /// Sets an absent `delivery.whenFull` to that of the record that this one replaces, or to the default of new records.
+    pub fn fill_when_full(&mut self, previous: Option<&Self>) {
+        if self.answers() || self.event.is_invoke() || self.is_system() {
+            return;
+        }
+        let of = |subscription: &Self| subscription.delivery.as_ref()?.when_full;
+        let default = previous.map_or(Some(WhenFull::DeadLetter), of);
+        if let Some(when_full) = of(self).or(default) {
+            self.delivery.get_or_insert_default().when_full = Some(when_full);
+        }
     }
 
     /// The functions that it needs, each once.

@@ -51,6 +51,10 @@ impl Rules for Subscription {
         &registry.subscriptions
     }
 
+    fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
+        self.fill_when_full(previous.and_then(Previous::record));
+    }
+
     fn is_exclusive(&self) -> bool {
         self.answers()
     }

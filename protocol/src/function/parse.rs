@@ -51,6 +51,9 @@ impl fmt::Display for UnknownField {
 /// The types of Event Gateway. They ignore unknown fields, as it did.
 const ORIGINAL_TYPES: [&str; 5] = ["http", "awslambda", "awskinesis", "awsfirehose", "awssqs"];
 
+/// The most statuses in `delivery.retryOn`.
+const RETRY_ON_LEN_MAX: usize = 32;
+
 /// A record as a client sends it. The URL determines the space; `space` in the body is ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -194,6 +197,7 @@ impl Function {
         }
         if let Some(delivery) = &self.delivery {
             check_delivery(delivery.attempts, delivery.max_age_seconds)?;
+            check_retry_on(delivery.retry_on.as_deref())?;
             check_range("delivery.hopsMax", delivery.hops_max, 0, 1_000_000)?;
             for (field, destination) in delivery.destinations() {
                 destination.check(field).map_err(Invalid)?;
@@ -223,6 +227,26 @@ pub(crate) fn check_delivery(
     check_range("delivery.attempts", attempts, 1, 1_000)?;
     // 30 days.
     check_range("delivery.maxAgeSeconds", max_age_seconds, 1, 2_592_000)
+}
+
+/// Checks `delivery.retryOn` of a function or a subscription. It may name statuses that are retried anyway.
+pub(crate) fn check_retry_on(statuses: Option<&[u16]>) -> Result<(), Invalid> {
+    let statuses = statuses.unwrap_or_default();
+    if statuses.len() > RETRY_ON_LEN_MAX {
+        let count = statuses.len();
+        return Err(Invalid(format!(
+            "delivery.retryOn has {count} entries, expected at most {RETRY_ON_LEN_MAX}"
+        )));
+    }
+    match statuses
+        .iter()
+        .find(|status| !(300..=599).contains(*status))
+    {
+        Some(status) => Err(Invalid(format!(
+            "delivery.retryOn has {status}, expected HTTP statuses from 300 to 599"
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn check_range(field: &str, value: Option<u32>, min: u32, max: u32) -> Result<(), Invalid> {

@@ -7,8 +7,9 @@ use serde_json::Value;
 
 use super::{
     Cors, DeliverySpec, EventType, HTTP_REQUEST, Method, OneOrMany, Subscription, SubscriptionId,
+    WhenFull,
 };
-use crate::function::check_delivery;
+use crate::function::{check_delivery, check_retry_on};
 use crate::id::{FunctionId, InvalidId, Space};
 use crate::json;
 
@@ -64,6 +65,8 @@ struct SentCors {
 struct SentDelivery {
     attempts: Option<u32>,
     max_age_seconds: Option<u32>,
+    retry_on: Option<Vec<u16>>,
+    when_full: Option<WhenFull>,
 }
 
 impl Subscription {
@@ -114,6 +117,7 @@ impl Subscription {
             return Err(Invalid::Validation(why));
         }
         check_delivery(delivery.attempts, delivery.max_age_seconds)
+            .and_then(|()| check_retry_on(delivery.retry_on.as_deref()))
             .map_err(|error| Invalid::Validation(error.to_string()))
     }
 
@@ -263,6 +267,8 @@ impl SentDelivery {
         let spec = DeliverySpec {
             attempts: self.attempts,
             max_age_seconds: self.max_age_seconds,
+            retry_on: self.retry_on,
+            when_full: self.when_full,
         };
         (spec != DeliverySpec::default()).then_some(spec)
     }

@@ -294,7 +294,6 @@ fn http_subscription_accepts_authorizer() {
     }
 }
 
-/// A client of Event Gateway sends no `delivery`, and is shown none.
 #[test]
 fn queued_subscription_accepts_delivery_settings() {
     parses_to(
@@ -317,6 +316,38 @@ fn queued_subscription_accepts_delivery_settings() {
 }
 
 #[test]
+fn new_queued_subscriptions_get_dead_letters_and_stored_ones_keep_their_value() {
+    use WhenFull::{DeadLetter, Refuse};
+
+    let with = |event: &str, when_full: Option<WhenFull>| {
+        let body = json!({"event": event, "functionId": "f", "method": "GET", "delivery": {"whenFull": when_full}});
+        parse(&body.to_string()).unwrap()
+    };
+    for (event, stored, sent, expected) in [
+        ("a", None, None, Some(DeadLetter)),
+        ("a", None, Some(Refuse), Some(Refuse)),
+        ("a", Some(None), None, None),
+        ("a", Some(Some(DeadLetter)), None, Some(DeadLetter)),
+        ("a", Some(Some(DeadLetter)), Some(Refuse), Some(Refuse)),
+        ("http", None, None, None),
+        ("invoke", None, None, None),
+        ("gateway.*", None, None, None),
+    ] {
+        let previous = stored.map(|stored| with(event, stored));
+        let mut subscription = with(event, sent);
+        subscription.fill_when_full(previous.as_ref());
+        assert_eq!(subscription, with(event, expected), "{stored:?} {sent:?}");
+        assert!(subscription.features().is_empty());
+    }
+}
+
+#[test]
+fn retry_on_needs_its_feature() {
+    let subscription = parse(r#"{"event":"a","functionId":"f","delivery":{"retryOn":[404]}}"#);
+    assert_eq!(subscription.unwrap().features(), [Feature::RetryOn]);
+}
+
+#[test]
 fn invalid_or_unused_delivery_is_refused() {
     for (delivery, expected) in [
         (
@@ -333,7 +364,15 @@ fn invalid_or_unused_delivery_is_refused() {
         ),
         (
             r#"{"idempotent":true}"#,
-            "delivery.idempotent: unknown field `idempotent`, expected `attempts` or `maxAgeSeconds`",
+            "delivery.idempotent: unknown field `idempotent`, expected one of `attempts`, `maxAgeSeconds`, `retryOn`, `whenFull`",
+        ),
+        (
+            r#"{"retryOn":[404,200]}"#,
+            "delivery.retryOn has 200, expected HTTP statuses from 300 to 599",
+        ),
+        (
+            r#"{"whenFull":"drop"}"#,
+            "delivery.whenFull: unknown variant `drop`, expected `refuse` or `deadLetter`",
         ),
         (
             r#"{"attempts":-1}"#,

@@ -72,6 +72,7 @@ fn from_options(
             idempotent: args.idempotent.then_some(true),
             attempts: args.attempts,
             max_age_seconds: args.max_age_seconds,
+            retry_on: (!args.retry_on.is_empty()).then(|| args.retry_on.clone()),
             on_success: args.on_success.clone(),
             on_failure: args.on_failure.clone(),
             hops_max: args.hops_max,

@@ -67,7 +67,7 @@ pub struct RegisterArgs {
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "disk_mb", "timeout_ms", "concurrency",
-        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "idempotent", "attempts", "max_age_seconds", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format",
+        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "idempotent", "attempts", "max_age_seconds", "retry_on", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format",
     ])]
     pub(super) file: Option<PathBuf>,
 
@@ -166,6 +166,10 @@ pub struct RegisterArgs {
     /// Seconds after which a queued event or invocation expires [default: the node's queue.max_age]
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) max_age_seconds: Option<u32>,
+
+    /// Further statuses for which a queued event or invocation is retried, such as 404,409
+    #[arg(long, value_name = "STATUS", value_delimiter = ',', help_heading = SCALING)]
+    pub(super) retry_on: Vec<u16>,
 
     /// Destination for reports of successful queued events and invocations: `function:ID`, `event:TYPE` or a URL
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]

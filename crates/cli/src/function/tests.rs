@@ -81,6 +81,10 @@ fn destinations_are_functions_event_types_and_urls() {
             json!({ "onSuccess": { "function": "g" }, "onFailure": { "event": "order.failed" } }),
         ),
         (
+            "--on-failure function:g --retry-on 404,409",
+            json!({ "onFailure": { "function": "g" }, "retryOn": [404, 409] }),
+        ),
+        (
             "--on-failure https://example.com/x?a=b",
             json!({ "onFailure": { "url": "https://example.com/x?a=b" } }),
         ),

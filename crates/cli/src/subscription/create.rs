@@ -49,7 +49,7 @@ pub struct CreateArgs {
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "event", "function", "mode", "method", "path", "cors", "cors_origin", "cors_method", "cors_header", "cors_credentials", "authorizer",
-        "metadata", "filter", "attempts", "max_age_seconds",
+        "metadata", "filter", "attempts", "max_age_seconds", "retry_on", "when_full",
     ])]
     file: Option<PathBuf>,
 
@@ -104,6 +104,14 @@ pub struct CreateArgs {
     /// Seconds after which a queued event expires [default: the function's --max-age-seconds, or the node's queue.max_age]
     #[arg(long, value_name = "N", help_heading = DELIVERY)]
     max_age_seconds: Option<u32>,
+
+    /// Further statuses for which a queued event is retried, such as 404,409 [default: the function's --retry-on]
+    #[arg(long, value_name = "STATUS", value_delimiter = ',', help_heading = DELIVERY)]
+    retry_on: Vec<u16>,
+
+    /// What to do with an event while the function fails and its share of the queue is full: refuse it for all subscribers (`refuse`), or make this delivery a dead letter (`deadLetter`) [default: deadLetter]
+    #[arg(long, value_name = "WHAT", value_parser = ["refuse", "deadLetter"], help_heading = DELIVERY)]
+    when_full: Option<String>,
 }
 
 const DELIVERY: &str = "Delivery";
@@ -199,6 +207,12 @@ fn record(args: &CreateArgs) -> Value {
         ("maxAgeSeconds", args.max_age_seconds),
     ] {
         delivery.extend(value.map(|value| (name.to_owned(), value.into())));
+    }
+    if !args.retry_on.is_empty() {
+        delivery.insert("retryOn".to_owned(), json!(args.retry_on));
+    }
+    if let Some(when_full) = &args.when_full {
+        delivery.insert("whenFull".to_owned(), json!(when_full));
     }
     set(
         "delivery",

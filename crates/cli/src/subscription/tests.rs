@@ -64,6 +64,10 @@ fn create_sends_only_what_was_set() {
         "user.created f --attempts 3 --max-age-seconds 60",
         json!({"event": "user.created", "functionId": "f", "delivery": {"attempts": 3, "maxAgeSeconds": 60}}),
     );
+    check_record(
+        "user.created f --retry-on 404,409 --when-full refuse",
+        json!({"event": "user.created", "functionId": "f", "delivery": {"retryOn": [404, 409], "whenFull": "refuse"}}),
+    );
 }
 
 #[test]

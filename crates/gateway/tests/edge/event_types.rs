@@ -151,7 +151,7 @@ async fn a_typed_subscription_is_created_read_updated_and_deleted() {
         (
             json!({"type": "async", "eventType": "user.created", "functionId": "f"}),
             "YXN5bmMsdXNlci5jcmVhdGVkLGYsJTJGLFBPU1Q",
-            r#""type":"async","eventType":"user.created","functionId":"f","path":"/","method":"POST""#,
+            r#""type":"async","eventType":"user.created","functionId":"f","path":"/","method":"POST","delivery":{"whenFull":"deadLetter"}"#,
         ),
         (
             typed("sync", "http.request", "users/:id", "get"),
@@ -179,6 +179,8 @@ async fn a_typed_subscription_is_created_read_updated_and_deleted() {
         let put = |body: &Value| Call::new("PUT", &path).body(body.to_string());
         let updated = sandbox.admin(put(&body)).await;
         assert_eq!((updated.status, updated.json()), (200, body.clone()));
+        // A subscription of the type sync with `delivery` would be invalid before it is compared.
+        body["delivery"] = Value::Null;
         for (field, name, value) in [
             ("Type", "type", json!("x")),
             ("EventType", "eventType", json!("other")),

@@ -114,6 +114,7 @@ async fn spaceless_subscriptions_keep_old_ids() {
     let custom = json!({"event": "user.created", "functionId": "f"});
     let mut expected = custom.clone();
     expected["subscriptionId"] = "user.created-f".into();
+    expected["delivery"] = json!({"whenFull": "deadLetter"});
     let created = post(&sandbox, SUBSCRIPTIONS, &custom).await;
     assert_eq!((created.status, created.json()), (200, expected.clone()));
     let exits = "Subscription \"user.created-f\" already exits.";

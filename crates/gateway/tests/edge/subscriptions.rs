@@ -379,21 +379,28 @@ async fn subscription_update_can_not_change_identity() {
     assert_eq!(sandbox.admin(delete(tag)).await.status, 204);
 }
 
-/// Queued subscriptions of both dialects can have delivery settings, which an update replaces.
+/// Queued subscriptions of both dialects can have delivery settings, which an update replaces, except for `whenFull`.
 #[tokio::test]
 async fn subscription_accepts_delivery_settings() {
     let sandbox = sandbox().await;
     let body = json!({"event": "a", "functionId": "f", "delivery": {"attempts": 3}});
     let created = create(&sandbox, &body).await;
     assert_eq!(created.status, 201, "{created:?}");
-    assert_eq!(created.json()["delivery"], json!({"attempts": 3}));
+    assert_eq!(
+        created.json()["delivery"],
+        json!({"attempts": 3, "whenFull": "deadLetter"})
+    );
     let path = format!("{ALL}/a,f,%2F");
     for (delivery, shown) in [
         (
             json!({"attempts": 2, "maxAgeSeconds": 60}),
-            json!({"attempts": 2, "maxAgeSeconds": 60}),
+            json!({"attempts": 2, "maxAgeSeconds": 60, "whenFull": "deadLetter"}),
         ),
-        (json!(null), Value::Null),
+        (
+            json!({"retryOn": [404], "whenFull": "refuse"}),
+            json!({"retryOn": [404], "whenFull": "refuse"}),
+        ),
+        (json!(null), json!({"whenFull": "refuse"})),
     ] {
         let body = json!({"event": "a", "functionId": "f", "delivery": delivery});
         let updated = sandbox.admin(Call::new("PUT", &path).body(body.to_string()));

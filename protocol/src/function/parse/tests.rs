@@ -542,3 +542,30 @@ fn lambda_function_is_pooled_and_reserves_variables() {
         "eventFormat is \"cloudevents-binary\", expected \"envelope\"",
     );
 }
+
+#[test]
+fn retry_on_is_a_bounded_list_of_failed_statuses() {
+    use crate::{Feature, Record};
+
+    let with = |statuses: &[u16]| {
+        let body = serde_json::json!({"type": "http", "provider": {"url": "http://h/"}, "delivery": {"retryOn": statuses}});
+        Function::parse("default", Some("f"), body.to_string().as_bytes())
+    };
+    let function = with(&[300, 404, 503]).unwrap();
+    assert_eq!(function.features(), [Feature::RetryOn]);
+    assert_eq!(
+        function.delivery.unwrap().retry_on.unwrap(),
+        [300, 404, 503]
+    );
+    for (statuses, expected) in [
+        (
+            vec![404, 299],
+            "has 299, expected HTTP statuses from 300 to 599",
+        ),
+        (vec![600], "has 600, expected HTTP statuses from 300 to 599"),
+        (vec![404; 33], "has 33 entries, expected at most 32"),
+    ] {
+        let why = with(&statuses).unwrap_err().to_string();
+        assert_eq!(why, format!("delivery.retryOn {expected}"));
+    }
+}

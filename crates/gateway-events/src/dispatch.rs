@@ -20,6 +20,8 @@ pub(crate) enum Kind {
     CloudEvents(Mode),
     /// A CloudEvent for typed subscriptions, or a plain request if there are none for it.
     HttpOrTyped(Mode),
+    /// CloudEvents for the subscriptions on their path, or a request for the route of that path if there are none for them.
+    HttpOrCloudEvents(Mode),
     /// The preflight of a browser that wants to emit an event.
     CustomPreflight,
     /// Anything else.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use catalog::Registry;
 use gateway_core::access::named_space;
 use gateway_core::{AnswerBody, Error, Shared};
-use http::{HeaderMap, Response, StatusCode};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use protocol::{InvocationId, Space, Subscription};
 
 use crate::arrival::{Arrival, Params};
@@ -37,14 +38,7 @@ pub(crate) async fn answer(
         return Err(Error::not_loaded());
     }
     let requested_method = cors::preflight_method(&parts.method, &parts.headers);
-    let method = match requested_method {
-        Some(requested) => requested
-            .to_str()
-            .unwrap_or_default()
-            .to_ascii_uppercase()
-            .into(),
-        None => Cow::Borrowed(parts.method.as_str()),
-    };
+    let method = routed_method(parts, requested_method);
     let space = named_space(&parts.headers)?;
     let route_path = target.route_path();
     let paths = Paths {
@@ -97,6 +91,43 @@ pub(crate) async fn answer(
             Ok(response)
         }
         None => Err(Error::not_found("resource not found").with_fields(fields)),
+    }
+}
+
+/// The subscription that would answer a request if it were an `http` event.
+pub(crate) fn route(
+    shared: &Shared,
+    registry: &Registry,
+    parts: &Parts,
+    target: &Target,
+    space: Option<&Space>,
+) -> Option<Arc<Subscription>> {
+    let method = routed_method(parts, cors::preflight_method(&parts.method, &parts.headers));
+    let route_path = target.route_path();
+    let paths = Paths {
+        with_label: &route_path,
+        as_sent: &target.escaped_path,
+    };
+    let default_space = shared.requires_token.then(Space::default_space);
+    let matched = find(
+        registry,
+        &method,
+        target,
+        space,
+        default_space.as_ref(),
+        &paths,
+    );
+    matched.map(|(subscription, _)| subscription)
+}
+
+/// The method that a request is routed by: for a preflight, the one that it asks for.
+fn routed_method<'a>(parts: &'a Parts, requested: Option<&HeaderValue>) -> Cow<'a, str> {
+    match requested {
+        Some(requested) => {
+            let requested = requested.to_str().unwrap_or_default();
+            Cow::Owned(requested.to_ascii_uppercase())
+        }
+        None => Cow::Borrowed(parts.method.as_str()),
     }
 }
 

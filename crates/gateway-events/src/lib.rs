@@ -1,7 +1,8 @@
 //! The events API on port 4000: custom events, CloudEvents, `http` events and `invoke` events.
 //!
 //! Every request is read completely before it is routed, so that an unreadable body is refused whatever the route. There is no
-//! router: the headers decide what kind of event a request is, and the subscriptions which functions get it.
+//! router: the headers decide what kind of event a request is, unless a route takes precedence, and the subscriptions which
+//! functions get it.
 
 mod arrival;
 mod call;
@@ -15,6 +16,7 @@ mod invoke;
 mod lambda_request;
 mod names;
 mod plugins;
+mod precedence;
 mod request;
 mod request_headers;
 mod response;

@@ -16,7 +16,7 @@ use crate::call::streamed;
 use crate::dispatch::{self, Kind};
 use crate::target::Target;
 use crate::typed::{self, TypedRequest};
-use crate::{cors, custom, http_event, response};
+use crate::{cors, custom, http_event, precedence, response};
 
 /// Answers a request. `is_trusted` says whether its credential was checked, which is not so for a preflight.
 pub async fn answer(
@@ -31,7 +31,7 @@ pub async fn answer(
         body::discard(&parts.headers, &mut body).await;
         return Error::unauthorized().answer(Shape::EventGateway, id, shared.node.name());
     }
-    let kind = dispatch::decide(&parts.method, &parts.headers);
+    let kind = precedence::decide(shared, &parts);
     // The page that emitted a custom event may read the response, whatever the outcome.
     let fields = match &kind {
         Ok(Kind::CustomPreflight) => {
@@ -39,7 +39,7 @@ pub async fn answer(
             let fields = cors::of_custom_preflight(&*shared.node, &parts);
             return response::preflight(fields);
         }
-        Ok(Kind::Http | Kind::HttpOrTyped(_)) => HeaderMap::new(),
+        Ok(Kind::Http | Kind::HttpOrTyped(_) | Kind::HttpOrCloudEvents(_)) => HeaderMap::new(),
         Ok(Kind::Custom(_) | Kind::CloudEvents(_)) | Err(_) => {
             cors::of_custom(&*shared.node, &parts)
         }
@@ -104,6 +104,7 @@ async fn read_and_answer(
             Box::pin(custom::answer_cloud_events(shared, id, &arrival, mode)).await
         }
         Kind::HttpOrTyped(mode) => Box::pin(answer_typed(shared, id, arrival, mode)).await,
+        Kind::HttpOrCloudEvents(mode) => Box::pin(answer_on_route(shared, id, arrival, mode)).await,
         Kind::CustomPreflight | Kind::Http => http_event::answer(shared, id, &mut arrival).await,
     };
     match answered {
@@ -136,6 +137,26 @@ async fn answer_typed(
         }
         None => http_event::answer(shared, id, &mut arrival).await,
     }
+}
+
+/// Answers CloudEvents that were sent to the path of a route. Without a subscription to one of them it is a plain request.
+async fn answer_on_route(
+    shared: &Shared,
+    id: &InvocationId,
+    mut arrival: Arrival,
+    mode: Mode,
+) -> Result<Response<AnswerBody>, Error> {
+    if !precedence::carries_subscribed_event(shared, &arrival, mode) {
+        let (fields, body) = (&arrival.parts.headers, &arrival.body);
+        arrival.compressed = Compressed::read(&Kind::Http, fields, body, &shared.limits);
+        return http_event::answer(shared, id, &mut arrival).await;
+    }
+    let fields = cors::of_custom(&*shared.node, &arrival.parts);
+    let mut answer = custom::answer_cloud_events(shared, id, &arrival, mode)
+        .await
+        .map_err(|error| error.with_fields(fields.clone()))?;
+    answer.headers_mut().extend(fields);
+    Ok(answer)
 }
 
 /// Refuses a request by its head alone, if possible.

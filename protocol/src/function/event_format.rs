@@ -35,6 +35,11 @@ pub enum EventFormat {
 }
 
 impl EventFormat {
+    /// Whether a function gets a request as it was sent, and not as the data of an event.
+    pub fn is_request_as_sent(self) -> bool {
+        self == Self::Raw || self.lambda_proxy().is_some()
+    }
+
     /// The format of requests and responses, if this is one of AWS's gateways.
     pub fn lambda_proxy(self) -> Option<Format> {
         match self {

@@ -193,6 +193,29 @@ impl Subscriptions {
             .any(|subscribed| subscribed.subscription.function_id == *function_id)
     }
 
+    /// Whether an `invoke` subscription has this path.
+    pub fn has_invoke_at(&self, space: Option<&Space>, decoded_path: &str) -> bool {
+        let spaces = self.events.get("invoke");
+        let mut groups = spaces.into_iter().flat_map(|spaces| groups(spaces, space));
+        groups.any(|group| !group.at(decoded_path).is_empty())
+    }
+
+    /// Whether a subscription to any event has this path. It looks at every event that has subscribers.
+    pub fn has_events_at(
+        &self,
+        space: Option<&Space>,
+        decoded_path: &str,
+        escaped_path: &str,
+    ) -> bool {
+        let all = self.events.values().chain(self.patterns.values());
+        let mut groups = all.flat_map(|spaces| groups(spaces, space));
+        groups.any(|group| {
+            let answering = group.tree(Method::Post);
+            !group.at(decoded_path).is_empty()
+                || answering.is_some_and(|tree| tree.resolve(escaped_path).is_some())
+        })
+    }
+
     /// The untyped subscriptions to an event: first those to its name, then those with a matching pattern, the shortest one
     /// first. Their filters are not applied. None for `http` and `invoke`, which are not delivered as events.
     pub fn subscribers<'a>(

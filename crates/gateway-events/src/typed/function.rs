@@ -45,10 +45,9 @@ pub(super) async fn run(
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;
     let is_request = subscription.is_http();
-    let is_as_sent = format == EventFormat::Raw || format.lambda_proxy().is_some();
     // The event of a request contains the body, so the body must be readable.
     if is_request
-        && !is_as_sent
+        && !format.is_request_as_sent()
         && let Some(why) = arrival.unreadable()
     {
         return Err(why.clone());

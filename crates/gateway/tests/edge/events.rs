@@ -19,6 +19,7 @@ mod formats;
 mod http_events;
 mod invoke;
 mod lambda;
+mod precedence;
 mod responses;
 mod shapes;
 pub(crate) mod streams;

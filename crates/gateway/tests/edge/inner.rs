@@ -51,6 +51,10 @@ fn with_auth(mode: AuthMode) -> Sandbox {
             ("other", emitted("user.created")),
             (
                 "other",
+                json!({"event": "user.created", "path": "/invoke", "functionId": "f"}),
+            ),
+            (
+                "other",
                 json!({"event": "invoke", "path": "/", "functionId": "f"}),
             ),
         ],

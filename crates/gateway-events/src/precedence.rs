@@ -1,0 +1,83 @@
+//! Decides between an event and a route, for a request that could be either.
+//!
+//! A function that takes requests as they were sent gets those of its route whatever their headers, since senders of webhooks use
+//! CloudEvents and headers named `Event` too. Events win on the path `/`, and where a subscription to the event has the path.
+
+use catalog::Registry;
+use gateway_core::Shared;
+use gateway_core::access::named_space;
+use http::Method;
+use http::request::Parts;
+use protocol::Space;
+use protocol::event::INVOKE;
+use protocol::event::cloudevents::{self, Invalid, Mode};
+
+use crate::arrival::Arrival;
+use crate::dispatch::{self, Kind};
+use crate::target::Target;
+use crate::{http_event, typed};
+
+/// Decides the kind of a request by its head and the subscriptions. Plain requests and the path `/` cost no lookup.
+///
+/// # Errors
+/// When the headers declare CloudEvents in an unsupported format, and no route takes the request.
+pub(crate) fn decide(shared: &Shared, parts: &Parts) -> Result<Kind, Invalid> {
+    let declared = dispatch::decide(&parts.method, &parts.headers);
+    if matches!(declared, Ok(Kind::Http | Kind::HttpOrTyped(_))) || parts.uri.path() == "/" {
+        return declared;
+    }
+    kind_on_route(shared, parts, declared.as_ref().ok()).map_or(declared, Ok)
+}
+
+/// Whether a subscription on the path of a request is for one of its CloudEvents.
+pub(crate) fn carries_subscribed_event(shared: &Shared, arrival: &Arrival, mode: Mode) -> bool {
+    let events = match (mode, arrival.plain_body()) {
+        (Mode::Batch, Ok(body)) => {
+            cloudevents::read_batch(body, arrival.received_at_ms).unwrap_or_default()
+        }
+        _ => Vec::from_iter(typed::carried(arrival, mode)),
+    };
+    let space = named_space(&arrival.parts.headers).ok().flatten();
+    let registry = shared.node.registry();
+    let mut names = events.iter().map(|event| event.event_type.as_str());
+    names.any(|name| is_subscribed(&registry, space.as_ref(), name, &arrival.target))
+}
+
+/// The kind of a request that declares an event, if a route changes it. `declared` is `None` for an invalid event.
+fn kind_on_route(shared: &Shared, parts: &Parts, declared: Option<&Kind>) -> Option<Kind> {
+    let target = Target::of(&parts.uri, &parts.headers).ok()?;
+    let space = named_space(&parts.headers).ok()?;
+    let (space, registry) = (space.as_ref(), shared.node.registry());
+    let route = http_event::route(shared, &registry, parts, &target, space)?;
+    let registered = registry.function(&route.space, &route.function_id)?;
+    if !registered.function.event_format().is_request_as_sent() {
+        return None;
+    }
+    let is_event = match declared {
+        // Their types may be in the body.
+        Some(Kind::CloudEvents(mode)) => return Some(Kind::HttpOrCloudEvents(*mode)),
+        Some(Kind::Custom(name)) => {
+            parts.method == Method::POST && is_subscribed(&registry, space, name, &target)
+        }
+        // A preflight does not name the event.
+        Some(Kind::CustomPreflight) => {
+            let subscriptions = &registry.subscriptions;
+            subscriptions.has_events_at(space, &target.event_path(), &target.route_path())
+        }
+        _ => false,
+    };
+    (!is_event).then_some(Kind::Http)
+}
+
+/// Whether a subscription to an event that comes with POST has the path of the request. Filters are not applied.
+fn is_subscribed(registry: &Registry, space: Option<&Space>, name: &str, target: &Target) -> bool {
+    let subscriptions = &registry.subscriptions;
+    let (path, route_path) = (target.event_path(), target.route_path());
+    if name == INVOKE {
+        return subscriptions.has_invoke_at(space, &path);
+    }
+    let typed = subscriptions.async_subscribers(space, name, "POST", &path);
+    let mut queued = subscriptions.subscribers(space, name, &path).chain(typed);
+    let answering = subscriptions.sync_route(space, name, "POST", &route_path);
+    queued.next().is_some() || answering.is_some()
+}

@@ -7,6 +7,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
+use crate::feature::Feature;
 use crate::id::{FunctionId, Space};
 use crate::record::Record;
 use crate::subscription::EventType;
@@ -40,6 +41,10 @@ impl Record for EventTypeRecord {
 
     fn id(&self) -> EventType {
         self.name.clone()
+    }
+
+    fn features(&self) -> Vec<Feature> {
+        self.name.feature().into_iter().collect()
     }
 }
 

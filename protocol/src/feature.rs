@@ -14,16 +14,19 @@ pub enum Feature {
     RetryOn,
     /// A node that is forwarded a job asks the sender before it starts the job.
     JobStart,
+    /// A record has an event type with `:` or `/`.
+    EventTypeSeparators,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::DiskLimit,
         Self::LoopLimit,
         Self::ImportedAccessKey,
         Self::RetryOn,
         Self::JobStart,
+        Self::EventTypeSeparators,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -34,6 +37,7 @@ impl Feature {
             Self::ImportedAccessKey => "keys.sealedSecret",
             Self::RetryOn => "delivery.retryOn",
             Self::JobStart => "jobs.start",
+            Self::EventTypeSeparators => "eventType.separators",
         }
     }
 

@@ -381,7 +381,15 @@ impl Record for Function {
         let delivery = self.delivery.as_ref();
         let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
         let retry_on = retry_on.map(|_| Feature::RetryOn);
-        [disk, hops, retry_on].into_iter().flatten().collect()
+        let mut destinations = delivery.into_iter().flat_map(DeliverySpec::destinations);
+        let separators = destinations.find_map(|(_, destination)| match destination {
+            Destination::Event(event_type) => event_type.feature(),
+            Destination::Function(_) | Destination::Url(_) => None,
+        });
+        [disk, hops, retry_on, separators]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 

@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 
+use crate::feature::Feature;
 use crate::id::{FunctionId, Space};
 use crate::record::Record;
 use crate::subscription::EventType;
@@ -82,6 +83,11 @@ impl Record for ScheduleRecord {
 
     fn id(&self) -> ScheduleId {
         self.schedule_id.clone()
+    }
+
+    fn features(&self) -> Vec<Feature> {
+        let separators = self.event_type.as_ref().and_then(EventType::feature);
+        separators.into_iter().collect()
     }
 }
 

@@ -123,6 +123,8 @@ pub struct Cors {
 /// The event type of plain requests for typed subscriptions.
 pub const HTTP_REQUEST: &str = "http.request";
 
+const ESCAPED_SLASH: &str = "%2F";
+
 /// A method that can be subscribed to.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
@@ -139,7 +141,7 @@ pub enum Method {
     Options,
 }
 
-/// The name of an event, `^[a-zA-Z0-9.\-_]+$`, or a pattern: such a name whose last segment is `*`, or `*` alone.
+/// The name of an event, `^[a-zA-Z0-9.\-_:/]+$`, or a pattern: such a name whose last segment is `*`, or `*` alone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct EventType(Arc<str>);
@@ -176,7 +178,7 @@ impl Record for Subscription {
         let delivery = self.delivery.as_ref();
         let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
         let retry_on = retry_on.map(|_| Feature::RetryOn);
-        retry_on.into_iter().collect()
+        retry_on.into_iter().chain(self.event.feature()).collect()
     }
 
     fn key_of(space: &str, id: &str) -> String {
@@ -300,6 +302,22 @@ impl EventType {
         &self.0
     }
 
+    /// The name as ids of subscriptions have it, which are one segment of a URL.
+    pub fn escaped(&self) -> String {
+        self.0.replace('/', ESCAPED_SLASH)
+    }
+
+    /// The name that [`EventType::escaped`] was made of. No name has a `%`.
+    pub fn unescape(escaped: &str) -> String {
+        escaped.replace(ESCAPED_SLASH, "/")
+    }
+
+    /// The feature that a record with this name uses: earlier nodes cannot read one with `:` or `/`.
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        let has_separator = self.0.contains([':', '/']);
+        has_separator.then_some(Feature::EventTypeSeparators)
+    }
+
     /// Whether it is the event of plain requests.
     pub fn is_http(&self) -> bool {
         self.as_str() == "http"
@@ -356,7 +374,7 @@ impl FromStr for EventType {
     fn from_str(value: &str) -> Result<Self, InvalidId> {
         let is_name = |name: &str| {
             name.bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
+                .all(|byte| byte.is_ascii_alphanumeric() || b".-_:/".contains(&byte))
         };
         let name = match value.strip_suffix('*') {
             Some(prefix) if prefix.is_empty() || prefix.ends_with('.') => prefix,
@@ -371,7 +389,7 @@ impl FromStr for EventType {
             "" => Err(refused("required", "an event is required")),
             _ if !is_name(name) => Err(refused(
                 "eventtype",
-                "an event has only letters, digits, '.', '-' and '_', and may end with '.*'",
+                "an event has only letters, digits, '.', '-', '_', ':' and '/', and may end with '.*'",
             )),
             _ => Ok(Self(value.into())),
         }

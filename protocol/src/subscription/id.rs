@@ -25,7 +25,8 @@ impl SubscriptionId {
         Self(segment.into())
     }
 
-    /// The id of a subscription that is not typed: `http,METHOD,path` for `http`, else `event,function,path`, the path escaped.
+    /// The id of a subscription that is not typed: `http,METHOD,path` for `http`, else `event,function,path`, with event and
+    /// path escaped.
     pub fn of(
         event: &EventType,
         method: Option<Method>,
@@ -35,12 +36,12 @@ impl SubscriptionId {
         let path = escape_segment(path);
         match method {
             Some(method) if event.is_http() => Self(format!("{event},{method},{path}").into()),
-            _ => Self(format!("{event},{function},{path}").into()),
+            _ => Self(format!("{},{function},{path}", event.escaped()).into()),
         }
     }
 
-    /// The id of a typed subscription: `sync,event,path,METHOD` or `async,event,function,path,METHOD`, the path escaped, in
-    /// unpadded base64 for URLs.
+    /// The id of a typed subscription: `sync,event,path,METHOD` or `async,event,function,path,METHOD`, with event and path
+    /// escaped, in unpadded base64 for URLs.
     pub fn of_typed(
         mode: Mode,
         event: &EventType,
@@ -48,7 +49,7 @@ impl SubscriptionId {
         path: &str,
         method: Method,
     ) -> Self {
-        let path = escape_segment(path);
+        let (event, path) = (event.escaped(), escape_segment(path));
         let text = match mode {
             Mode::Sync => format!("sync,{event},{path},{method}"),
             Mode::Async => format!("async,{event},{function},{path},{method}"),

@@ -342,6 +342,39 @@ fn new_queued_subscriptions_get_dead_letters_and_stored_ones_keep_their_value() 
 }
 
 #[test]
+fn records_with_colon_or_slash_in_an_event_type_need_a_feature() {
+    use crate::{EventTypeRecord, Function, ScheduleRecord};
+
+    let needed = [Feature::EventTypeSeparators];
+    for (name, expected) in [
+        ("a:b", &needed[..]),
+        ("a/b", &needed[..]),
+        ("a.b", &needed[..0]),
+    ] {
+        let delivery = json!({"onFailure": {"event": name}});
+        let function =
+            json!({"type": "http", "provider": {"url": "http://h/"}, "delivery": delivery});
+        let schedule = json!({"every": "1s", "eventType": name});
+        let [function, schedule] = [function, schedule].map(|body| body.to_string().into_bytes());
+        let subscription = json!({"event": name, "functionId": "f"}).to_string();
+        for features in [
+            parse(&subscription).unwrap().features(),
+            EventTypeRecord::parse("default", Some(name), b"{}")
+                .unwrap()
+                .features(),
+            Function::parse("default", Some("f"), &function)
+                .unwrap()
+                .features(),
+            ScheduleRecord::parse("default", Some("s"), &schedule)
+                .unwrap()
+                .features(),
+        ] {
+            assert_eq!(features, expected, "{name}");
+        }
+    }
+}
+
+#[test]
 fn retry_on_needs_its_feature() {
     let subscription = parse(r#"{"event":"a","functionId":"f","delivery":{"retryOn":[404]}}"#);
     assert_eq!(subscription.unwrap().features(), [Feature::RetryOn]);

@@ -308,7 +308,12 @@ impl Subscriptions {
             (None, Some(prefix)) => {
                 put(&mut self.patterns, prefix.into(), &key.space, group.clone());
             }
-            (None, None) => put(&mut self.events, event.into(), &key.space, group.clone()),
+            (None, None) => put(
+                &mut self.events,
+                event.as_str().into(),
+                &key.space,
+                group.clone(),
+            ),
         }
         match group {
             Some(group) => self.groups.insert(key.text().into(), group),
@@ -495,8 +500,8 @@ impl GroupKey {
         &self.space
     }
 
-    fn event(&self) -> &str {
-        self.prefix.split(',').next().unwrap_or_default()
+    fn event(&self) -> String {
+        EventType::unescape(self.prefix.split(',').next().unwrap_or_default())
     }
 
     fn method(&self) -> Option<Method> {

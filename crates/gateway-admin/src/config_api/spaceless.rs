@@ -352,7 +352,7 @@ fn is_plain(subscription: &Subscription) -> bool {
 }
 
 fn spaceless_id(subscription: &Subscription) -> String {
-    let event = &subscription.event;
+    let event = subscription.event.escaped();
     if subscription.is_typed() {
         return subscription.subscription_id.to_string();
     }

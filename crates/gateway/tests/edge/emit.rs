@@ -421,3 +421,19 @@ async fn delivery_starts_immediately() {
     waits.sort();
     assert!(waits[10] < Duration::from_millis(100), "{waits:?}");
 }
+
+#[tokio::test]
+async fn event_with_colon_and_slash_reaches_its_subscribers() {
+    let sandbox = Sandbox::start();
+    sandbox.subscribe(&[
+        ("default", "a:b/c.d", "/", "exact", none()),
+        ("default", "a:b/c.*", "/", "pattern", none()),
+        ("default", "a:b", "/", "other", none()),
+    ]);
+    for name in ["a:b/c.d", "a:b%2Fc.d"] {
+        assert_eq!(sandbox.emit(name, "/", "1").await.status, 202);
+    }
+    sandbox.delivered().await;
+    let expected = ["default/exact a:b/c.d", "default/pattern a:b/c.d"];
+    assert_eq!(sandbox.called(), expected);
+}

@@ -325,3 +325,35 @@ async fn list_shows_typed_and_untyped_subscriptions_in_own_format() {
     let path = format!("/v1/subscriptions/{}", id.as_str().unwrap());
     assert_eq!(sandbox.admin(Call::new("DELETE", &path)).await.status, 204);
 }
+
+#[tokio::test]
+async fn event_type_with_a_slash_is_one_segment_of_urls() {
+    let sandbox = sandbox().await;
+    let name = "shop:orders/paid";
+    assert_eq!(
+        post(&sandbox, TYPES, &json!({"name": name})).await.status,
+        201
+    );
+    let of_type = format!("{TYPES}/shop:orders%2Fpaid");
+    assert_eq!(
+        sandbox.admin(Call::get(&of_type)).await.json()["name"],
+        name
+    );
+    let spaceless = "/v1/subscriptions";
+    for (all, body) in [
+        (SUBSCRIPTIONS, typed("async", name, "/", "POST")),
+        (spaceless, json!({"event": name, "functionId": "f"})),
+    ] {
+        let created = post(&sandbox, all, &body).await.json();
+        let one = format!("{all}/{}", created["subscriptionId"].as_str().unwrap());
+        assert_eq!(
+            sandbox.admin(Call::new("DELETE", &one)).await.status,
+            204,
+            "{one}"
+        );
+    }
+    assert_eq!(
+        sandbox.admin(Call::new("DELETE", &of_type)).await.status,
+        204
+    );
+}

@@ -111,6 +111,10 @@ async fn subscription_ids_encode_event_function_and_path() {
             json!({"event": "user.*", "functionId": "f"}),
             "user.*,f,%2F",
         ),
+        (
+            json!({"event": "shop:orders/paid", "functionId": "f"}),
+            "shop:orders%2Fpaid,f,%2F",
+        ),
     ] {
         let created = create(&sandbox, &body).await;
         assert_eq!(created.status, 201, "{body}: {created:?}");

@@ -1,13 +1,13 @@
-//! Opens the secrets of a function for an instance that is about to start, and at no other time.
+//! Opens the secrets of a function for an instance that is about to start, or for one call of a webhook, and at no other time.
 
 use std::sync::Arc;
 
-use catalog::Versioned;
 use catalog::registry::Registered;
+use catalog::{Registry, Versioned};
 use config::Store;
 use protocol::secret::Target;
 use protocol::{Function, Record, SecretName, SecretRecord};
-use providers::{Error, Secrets};
+use providers::{Error, HeaderSecrets, Secrets};
 use vault::{Plaintext, Vault};
 
 /// Opens secrets; cheap to clone.
@@ -30,7 +30,9 @@ impl SecretResolver {
         let mut opened = Secrets::default();
         let function = &registered.function;
         for secret in function.secrets() {
-            let value = self.value(registered, &secret.name).await?;
+            let mut all = registered.secrets.iter();
+            let known = all.find(|known| known.record.name == secret.name);
+            let value = self.value(function, &secret.name, known).await?;
             match secret.target() {
                 Target::Env(name) if value.expose().contains(&0) => {
                     let why = format!(
@@ -45,10 +47,39 @@ impl SecretResolver {
         Ok(Arc::new(opened))
     }
 
-    async fn value(&self, registered: &Registered, name: &SecretName) -> Result<Plaintext, Error> {
-        let function = &registered.function;
-        let mut secrets = registered.secrets.iter();
-        let known = secrets.find(|secret| secret.record.name == *name);
+    /// Decrypts the secrets of a webhook's headers.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`], naming the function, the secret and what to do.
+    pub(crate) async fn open_headers(
+        &self,
+        function: &Function,
+        registry: &Registry,
+    ) -> Result<HeaderSecrets, Error> {
+        let mut opened = HeaderSecrets::default();
+        let names: Vec<SecretName> = function.secret_names().cloned().collect();
+        for name in names {
+            let all = registry.table::<SecretRecord>();
+            let known = all.get(function.space.as_str(), name.as_str());
+            let value = self.value(function, &name, known).await;
+            let value = value.map_err(|error| match error {
+                Error::StartFailed { why } => Error::Unreachable {
+                    why,
+                    retry_after_ms: None,
+                },
+                error => error,
+            })?;
+            opened.0.push((name, value));
+        }
+        Ok(opened)
+    }
+
+    async fn value(
+        &self,
+        function: &Function,
+        name: &SecretName,
+        known: Option<&Versioned<SecretRecord>>,
+    ) -> Result<Plaintext, Error> {
         let secret = match known {
             Some(known) => Arc::clone(&known.record),
             // It may have been set just now, so that the registry has the function but not the secret.

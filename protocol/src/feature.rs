@@ -16,17 +16,20 @@ pub enum Feature {
     JobStart,
     /// A record has an event type with `:` or `/`.
     EventTypeSeparators,
+    /// A webhook is called with headers that its record names.
+    WebhookHeaders,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::DiskLimit,
         Self::LoopLimit,
         Self::ImportedAccessKey,
         Self::RetryOn,
         Self::JobStart,
         Self::EventTypeSeparators,
+        Self::WebhookHeaders,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -38,6 +41,7 @@ impl Feature {
             Self::RetryOn => "delivery.retryOn",
             Self::JobStart => "jobs.start",
             Self::EventTypeSeparators => "eventType.separators",
+            Self::WebhookHeaders => "provider.headers",
         }
     }
 

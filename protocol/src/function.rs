@@ -19,6 +19,7 @@ mod aws;
 mod cloud;
 mod event_format;
 mod freeze;
+mod headers;
 mod hops;
 mod parse;
 mod schema;
@@ -30,6 +31,7 @@ pub use cloud::{
     AzureFunctionProvider, GcloudFunctionProvider, OpenWhiskProvider, ServiceAccountKey,
 };
 pub use event_format::EventFormat;
+pub use headers::{HeaderSource, SecretHeader};
 pub use hops::LAMBDA_HOPS_MAX;
 pub use parse::Invalid;
 pub(crate) use parse::{check_delivery, check_retry_on};
@@ -150,6 +152,9 @@ pub struct ProcessProvider {
 pub struct HttpProvider {
     /// The absolute URL that invocations are posted to.
     pub url: String,
+    /// Headers of each call, by name. They replace those of a client, and are not sent to another origin after a redirect.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, HeaderSource>,
 }
 
 /// How the code of a pooled function receives invocations and answers them.
@@ -386,7 +391,11 @@ impl Record for Function {
             Destination::Event(event_type) => event_type.feature(),
             Destination::Function(_) | Destination::Url(_) => None,
         });
-        [disk, hops, retry_on, separators]
+        let has_headers = self
+            .webhook()
+            .is_some_and(|webhook| !webhook.headers.is_empty());
+        let headers = has_headers.then_some(Feature::WebhookHeaders);
+        [disk, hops, retry_on, separators, headers]
             .into_iter()
             .flatten()
             .collect()
@@ -451,10 +460,28 @@ impl Function {
         }
     }
 
-    /// Whether its instances get a secret.
+    /// Its provider, if it is of the type `http`.
+    pub fn webhook(&self) -> Option<&HttpProvider> {
+        match &self.provider {
+            Provider::Http(provider) => Some(provider),
+            _ => None,
+        }
+    }
+
+    /// The secrets in the headers of a webhook, each with the name of the header.
+    pub fn header_secrets(&self) -> impl Iterator<Item = (&str, &SecretName)> {
+        self.webhook().into_iter().flat_map(HttpProvider::secrets)
+    }
+
+    /// All secrets that it names, for its instances or for its headers.
+    pub fn secret_names(&self) -> impl Iterator<Item = &SecretName> {
+        let of_instances = self.secrets().iter().map(|secret| &secret.name);
+        of_instances.chain(self.header_secrets().map(|(_, name)| name))
+    }
+
+    /// Whether it names a secret.
     pub fn has_secret(&self, name: &str) -> bool {
-        let mut secrets = self.secrets().iter();
-        secrets.any(|secret| secret.name.as_str() == name)
+        self.secret_names().any(|secret| secret.as_str() == name)
     }
 
     /// The effective limits.

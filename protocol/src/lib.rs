@@ -17,6 +17,7 @@ pub mod id;
 pub mod invocation;
 pub mod json;
 mod nearest;
+mod origin;
 pub mod package;
 pub mod path;
 pub mod peer;
@@ -49,6 +50,7 @@ pub use id::{
 };
 pub use invocation::{Deadline, Hop, Invocation, Phases, Reply};
 pub use nearest::nearest;
+pub use origin::shown_origin;
 pub use path::PathTree;
 pub use quota::{RateSpec, SpaceLimits, UserLimits};
 pub use record::Record;

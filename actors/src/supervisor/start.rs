@@ -297,7 +297,10 @@ impl Startup {
             launchers: parts.launchers.clone(),
             secrets: self.secrets.clone(),
             budget: self.budget.clone(),
-            remotes: parts.remotes.clone(),
+            remotes: parts
+                .remotes
+                .clone()
+                .with_secrets(self.secrets.clone(), self.registry.reader()),
             client: Arc::clone(&parts.client),
             start_timeout: settings.node.start_timeout,
             refusals_max: settings.limits.refusals_max,

@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use protocol::function::{DeliverySpec, Provider};
-use protocol::{Destination, Function, FunctionUrl, Record, SecretRecord, Subscription};
+use protocol::{
+    Destination, Function, FunctionUrl, Record, SecretName, SecretRecord, Subscription,
+};
 use tokio::time::Instant;
 
 use crate::access::{AccessRules, Privilege};
@@ -13,8 +15,7 @@ use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};
 
 impl Guarded for Function {
     fn guards(&self) -> Vec<String> {
-        let secrets = self.secrets().iter();
-        let names: BTreeSet<_> = secrets.map(|secret| secret.name.as_str()).collect();
+        let names: BTreeSet<_> = self.secret_names().map(SecretName::as_str).collect();
         let needs = names
             .into_iter()
             .map(|name| guards::needs(self.space.as_str(), name));
@@ -82,13 +83,12 @@ impl Rules for Function {
             };
             change.require(Self::key_of(space, named), unknown);
         }
-        for (index, secret) in self.secrets().iter().enumerate() {
+        for (field, name) in secret_fields(self) {
             let unknown = Error::UnknownSecret {
-                field: format!("provider.secrets[{index}].name"),
-                name: secret.name.to_string(),
+                field,
+                name: name.to_string(),
             };
-            let key = SecretRecord::key_of(space, secret.name.as_str());
-            change.require(key, unknown);
+            change.require(SecretRecord::key_of(space, name.as_str()), unknown);
         }
         catalog
             .require_package(self, previous.and_then(Previous::record), change)
@@ -110,14 +110,14 @@ impl Rules for Function {
 
     /// Waits for its secrets, which another node may have just set.
     async fn wait_until_usable(&self, catalog: &Catalog) {
-        if self.secrets().is_empty() {
+        if self.secret_names().next().is_none() {
             return;
         }
         let has_secrets = |registry: &Registry| {
             let known = registry.table::<SecretRecord>();
-            let mut secrets = self.secrets().iter();
+            let mut names = self.secret_names();
             let space = self.space.as_str();
-            secrets.all(|secret| known.get(space, secret.name.as_str()).is_some())
+            names.all(|name| known.get(space, name.as_str()).is_some())
         };
         let until = Instant::now() + catalog.apply_timeout;
         catalog.registry.wait_until(until, has_secrets).await;
@@ -182,6 +182,16 @@ fn destinations(function: &Function) -> impl Iterator<Item = (&'static str, &str
         Destination::Function(id) => Some((field, id.as_str())),
         _ => None,
     })
+}
+
+/// The secrets of a function, with the fields that name them.
+fn secret_fields(function: &Function) -> Vec<(String, &SecretName)> {
+    let given = function.secrets().iter().enumerate();
+    let given =
+        given.map(|(index, secret)| (format!("provider.secrets[{index}].name"), &secret.name));
+    let headers = function.header_secrets();
+    let headers = headers.map(|(header, name)| (format!("provider.headers.{header}.secret"), name));
+    given.chain(headers).collect()
 }
 
 /// Why a function that a subscription names cannot be deleted.

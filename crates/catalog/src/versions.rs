@@ -34,8 +34,8 @@ struct Numbers {
 impl Guarded for PublishedVersion {
     fn guards(&self) -> Vec<String> {
         let space = self.function.space.as_str();
-        let secrets = self.function.secrets().iter();
-        let names: BTreeSet<_> = secrets.map(|secret| secret.name.as_str()).collect();
+        let secrets = self.function.secret_names();
+        let names: BTreeSet<_> = secrets.map(protocol::SecretName::as_str).collect();
         let pins = names.into_iter().map(|name| guards::pins(space, name));
         pins.collect()
     }

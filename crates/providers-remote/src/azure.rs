@@ -61,13 +61,16 @@ impl Authorize for Keys {
         let Provider::AzureFunction(provider) = &function.provider else {
             return None;
         };
-        let (url, key) = (&provider.url, &provider.function_key);
+        let (origin, key) = (
+            protocol::shown_origin(&provider.url),
+            &provider.function_key,
+        );
         let why = match key {
             Some(_) => "provider.functionKey is not one of its keys",
             None => "it asks for a key, and the record has no provider.functionKey",
         };
         Some(Error::Refused {
-            why: format!("Azure, function {url}: status 401: {why}"),
+            why: format!("Azure, function at {origin}: status 401: {why}"),
             answered: Some(Answered {
                 status: 401,
                 said: String::new(),

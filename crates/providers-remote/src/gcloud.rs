@@ -64,9 +64,12 @@ impl Authorize for Tokens {
         self.forget(&function.space, &function.function_id);
         // 401 is about the token, which may have been cached for too long; 403 is about the account's permissions.
         let retry_after_ms = (status == 401).then_some(NEW_CREDENTIAL_PAUSE_MS);
-        let (url, account) = (&provider.url, provider.service_account_key.client_email());
+        let origin = protocol::shown_origin(&provider.url);
+        let account = provider.service_account_key.client_email();
         Some(Error::Refused {
-            why: format!("Google Cloud, function {url} as {account}: status {status}: {challenge}"),
+            why: format!(
+                "Google Cloud, function at {origin} as {account}: status {status}: {challenge}"
+            ),
             answered: Some(Answered {
                 status,
                 said: challenge.to_owned(),

@@ -7,6 +7,7 @@ mod outbound;
 mod outlier;
 mod plain;
 mod post;
+mod record_headers;
 mod resetting_client;
 mod stream;
 mod target;
@@ -22,7 +23,7 @@ use futures_util::FutureExt;
 use http1::{AnswerOptions, Bounds, RetryHints};
 use protocol::function::Provider;
 use protocol::invocation::{AnswerRule, Body, Call, RedirectRule};
-use protocol::{Function, FunctionId, Invocation, Reply, Space};
+use protocol::{Function, FunctionId, Invocation, Reply, Space, shown_origin};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use url::Url;
@@ -30,16 +31,20 @@ use url::Url;
 use self::client::{Client, Credential};
 use self::endpoints::{Attempt, Endpoint, Endpoints};
 use self::plain::{Hosts, PlainRoute};
+use self::record_headers::record_headers;
 use self::stream::{Rest, Streaming};
 use self::target::Target;
 use crate::cloud::RetryPolicy;
 use crate::{AnswerLimits, Error, Remote};
-use providers::Start;
 use providers::headers::{EventHeaders, status_failure, timeout_error};
+use providers::{HeaderSecrets, Start};
 
 pub use self::client::BuildError;
 pub use self::outbound::{OutboundPolicy, OwnAddresses};
 pub use self::post::{Notification, Poster};
+
+/// The `User-Agent` of requests that have no other.
+const USER_AGENT: &str = concat!("hearth/", env!("CARGO_PKG_VERSION"));
 
 /// Authenticates calls of a platform's webhooks, and recognizes the platform's refusals.
 #[async_trait]
@@ -195,7 +200,7 @@ impl Webhook {
         authorize.check(&invocation.payload)?;
         let mut attempts = retry_policy.begin(function.type_name(), bounds.until);
         loop {
-            match self.call(function, invocation, endpoint, bounds).await {
+            match self.call(function, invocation, endpoint, &[], bounds).await {
                 Err(error) => attempts.pause_before_retry(error).await?,
                 outcome => return outcome,
             }
@@ -208,12 +213,15 @@ impl Webhook {
         function: &Function,
         invocation: &Invocation,
         endpoint: &Endpoint<WebhookRoute>,
+        headers: &[Credential],
         bounds: Bounds,
     ) -> Result<(Reply, Option<Box<Rest>>), Error> {
         let credential = match &self.authorize {
             Some((authorize, _)) => authorize.credential(function).await?,
             None => None,
         };
+        // Only webhooks have headers in their record, and only other clouds have a credential.
+        let credentials = credential.as_ref().map_or(headers, std::slice::from_ref);
         let call = invocation.call.as_deref();
         let rule = call.map_or(AnswerRule::Success, |call| call.answer);
         let redirects = call.map_or(RedirectRule::Repeat, Call::redirect_rule);
@@ -226,14 +234,14 @@ impl Webhook {
             is_of_head: call.is_some_and(|call| call.method == "HEAD"),
         };
         let mut answer = match &endpoint.plain {
-            Some(plain) => {
+            Some(plain) if credentials.is_empty() => {
                 plain
                     .call(invocation, &endpoint.events, options, bounds)
                     .await?
             }
-            None => {
+            _ => {
                 let first = Target::initial(&endpoint.url, call);
-                let events = (&endpoint.events, credential.as_ref());
+                let events = (&endpoint.events, credentials);
                 within(
                     bounds,
                     self.client.call(&first, invocation, events, options),
@@ -242,7 +250,7 @@ impl Webhook {
             }
         };
         if answer.retry_hints.is_some() && redirects != RedirectRule::Return {
-            let events = (&endpoint.events, credential.as_ref());
+            let events = (&endpoint.events, credentials);
             let target = (Target::initial(&endpoint.url, call), redirects);
             let followed = within(
                 bounds,
@@ -291,7 +299,7 @@ impl Webhook {
         &self,
         mut answer: Answer,
         invocation: &Invocation,
-        ((mut at, rule), events): ((Target, RedirectRule), (&EventHeaders, Option<&Credential>)),
+        ((mut at, rule), events): ((Target, RedirectRule), (&EventHeaders, &[Credential])),
         options: AnswerOptions,
     ) -> Result<Answer, Error> {
         let mut followed = 0;
@@ -299,7 +307,7 @@ impl Webhook {
             if followed == self.settings.redirects_max {
                 let why = format!(
                     "too many redirects: {followed} were followed (http.redirects_max), the last one to {}",
-                    at.url
+                    shown_origin(at.url.as_str())
                 );
                 return Err(Error::Failed {
                     why,
@@ -318,11 +326,13 @@ impl Webhook {
     /// Makes a call that counts as one of its endpoint's calls in flight.
     async fn send(
         &self,
+        secrets: Option<&HeaderSecrets>,
         start: Option<Start<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
         let limits = function.limits();
+        let headers = record_headers(function, secrets)?;
         let mut attempt = Attempt::begin(self.endpoint(function)?, limits.concurrency)?;
         if let Some(start) = start {
             start.await?;
@@ -330,7 +340,10 @@ impl Webhook {
         let bounds = Bounds::new(limits.timeout, invocation.deadline);
         let endpoint = &*attempt.endpoint;
         let outcome = match &self.authorize {
-            None => self.call(function, invocation, endpoint, bounds).await,
+            None => {
+                self.call(function, invocation, endpoint, &headers, bounds)
+                    .await
+            }
             Some(authorization) => {
                 within(
                     bounds,
@@ -358,7 +371,7 @@ impl Webhook {
 #[async_trait]
 impl Remote for Webhook {
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        self.send(None, function, invocation).await
+        self.send(None, None, function, invocation).await
     }
 
     async fn invoke_after(
@@ -367,7 +380,17 @@ impl Remote for Webhook {
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
-        self.send(Some(start), function, invocation).await
+        self.send(None, Some(start), function, invocation).await
+    }
+
+    async fn invoke_with_secrets(
+        &self,
+        secrets: &HeaderSecrets,
+        start: Option<Start<'_>>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
+        self.send(Some(secrets), start, function, invocation).await
     }
 
     fn forget(&self, space: &Space, function_id: &FunctionId) {
@@ -403,7 +426,7 @@ fn url_of(function: &Function) -> Result<Url, Error> {
         }
     };
     let parsed = Url::parse(url);
-    parsed.map_err(|error| unreachable(format!("its url {url:?} is invalid: {error}")))
+    parsed.map_err(|error| unreachable(format!("its url is invalid: {error}")))
 }
 
 /// The error of a call that was not sent.

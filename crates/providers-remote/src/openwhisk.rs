@@ -185,7 +185,8 @@ fn call(provider: &OpenWhiskProvider, payload: &Bytes) -> Result<Call, Error> {
         });
     }
     let (host, namespace, action) = (provider.api_url(), provider.namespace(), &provider.action);
-    let location = format!("OpenWhisk at {host}, action {namespace}/{action}");
+    let origin = protocol::shown_origin(&host);
+    let location = format!("OpenWhisk at {origin}, action {namespace}/{action}");
     let wrong = |why: &str| unreachable(format!("{location}: the API host {why}"));
     let mut url = Url::parse(&host).map_err(|error| wrong(&format!("is not a URL: {error}")))?;
     let segments = ["api", "v1", "namespaces", namespace, "actions"];

@@ -8,7 +8,7 @@ use http::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
 use http1::{RetryHints, write_field};
 use protocol::invocation::is_hop_by_hop;
 use protocol::time::duration_ms;
-use protocol::{Answered, Function, Invocation};
+use protocol::{Answered, Function, Invocation, shown_origin};
 
 const CE_ID: HeaderName = HeaderName::from_static("ce-id");
 const CE_SOURCE: HeaderName = HeaderName::from_static("ce-source");
@@ -158,17 +158,16 @@ pub fn answer_headers(headers: &HeaderMap, is_of_head: bool) -> Vec<(String, byt
         .collect()
 }
 
-/// Builds the error of an answer with an unaccepted status: the status, the target of a redirect and the beginning of the body.
+/// Builds the error of an answer with an unaccepted status: the status, the origin that a redirect leads to, and the beginning of the body.
 pub fn status_failure(status: u16, retry_hints: Option<&RetryHints>, body: &[u8]) -> crate::Error {
     let text = String::from_utf8_lossy(&body[..body.len().min(4 * MESSAGE_CHARS_MAX)]);
     let message: String = text.trim().chars().take(MESSAGE_CHARS_MAX).collect();
     let location = retry_hints.and_then(|retry_hints| retry_hints.location.as_deref());
     let mut why = format!("status {status}");
     if let Some(location) = location.filter(|_| (300..400).contains(&status)) {
-        let location: String = location.chars().take(MESSAGE_CHARS_MAX).collect();
-        why.push_str(&format!(
-            ", a redirect to {location:?} that was not followed"
-        ));
+        let origin = shown_origin(location);
+        let origin: String = origin.chars().take(MESSAGE_CHARS_MAX).collect();
+        why.push_str(&format!(", a redirect to {origin} that was not followed"));
     }
     if !message.is_empty() {
         why.push_str(": ");

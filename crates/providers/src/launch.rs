@@ -14,7 +14,7 @@ use protocol::{
 };
 use tokio::sync::mpsc;
 
-use crate::{Error, Secrets};
+use crate::{Error, HeaderSecrets, Secrets};
 
 /// What an instance is started with.
 #[derive(Debug, Clone)]
@@ -251,6 +251,23 @@ pub trait Remote: Send + Sync + fmt::Debug + 'static {
     ) -> Result<Reply, Error> {
         start.await?;
         self.invoke(function, invocation).await
+    }
+
+    /// Calls a function whose headers have secrets: as [`Remote::invoke_after`] with `start`, else as [`Remote::invoke`].
+    ///
+    /// # Errors
+    /// Of the call, or of `start`.
+    async fn invoke_with_secrets(
+        &self,
+        _secrets: &HeaderSecrets,
+        start: Option<Start<'_>>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
+        match start {
+            Some(start) => self.invoke_after(start, function, invocation).await,
+            None => self.invoke(function, invocation).await,
+        }
     }
 
     /// Drops the state of a function that was deleted or replaced.

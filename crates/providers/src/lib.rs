@@ -17,4 +17,4 @@ pub use launch::{
     import_failure,
 };
 pub use output::Outputs;
-pub use secrets::Secrets;
+pub use secrets::{HeaderSecrets, Secrets};

@@ -1,5 +1,6 @@
-//! The secrets of an instance: environment variables, and files that are in memory only.
+//! The secrets of an instance: environment variables, and files that are in memory only. Also those of a webhook's headers.
 
+use protocol::SecretName;
 use vault::Plaintext;
 
 /// The decrypted secrets of one instance. `Debug` hides their values.
@@ -9,4 +10,16 @@ pub struct Secrets {
     pub env: Vec<(String, Plaintext)>,
     /// Files, by their names.
     pub files: Vec<(String, Plaintext)>,
+}
+
+/// The decrypted secrets for the headers of one call of a webhook. `Debug` hides their values.
+#[derive(Debug, Default)]
+pub struct HeaderSecrets(pub Vec<(SecretName, Plaintext)>);
+
+impl HeaderSecrets {
+    /// The value of a secret.
+    pub fn value(&self, name: &SecretName) -> Option<&[u8]> {
+        let found = self.0.iter().find(|(known, _)| known == name);
+        found.map(|(_, value)| value.expose())
+    }
 }

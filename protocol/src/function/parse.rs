@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::aws::{check_credentials, check_endpoint, check_name, check_region};
 use super::cloud::check_url;
+use super::headers::read_headers;
 use super::{
     AwsCredentials, AwsFirehoseProvider, AwsKinesisProvider, AwsLambdaProvider, AwsSqsProvider,
     AzureFunctionProvider, ContainerProvider, Contract, DeliverySpec, EventFormat, Function,
@@ -323,7 +324,8 @@ fn read_provider(
             let url = sent.url.unwrap_or_default();
             match url::Url::parse(&url) {
                 Ok(parsed) if parsed.has_host() && matches!(parsed.scheme(), "http" | "https") => {
-                    Ok(Provider::Http(HttpProvider { url }))
+                    let headers = read_headers(sent.headers)?;
+                    Ok(Provider::Http(HttpProvider { url, headers }))
                 }
                 _ => Err(Invalid("missing required fields for HTTP endpoint".into())),
             }
@@ -359,6 +361,7 @@ fn read_provider(
 #[serde(rename_all = "camelCase")]
 struct SentRemote {
     url: Option<String>,
+    headers: Option<Value>,
     arn: Option<String>,
     stream_name: Option<String>,
     delivery_stream_name: Option<String>,

@@ -148,3 +148,22 @@ async fn secret_limit_of_space_holds_across_nodes() {
             .is_ok()
     );
 }
+
+#[tokio::test]
+async fn webhook_needs_the_secrets_of_its_headers_and_blocks_their_deletion() {
+    let (node, _, _) = two_nodes().await;
+    let provider = json!({"url": "http://a.example/", "headers": {"X-Key": {"secret": "a"}}});
+    let body = json!({"functionId": "f", "type": "http", "provider": provider});
+    let webhook = Function::parse("default", None, body.to_string().as_bytes()).unwrap();
+    assert_eq!(
+        message(node.catalog.create(webhook.clone()).await),
+        "provider.headers.X-Key.secret is \"a\", expected a secret that is set in the space"
+    );
+    set(&node, "a", "1").await.unwrap();
+    node.catalog.create(webhook).await.unwrap();
+    let deleted = node.catalog.delete::<SecretRecord>("default", "a", None);
+    assert_eq!(
+        message(deleted.await),
+        "Secret \"a\" cannot be deleted because it's used by: f."
+    );
+}

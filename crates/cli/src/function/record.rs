@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use protocol::function::{
-    self, ContainerProvider, DeliverySpec, HttpProvider, LimitsSpec, ProcessProvider, Provider,
-    SandboxSpec, ScalingSpec,
+    self, ContainerProvider, DeliverySpec, HeaderSource, HttpProvider, LimitsSpec, ProcessProvider,
+    Provider, SandboxSpec, ScalingSpec,
 };
 use protocol::{Function, FunctionId, RateSpec};
 use serde_json::Value;
@@ -133,11 +133,22 @@ fn provider(args: &RegisterArgs) -> Result<Provider, Failure> {
             env,
             secrets,
         })),
-        (None, Some(url)) => Ok(Provider::Http(HttpProvider { url: url.clone() })),
+        (None, Some(url)) => Ok(Provider::Http(webhook(args, url))),
         (None, None) if !args.process => Err(no_source(args, &command)),
         (None, None) if command.is_empty() => Err(Failure::usage("--process needs a command")
             .hint("add the command after `--`: hearth function register count --process --contract stdio -- wc -w")),
         (None, None) => Ok(Provider::Process(ProcessProvider { command, contract, env, secrets })),
+    }
+}
+
+fn webhook(args: &RegisterArgs, url: &str) -> HttpProvider {
+    let texts = args.header.iter().cloned();
+    let texts = texts.map(|(name, text)| (name, HeaderSource::Text(text)));
+    let secrets = args.secret_header.iter().cloned();
+    let secrets = secrets.map(|(name, header)| (name, HeaderSource::Secret(header)));
+    HttpProvider {
+        url: url.to_owned(),
+        headers: texts.chain(secrets).collect(),
     }
 }
 

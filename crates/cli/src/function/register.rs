@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, ValueEnum};
+use protocol::function::SecretHeader;
 use protocol::id::InvalidId;
 use protocol::{Destination, Function, FunctionId, SecretUse};
 use reqwest::{Method, StatusCode};
@@ -59,6 +60,14 @@ pub struct RegisterArgs {
     /// Send invocations to this webhook, as POST requests
     #[arg(long, value_name = "URL", conflicts_with_all = ["contract", "port", "env", "secret", "command", "arguments"])]
     pub(super) url: Option<String>,
+
+    /// Header of each call of the webhook; repeatable
+    #[arg(long, value_name = "NAME=VALUE", value_parser = variable, conflicts_with_all = ["image", "process", "file"])]
+    pub(super) header: Vec<(String, String)>,
+
+    /// Header of each call of the webhook whose value is a secret of the space, such as `X-Key=key` or `Authorization=Bearer key`; repeatable
+    #[arg(long, value_name = "NAME=SECRET", value_parser = secret_header, conflicts_with_all = ["image", "process", "file"])]
+    pub(super) secret_header: Vec<(String, SecretHeader)>,
 
     /// Run the local command after `--` on the node's machine
     #[arg(long, conflicts_with = "port")]
@@ -318,6 +327,17 @@ fn secret(text: &str) -> Result<SecretUse, String> {
         Some(_) => return Err("expected NAME, NAME=file:FILE or NAME=env:VARIABLE".to_owned()),
     };
     Ok(SecretUse { name, env, file })
+}
+
+/// The last word names the secret; all before it is the prefix.
+fn secret_header(text: &str) -> Result<(String, SecretHeader), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=SECRET")?;
+    let (prefix, secret) = value.split_at(value.rfind(' ').map_or(0, |space| space + 1));
+    let header = SecretHeader {
+        secret: crate::secret::name(secret).map_err(|error| error.to_string())?,
+        prefix: (!prefix.is_empty()).then(|| prefix.to_owned()),
+    };
+    Ok((name.to_owned(), header))
 }
 
 fn variable(text: &str) -> Result<(String, String), String> {

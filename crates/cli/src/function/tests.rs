@@ -55,6 +55,11 @@ fn register_sends_only_what_was_set() {
         json!({"space":"default","functionId":"hook","type":"http","provider":{"url":"https://example.com/hook"},
             "limits":{"timeoutMs":900}}),
     );
+    check_record(
+        "hook --url http://h/ --header A=b=c --secret-header B=key --secret-header C=Bearer␣key",
+        json!({"space":"default","functionId":"hook","type":"http","provider":{"url":"http://h/",
+            "headers":{"A":"b=c","B":{"secret":"key"},"C":{"secret":"key","prefix":"Bearer "}}}}),
+    );
 }
 
 #[test]

@@ -39,11 +39,12 @@ pub(super) fn build(reference: &Reference, options: &RegistryOptions) -> Result<
         false => ("http", ClientProtocol::Http),
     };
     let origin = format!("{scheme}://{}", reference.resolve_registry());
-    let mut http = reqwest::Client::builder();
+    let user_agent = concat!("hearth/", env!("CARGO_PKG_VERSION"));
+    let mut http = reqwest::Client::builder().user_agent(user_agent);
     let mut config = ClientConfig {
         protocol,
         read_timeout: Some(READ_TIMEOUT),
-        user_agent: concat!("hearth/", env!("CARGO_PKG_VERSION")),
+        user_agent,
         ..ClientConfig::default()
     };
     if is_loopback(registry) {

@@ -276,5 +276,6 @@ async fn failing_token_endpoint_is_named() {
         (error.code(), error.effect()),
         (ErrorCode::Unreachable, Effect::Refused)
     );
-    assert!(error.to_string().contains(&token_uri), "{error}");
+    let (why, origin) = (error.to_string(), protocol::shown_origin(&token_uri));
+    assert!(why.contains(&origin) && !why.contains(&token_uri), "{why}");
 }

@@ -119,7 +119,7 @@ impl Tokens {
         let location = format!(
             "Google Cloud, a token for {} at {}",
             key.client_email(),
-            key.token_uri()
+            protocol::shown_origin(key.token_uri())
         );
         let url = Url::parse(key.token_uri());
         let url = url.map_err(|error| unreachable(format!("{location}: not a URL: {error}")))?;

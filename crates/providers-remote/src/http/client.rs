@@ -1,4 +1,4 @@
-//! Calls webhooks by TLS, or with a password in the URL, through a library's client with connections of its own.
+//! Calls webhooks by TLS, with a password in the URL or with headers of their own, through a library's client with connections of its own.
 
 mod proxy;
 
@@ -20,7 +20,7 @@ pub(crate) use self::proxy::Proxies;
 use super::outbound::{OutboundPolicy, find_forbidden};
 use super::resetting_client::ResettingClient;
 use super::target::Target;
-use super::{Answer, Content, Rest, describe};
+use super::{Answer, Content, Rest, USER_AGENT, describe};
 use crate::Error;
 use providers::headers::{EventHeaders, answer_content_type, answer_headers};
 
@@ -92,6 +92,7 @@ pub(super) fn build(
             .redirect(reqwest::redirect::Policy::none())
             .pool_max_idle_per_host(settings.idle_connections_max)
             .pool_idle_timeout(settings.idle_timeout)
+            .user_agent(USER_AGENT)
             .tcp_nodelay(true);
         let builder = proxies.apply(builder);
         match guard {
@@ -137,13 +138,13 @@ impl Client {
         &self,
         target: &Target,
         invocation: &Invocation,
-        (events, credential): (&EventHeaders, Option<&Credential>),
+        (events, credentials): (&EventHeaders, &[Credential]),
         options: AnswerOptions,
     ) -> Result<Answer, Error> {
         self.check(&target.url)?;
         let mut headers = events.for_invocation(invocation);
         target.strip_headers(&mut headers);
-        if let Some(Credential { name, value }) = credential {
+        for Credential { name, value } in credentials {
             match target.is_own_origin() {
                 true => headers.insert(name, value.clone()),
                 false => headers.remove(name),

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use config::settings::HttpSettings;
 use http::Uri;
-use http1::{AnswerOptions, Bounds, Connection, Exchanged, Pool, write_content_length};
+use http1::{
+    AnswerOptions, Bounds, Connection, Exchanged, Pool, write_content_length, write_field,
+};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
@@ -21,7 +23,7 @@ use tower_service::Service;
 use url::{Position, Url};
 
 use super::outbound::{OutboundPolicy, find_forbidden};
-use super::{Answer, Content, Rest, describe};
+use super::{Answer, Content, Rest, USER_AGENT, describe};
 use crate::Error;
 use providers::headers::{EventHeaders, timeout_error};
 
@@ -259,6 +261,10 @@ impl PlainRoute {
             request.extend_from_slice(piece.as_bytes());
         }
         events.write(invocation, request);
+        let mut headers = call.into_iter().flat_map(|call| &call.headers);
+        if !headers.any(|(name, _)| name == "user-agent") {
+            write_field(request, "user-agent", USER_AGENT.as_bytes());
+        }
         write_content_length(request, invocation.payload.len() as u64);
         request.extend_from_slice(b"\r\n");
     }

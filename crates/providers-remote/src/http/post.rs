@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::settings::HttpSettings;
 use http1::RetryHints;
-use protocol::{Answered, Component, Effect, ErrorCode, Failure};
+use protocol::{Answered, Component, Effect, ErrorCode, Failure, shown_origin};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use url::Url;
 
@@ -67,7 +67,7 @@ impl Poster {
     /// Dropping the future closes the connection; the notification may have been received.
     pub async fn post(&self, url: &str, notification: Notification) -> Result<(), Failure> {
         let url = Url::parse(url).map_err(|error| {
-            let why = format!("{url:?} is not a URL: {error}");
+            let why = format!("the destination is not a URL: {error}");
             failure(ErrorCode::InvalidRequest, Effect::Refused, why)
         })?;
         if let Some(guard) = &self.guard {
@@ -87,7 +87,7 @@ impl Poster {
             .body(notification.body);
         let mut response = match request.send().await {
             Ok(response) => response,
-            Err(error) => return Err(self.classify(&url, &error)),
+            Err(error) => return Err(self.classify(&url, &error.without_url())),
         };
         self.client.check_response(&url, &response);
         let (status, retry_hints) = (response.status(), retry_hints(response.headers()));
@@ -113,9 +113,9 @@ impl Poster {
         if let Some(found) = find_forbidden(error) {
             return forbidden(found);
         }
-        let redacted_url = redacted(url);
+        let origin = shown_origin(url.as_str());
         if error.is_timeout() {
-            let why = format!("{redacted_url} did not answer within {:?}", self.timeout);
+            let why = format!("{origin} did not answer within {:?}", self.timeout);
             return failure(ErrorCode::DeadlineExceeded, Effect::Interrupted, why);
         }
         let (code, effect) = match error.is_builder() || error.is_connect() {
@@ -125,7 +125,7 @@ impl Poster {
         failure(
             code,
             effect,
-            format!("posting to {redacted_url}: {}", describe(error)),
+            format!("posting to {origin}: {}", describe(error)),
         )
     }
 }
@@ -145,16 +145,6 @@ fn headers(notification: &Notification) -> HeaderMap {
     headers
 }
 
-/// The URL with its password masked.
-fn redacted(url: &Url) -> String {
-    let mut url = url.clone();
-    if url.password().is_some() {
-        // This fails only for a URL without a host, which has no password.
-        let _ = url.set_password(Some("***"));
-    }
-    url.into()
-}
-
 fn forbidden(error: &Forbidden) -> Failure {
     failure(ErrorCode::Forbidden, Effect::Refused, error.to_string())
 }
@@ -165,7 +155,7 @@ fn status_error(url: &Url, status: u16, retry_hints: Option<&RetryHints>, body: 
             crate::Error::Failed { why, answered } => (why, answered),
             other => (other.to_string(), None),
         };
-    let why = format!("{} answered with {why}", redacted(url));
+    let why = format!("{} answered with {why}", shown_origin(url.as_str()));
     Failure {
         answered: answered.map(Box::new),
         ..failure(ErrorCode::FunctionFailed, Effect::Finished, why)

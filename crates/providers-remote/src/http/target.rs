@@ -1,8 +1,8 @@
 //! The requests of one webhook call: the first one, and those that follow redirects.
 
 use http1::RetryHints;
-use protocol::Answered;
 use protocol::invocation::{Call, RedirectRule};
+use protocol::{Answered, shown_origin};
 use reqwest::Method;
 use reqwest::header::{
     AUTHORIZATION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, COOKIE, HeaderMap,
@@ -65,7 +65,10 @@ impl Target {
         };
         let keeps_method = repeats || matches!(self.method.as_str(), "GET" | "HEAD");
         let invalid = |why: String| Error::Failed {
-            why: format!("status {status}: it redirects to {location:?}, {why}"),
+            why: format!(
+                "status {status}: it redirects to {}, {why}",
+                shown_origin(location)
+            ),
             answered: Some(Answered {
                 status,
                 said: String::new(),
@@ -208,7 +211,11 @@ mod tests {
         }
         for invalid in ["file:///etc/passwd", "http://", "mailto:a@b"] {
             let failed = after(&at, 307, Some(invalid)).unwrap_err();
-            assert!(failed.to_string().contains(invalid), "{failed}");
+            let why = failed.to_string();
+            assert!(
+                why.contains("it redirects to") && !why.contains(invalid),
+                "{why}"
+            );
         }
     }
 

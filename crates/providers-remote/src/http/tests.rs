@@ -10,6 +10,7 @@ use tokio_util::task::TaskTracker;
 
 use super::*;
 
+mod headers;
 mod kept;
 mod redirects;
 

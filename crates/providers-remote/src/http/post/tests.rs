@@ -33,7 +33,11 @@ async fn notification_is_posted_as_an_event() {
         .unwrap();
     let request = requests.recv().await.unwrap();
     assert!(request.starts_with("POST /hook?a=b HTTP/1.1"), "{request}");
-    for line in ["ce-type: a.b", "content-type: application/json"] {
+    for line in [
+        "ce-type: a.b",
+        "content-type: application/json",
+        "user-agent: hearth/",
+    ] {
         assert!(request.contains(line), "{line}: {request}");
     }
 }
@@ -51,8 +55,9 @@ async fn only_2xx_is_a_success_and_failures_have_the_status() {
     assert!(
         failure
             .message
-            .contains("/hook answered with status 503: come back")
+            .contains(" answered with status 503: come back")
     );
+    assert!(!failure.message.contains("/hook"), "{failure}");
     let redirect = answer("307 Go", "location: http://elsewhere/\r\n", "");
     let failure = post_to(&[&redirect]).await.unwrap_err();
     assert_eq!(failure.answered.unwrap().status, 307, "it is not followed");
@@ -60,7 +65,7 @@ async fn only_2xx_is_a_success_and_failures_have_the_status() {
     let outcome = (silent.code, silent.effect, silent.answered);
     let expected = (ErrorCode::DeadlineExceeded, Effect::Interrupted, None);
     assert_eq!(outcome, expected);
-    let unreachable = format!("http://me:secret@{}/", closed_port().await);
+    let unreachable = format!("http://me:secret@{}/secret?secret", closed_port().await);
     let failure = post(&poster(None), &unreachable).await.unwrap_err();
     assert_eq!(failure.code, ErrorCode::Unreachable);
     assert!(!failure.message.contains("secret"), "{failure}");

@@ -56,7 +56,8 @@ async fn an_event_or_invocation_is_never_lost_to_a_redirect() {
             let (outcome, location, requests) = redirected(way, call.clone(), status).await;
             let failure = Failure::from(&outcome.unwrap_err());
             let code = &status[..3];
-            let why = format!("status {code}, a redirect to {location:?} that was not followed");
+            let origin = location.strip_suffix("/other").unwrap();
+            let why = format!("status {code}, a redirect to {origin} that was not followed");
             assert!(failure.message.contains(&why), "{failure}");
             let answered = failure.answered.unwrap();
             assert_eq!(answered.status.to_string(), code, "so it is final");

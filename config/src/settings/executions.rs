@@ -25,10 +25,10 @@ section! {
         /// Interval at which one of the nodes removes old executions.
         #[serde(with = "humantime_serde")]
         pub sweep_interval: Duration = Duration::from_secs(60),
-        /// Time for which an `Idempotency-Key` refers to its first execution.
+        /// Time for which an `Idempotency-Key` refers to its first execution or event.
         #[serde(with = "humantime_serde")]
         pub key_window: Duration = Duration::from_secs(24 * 3600),
-        /// Maximum number of idempotency keys that the cluster keeps. Beyond it, the space that has most loses its oldest before `key_window` ends.
+        /// Maximum number of idempotency keys that the cluster keeps for executions, and again for events. Beyond it, the space that has most loses its oldest before `key_window` ends.
         pub keys_max: usize = 50_000,
         /// Time that a request with a repeated idempotency key waits for the first request to queue the execution, before it queues the execution itself.
         #[serde(with = "humantime_serde")]

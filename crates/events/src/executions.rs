@@ -200,6 +200,11 @@ impl Executions {
         }
     }
 
+    /// The store of the executions.
+    pub(crate) fn store(&self) -> &dyn Store {
+        self.store.as_ref()
+    }
+
     /// The settings for executions.
     pub fn settings(&self) -> &ExecutionsSettings {
         &self.settings

@@ -4,6 +4,7 @@ pub mod content;
 mod deliver;
 pub mod destinations;
 pub mod emit;
+pub mod event_keys;
 pub mod event_log;
 pub mod executions;
 #[cfg(test)]

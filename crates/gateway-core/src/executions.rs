@@ -18,7 +18,8 @@ use crate::spans::open_span;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// The header with which a client says that requests are the same.
+pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The preference of RFC 7240 for an asynchronous response.
 const RESPOND_ASYNC: &str = "respond-async";
@@ -176,7 +177,10 @@ fn prefers(fields: &HeaderMap) -> bool {
 }
 
 /// The idempotency key, as a structured string (in quotes) or without quotes.
-fn idempotency_key(fields: &HeaderMap) -> Result<Option<String>, Error> {
+///
+/// # Errors
+/// When there are several, or it is empty or too long.
+pub fn idempotency_key(fields: &HeaderMap) -> Result<Option<String>, Error> {
     let mut values = fields.get_all(IDEMPOTENCY_KEY).into_iter();
     let (first, second) = (values.next(), values.next());
     let Some(value) = first else {

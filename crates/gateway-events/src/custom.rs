@@ -10,7 +10,7 @@ use protocol::{InvocationId, Space};
 
 use crate::arrival::Arrival;
 use crate::typed::TypedRequest;
-use crate::{invoke, response};
+use crate::{invoke, queueing, response};
 
 /// Answers an event that the `Event` header names.
 pub(crate) async fn answer(
@@ -94,9 +94,7 @@ async fn answer_batch(
             is_unreadable: false,
         });
     }
-    let path = arrival.target.event_path();
-    let emitted = shared.emitter.emit(&emissions, space, &path).await;
-    emitted.map_err(|error| arrival.not_emitted(error))?;
+    queueing::queue(shared, arrival, &emissions, space, "").await?;
     Ok(response::empty(StatusCode::ACCEPTED))
 }
 

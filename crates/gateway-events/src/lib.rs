@@ -17,6 +17,7 @@ mod lambda_request;
 mod names;
 mod plugins;
 mod precedence;
+mod queueing;
 mod request;
 mod request_headers;
 mod response;

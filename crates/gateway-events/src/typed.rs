@@ -22,6 +22,7 @@ mod function;
 
 use self::authorizer::{Admitted, Authorizers, Question, Verdict};
 use crate::arrival::{Arrival, Params};
+use crate::queueing;
 use crate::response::{self, AnswerFormat};
 
 /// A request whose event typed subscriptions may get.
@@ -82,10 +83,8 @@ impl<'a> TypedRequest<'a> {
             is_custom: self.arrival.parts.method == Method::POST,
             is_unreadable: self.arrival.unreadable().is_some(),
         };
-        let path = self.arrival.target.event_path();
-        let emitter = &self.shared.emitter;
-        let emitted = emitter.emit(&[emission], self.space, &path).await;
-        emitted.map_err(|error| self.arrival.not_emitted(error))?;
+        let (shared, arrival) = (self.shared, self.arrival);
+        queueing::queue(shared, arrival, &[emission], self.space, &event.event_type).await?;
         match answering {
             Some(subscription) => {
                 self.answer(&subscription, event, None, HeaderMap::new())

@@ -286,6 +286,7 @@ impl Startup<'_> {
             destinations,
         );
         self.spawn(executions.run_maintenance(Arc::clone(&events.emitter) as _));
+        self.spawn(Arc::clone(&events.emitter).sweep_event_keys());
         events
     }
 

@@ -12,6 +12,12 @@ use protocol::{
 use super::Error;
 
 impl Error {
+    /// The `Idempotency-Key` of an event was sent with another body before.
+    pub fn key_reused(why: &dyn std::error::Error) -> Self {
+        let status = StatusCode::UNPROCESSABLE_ENTITY;
+        Self::refused(status, ErrorCode::InvalidRequest, why.to_string())
+    }
+
     /// A compressed body cannot be decompressed.
     pub(crate) fn not_decompressed(error: &Undecodable) -> Self {
         let message = error.to_string();

@@ -437,3 +437,66 @@ async fn event_with_colon_and_slash_reaches_its_subscribers() {
     let expected = ["default/exact a:b/c.d", "default/pattern a:b/c.d"];
     assert_eq!(sandbox.called(), expected);
 }
+
+const KEY: (&str, &str) = ("idempotency-key", "order-7");
+
+#[tokio::test]
+async fn idempotency_key_emits_once_for_its_space_path_and_type() {
+    let sandbox = Sandbox::start();
+    sandbox.subscribe(&[
+        ("default", "*", "/", "f", none()),
+        ("default", "a", "/x", "g", none()),
+        ("other", "a", "/", "f", none()),
+    ]);
+    for (space, event, path, body, status) in [
+        ("default", "a", "/", "1", 202),
+        ("default", "a", "/", "1", 202),
+        ("default", "a", "/", "2", 422),
+        ("default", "b", "/", "2", 202),
+        ("default", "a", "/x", "2", 202),
+        ("other", "a", "/", "2", 202),
+    ] {
+        let answer = sandbox
+            .send(event, path, body, &[KEY, ("space", space)])
+            .await;
+        assert_eq!(answer.status, status, "{space} {event} {path}: {answer:?}");
+    }
+    sandbox.delivered().await;
+    let expected = ["default/f a", "default/f b", "default/g a", "other/f a"];
+    assert_eq!(sandbox.called(), expected);
+}
+
+#[tokio::test]
+async fn concurrent_batches_with_one_key_are_emitted_once() {
+    let sandbox = Sandbox::start();
+    sandbox.subscribe(&[("default", "*", "/", "f", none())]);
+    let event =
+        |name: &str| json!({"specversion": "1.0", "type": name, "source": "/s", "id": name});
+    let call = Call::post("/", json!([event("a"), event("b")]).to_string())
+        .header("content-type", "application/cloudevents-batch+json")
+        .header(KEY.0, KEY.1);
+    let sent = (0..8).map(|_| call.send(sandbox.addresses.events));
+    for answer in futures_util::future::join_all(sent).await {
+        assert_eq!(answer.status, 202, "{answer:?}");
+    }
+    sandbox.delivered().await;
+    assert_eq!(sandbox.called(), ["default/f a", "default/f b"]);
+}
+
+#[tokio::test]
+async fn key_of_an_event_that_was_not_queued_suppresses_nothing() {
+    let sandbox = Sandbox::with(|settings| settings.queue.len_max = 1);
+    let subscriber = |function: &'static str| ("default", "a", "/", function, none());
+    // Without a subscriber, with more than the queue has room for, and with one.
+    for (subscribers, status) in [
+        (vec![], 202),
+        (vec![subscriber("f"), subscriber("g")], 503),
+        (vec![subscriber("f")], 202),
+    ] {
+        sandbox.subscribe(&subscribers);
+        let answer = sandbox.send("a", "/", "1", &[KEY]).await;
+        assert_eq!(answer.status, status, "{answer:?}");
+    }
+    sandbox.delivered().await;
+    assert_eq!(sandbox.called(), ["default/f a"]);
+}

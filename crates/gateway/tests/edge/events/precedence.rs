@@ -96,3 +96,16 @@ async fn preflight_follows_the_route_unless_an_event_is_subscribed_on_its_path()
         assert_eq!(allowed.is_some(), is_allowed, "{path}: {answer:?}");
     }
 }
+
+#[tokio::test]
+async fn route_gets_every_request_with_its_idempotency_key() {
+    let sandbox = sandbox(&[("default", http("POST", "/hooks", "raw"))]);
+    for body in ["1", "1", "2"] {
+        let call = Call::post("/hooks", body).header("event", "push");
+        let answer = send(&sandbox, call.header("idempotency-key", "k")).await;
+        assert_eq!(answer.status, ROUTED, "{answer:?}");
+    }
+    let requests = sandbox.node.requests.lock();
+    let headers = &requests.last().unwrap().call.as_ref().unwrap().headers;
+    assert!(headers.contains(&("idempotency-key".to_owned(), "k".into())));
+}

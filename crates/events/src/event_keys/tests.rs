@@ -1,0 +1,85 @@
+//! Claims and sweeps of the idempotency keys of events.
+
+use config::Settings;
+use config::settings::ExecutionsSettings;
+
+use super::*;
+use crate::fixtures::TestNode;
+use crate::testing::Queues;
+
+fn start() -> Queues {
+    Queues::start(&Settings::default(), Arc::new(TestNode::default()), None)
+}
+
+fn key<'a>(text: &'a str, space: Option<&'a Space>) -> EventKey<'a> {
+    EventKey {
+        text,
+        space,
+        path: "/",
+        event_type: "a",
+        body: b"1",
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_request_waits_for_the_claim_and_takes_it_if_nothing_was_queued() {
+    let queues = start();
+    let emitter = &queues.emitter;
+    for (text, is_queued) in [("queued", true), ("refused", false)] {
+        let claim = emitter.claim_key(key(text, None)).await.unwrap().unwrap();
+        let first = async {
+            tokio::task::yield_now().await;
+            if is_queued {
+                emitter.mark_key_queued(claim).await;
+            } else {
+                emitter.release_key(claim).await;
+            }
+        };
+        let (second, ()) = tokio::join!(emitter.claim_key(key(text, None)), first);
+        assert_eq!(second.unwrap().is_none(), is_queued, "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_of_a_dead_node_and_key_past_its_window_suppress_nothing() {
+    let queues = start();
+    let emitter = &queues.emitter;
+    let window = emitter.executions().settings().key_window;
+    for (is_queued, age) in [(false, CLAIM_AGE_MAX), (true, window)] {
+        let record = KeyRecord {
+            digest: "of another body".to_owned(),
+            created_at_ms: now_ms() - duration_ms(age),
+            is_queued,
+        };
+        let (store_key, value) = (
+            key("k", None).store_key(),
+            serde_json::to_vec(&record).unwrap(),
+        );
+        let store = emitter.executions().store();
+        store.put(&store_key, value.into(), None).await.unwrap();
+        assert!(emitter.claim_key(key("k", None)).await.unwrap().is_some());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sweep_removes_old_keys_and_the_oldest_of_the_space_that_has_most() {
+    let queues = start();
+    let (emitter, space) = (&queues.emitter, Space::default_space());
+    let keys = [key("1", Some(&space)), key("2", None), key("3", None)];
+    for key in keys {
+        let claim = emitter.claim_key(key).await.unwrap().unwrap();
+        emitter.mark_key_queued(claim).await;
+    }
+    let settings = ExecutionsSettings {
+        keys_max: 2,
+        ..ExecutionsSettings::default()
+    };
+    let store = emitter.executions().store();
+    let later = now_ms() + duration_ms(settings.key_window);
+    for (now, expected) in [(now_ms(), [true, false, true]), (later, [false; 3])] {
+        sweep::sweep(store, &settings, now).await.unwrap();
+        let left = store.list(PREFIX).await.unwrap().entries;
+        let is_left = keys.map(|key| left.iter().any(|entry| entry.key == key.store_key()));
+        assert_eq!(is_left, expected);
+    }
+}

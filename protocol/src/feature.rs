@@ -18,11 +18,13 @@ pub enum Feature {
     EventTypeSeparators,
     /// A webhook is called with headers that its record names.
     WebhookHeaders,
+    /// A schedule skips slots while its last run has not ended.
+    ScheduleOverlap,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::DiskLimit,
         Self::LoopLimit,
         Self::ImportedAccessKey,
@@ -30,6 +32,7 @@ impl Feature {
         Self::JobStart,
         Self::EventTypeSeparators,
         Self::WebhookHeaders,
+        Self::ScheduleOverlap,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -42,6 +45,7 @@ impl Feature {
             Self::JobStart => "jobs.start",
             Self::EventTypeSeparators => "eventType.separators",
             Self::WebhookHeaders => "provider.headers",
+            Self::ScheduleOverlap => "schedule.overlap",
         }
     }
 

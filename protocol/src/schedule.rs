@@ -64,6 +64,9 @@ pub struct ScheduleRecord {
     /// What happens to slots that no node could fire in time.
     #[schema(required = false)]
     pub missed: Missed,
+    /// What happens to a slot while the last run of its function has not ended; `allow` when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<Overlap>,
     /// Whether it fires at all.
     #[schema(required = false)]
     pub enabled: bool,
@@ -87,7 +90,8 @@ impl Record for ScheduleRecord {
 
     fn features(&self) -> Vec<Feature> {
         let separators = self.event_type.as_ref().and_then(EventType::feature);
-        separators.into_iter().collect()
+        let overlap = self.skips_overlap().then_some(Feature::ScheduleOverlap);
+        separators.into_iter().chain(overlap).collect()
     }
 }
 
@@ -102,7 +106,22 @@ pub enum Missed {
     Once,
 }
 
+/// What happens to a slot while the last run of the schedule's function has not ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Overlap {
+    /// It fires.
+    Allow,
+    /// It is skipped.
+    Skip,
+}
+
 impl ScheduleRecord {
+    /// Whether it skips slots while its last run has not ended.
+    pub fn skips_overlap(&self) -> bool {
+        self.overlap == Some(Overlap::Skip)
+    }
+
     /// The type of its events.
     pub fn event_type(&self) -> &str {
         self.event_type

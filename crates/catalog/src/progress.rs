@@ -64,6 +64,11 @@ pub(crate) fn progress_key(space: &str, id: &str) -> String {
     format!("{PROGRESS_PREFIX}{space}/{id}")
 }
 
+/// The key of the run that has not ended, of a schedule that skips slots meanwhile. No node watches these keys.
+pub fn run_key(space: &str, id: &str) -> String {
+    format!("scheduleruns/{space}/{id}")
+}
+
 /// The prefix of a space's keys.
 pub(crate) fn progress_prefix(space: &str) -> String {
     format!("{PROGRESS_PREFIX}{space}/")

@@ -9,7 +9,7 @@ use protocol::schedule::Invalid;
 use protocol::{Function, Record, ScheduleRecord};
 use support::clock::now_ms;
 
-use crate::progress::{Progress, progress_key, progress_prefix};
+use crate::progress::{Progress, progress_key, progress_prefix, run_key};
 use crate::registry::Registry;
 use crate::{CATCH_UP, Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};
 
@@ -51,6 +51,10 @@ impl Rules for ScheduleRecord {
         if !keeps_progress {
             change.delete(progress_key(space, id));
         }
+        // The end of a run is recorded only while the schedule skips slots.
+        if !self.skips_overlap() {
+            change.delete(run_key(space, id));
+        }
         if let Some(function_id) = &self.function_id {
             let unknown = Error::UnknownFunction(function_id.to_string());
             change.require(Function::key_of(space, function_id.as_str()), unknown);
@@ -64,6 +68,7 @@ impl Rules for ScheduleRecord {
         _catalog: &Catalog,
     ) -> Result<(), Error> {
         change.delete(progress_key(space, id));
+        change.delete(run_key(space, id));
         Ok(())
     }
 }

@@ -28,6 +28,7 @@ use tokio_util::task::TaskTracker;
 
 mod clock;
 mod fire;
+pub(crate) mod overlap;
 mod state;
 
 use clock::Clocks;
@@ -55,6 +56,15 @@ pub struct Slot {
     pub slot_ms: u64,
 }
 
+/// What became of a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SlotOutcome {
+    /// Its deliveries are queued.
+    Queued,
+    /// Nothing is queued, because the last run of its schedule has not ended.
+    Skipped,
+}
+
 /// Emits the events of schedules.
 #[async_trait]
 pub trait Fire: Send + Sync + fmt::Debug + 'static {
@@ -62,7 +72,7 @@ pub trait Fire: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// When it was not queued; the effect says whether it may have been.
-    async fn fire(&self, slot: &Slot) -> Result<(), Failure>;
+    async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure>;
 }
 
 /// Arguments of [`Scheduler::start`].

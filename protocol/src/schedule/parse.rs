@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{Missed, ScheduleRecord, cron};
+use super::{Missed, Overlap, ScheduleRecord, cron};
 use crate::id::FunctionId;
 use crate::subscription::EventType;
 
@@ -43,6 +43,7 @@ struct Sent {
     #[serde(rename = "data")]
     _data: Option<Value>,
     missed: Option<String>,
+    overlap: Option<String>,
     enabled: Option<bool>,
     metadata: Option<BTreeMap<String, String>>,
 }
@@ -88,6 +89,7 @@ impl ScheduleRecord {
             event_type: sent.event_type.map(event_type).transpose()?,
             data,
             missed: missed(sent.missed.as_deref())?,
+            overlap: sent.overlap.as_deref().map(overlap).transpose()?,
             enabled: sent.enabled.unwrap_or(true),
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
         };
@@ -105,6 +107,10 @@ impl ScheduleRecord {
             let expected =
                 "the type of the event that is emitted, or functionId, the function that gets it";
             return Err(Invalid::missing("eventType", expected));
+        }
+        if record.function_id.is_none() && record.skips_overlap() {
+            let expected = "allow: only a schedule with functionId has runs";
+            return Err(Invalid::new("overlap", &record.overlap, expected));
         }
         Ok(record)
     }
@@ -130,6 +136,14 @@ fn missed(text: Option<&str>) -> Result<Missed, Invalid> {
         Some("skip") => Ok(Missed::Skip),
         Some("once") => Ok(Missed::Once),
         Some(other) => Err(Invalid::new("missed", &other, "skip or once")),
+    }
+}
+
+fn overlap(text: &str) -> Result<Overlap, Invalid> {
+    match text {
+        "allow" => Ok(Overlap::Allow),
+        "skip" => Ok(Overlap::Skip),
+        other => Err(Invalid::new("overlap", &other, "allow or skip")),
     }
 }
 
@@ -300,6 +314,23 @@ mod tests {
         let replaced = ScheduleRecord::parse("default", Some("a"), body).unwrap();
         assert_eq!(replaced.cron.as_deref(), Some("0 12 ? * MON"));
         assert!(!replaced.enabled);
+    }
+
+    #[test]
+    fn only_a_schedule_of_a_function_skips_overlapping_slots() {
+        use crate::{Feature, Record};
+
+        let body = br#"{"every":"1s","functionId":"f","overlap":"skip"}"#;
+        let record = ScheduleRecord::parse("default", Some("a"), body).unwrap();
+        assert_eq!(record.features(), [Feature::ScheduleOverlap]);
+        refuses(
+            r#"{"scheduleId":"a","every":"1s","eventType":"e","overlap":"skip"}"#,
+            r#"overlap is "skip", expected allow: only a schedule with functionId"#,
+        );
+        refuses(
+            r#"{"scheduleId":"a","every":"1s","functionId":"f","overlap":"queue"}"#,
+            r#"overlap is "queue", expected allow or skip"#,
+        );
     }
 
     #[test]

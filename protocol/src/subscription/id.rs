@@ -62,6 +62,12 @@ impl SubscriptionId {
         Self(format!("schedule,{schedule}").into())
     }
 
+    /// The id of the schedule, if [`SubscriptionId::of_schedule`] made this one.
+    pub fn schedule_id(&self) -> Option<&str> {
+        let id = self.0.strip_prefix("schedule,")?;
+        (!id.contains(',')).then_some(id)
+    }
+
     /// The text of the id.
     pub fn as_str(&self) -> &str {
         &self.0

@@ -83,7 +83,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("quota::SpaceLimits", ACCOUNT, "rate concurrent functions queued"),
     ("quota::UserLimits", ACCOUNT, "rate concurrent"),
     ("schedule::ScheduleRecord", Harmless, "space schedule_id cron time_zone every function_id event_type data missed enabled"),
-    ("schedule::ScheduleRecord", Harmless, "metadata"),
+    ("schedule::ScheduleRecord", Harmless, "overlap metadata"),
     ("secret::SecretRecord", SECRET, "sealed"),
     ("secret::SecretRecord", Harmless, "space name version created_at_ms updated_at_ms"),
     ("secret::SecretUse", Harmless, "name env file"),

@@ -61,6 +61,10 @@ pub struct CreateArgs {
     #[arg(long, value_name = "WHAT", value_parser = ["skip", "once"])]
     missed: Option<String>,
 
+    /// What to do with a slot while the last run of `--function` has not ended: fire it (`allow`), or skip it (`skip`) [default: allow]
+    #[arg(long, value_name = "WHAT", value_parser = ["allow", "skip"])]
+    overlap: Option<String>,
+
     /// Create the schedule disabled; `hearth schedule enable` enables it
     #[arg(long)]
     disabled: bool,
@@ -134,6 +138,7 @@ fn record(args: &CreateArgs) -> Result<Vec<u8>, Failure> {
         ("functionId", args.function.as_ref().map(FunctionId::as_str)),
         ("eventType", args.event.as_deref()),
         ("missed", args.missed.as_deref()),
+        ("overlap", args.overlap.as_deref()),
     ];
     record.insert("scheduleId".to_owned(), args.id.as_str().into());
     for (name, text) in texts {

@@ -25,6 +25,10 @@ fn create_sends_only_what_was_set() {
         &json!({"scheduleId": "a", "every": "30s", "functionId": "f"}),
     );
     check_created(
+        "--every 30s --function f --overlap skip",
+        &json!({"scheduleId": "a", "every": "30s", "functionId": "f", "overlap": "skip"}),
+    );
+    check_created(
         "--cron 0␣3␣*␣*␣* --time-zone Europe/Berlin --event e --missed once --disabled --metadata k=v --data {\"n\":1}",
         &json!({
             "scheduleId": "a", "cron": "0 3 * * *", "timeZone": "Europe/Berlin", "eventType": "e", "missed": "once",

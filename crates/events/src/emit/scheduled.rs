@@ -4,13 +4,13 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use protocol::event::{self, Payload};
-use protocol::{Event, Failure, FunctionId, ScheduleRecord, SubscriptionId};
+use protocol::{Effect, Event, Failure, FunctionId, ScheduleRecord, SubscriptionId};
 use queue::{Delivery, DeliveryId, Origin};
 use serde_json::json;
 use support::clock::now_ms;
 
 use super::{Emitter, write};
-use crate::scheduler::{Fire, Slot};
+use crate::scheduler::{Fire, Slot, SlotOutcome, overlap};
 
 /// The path of schedules' events, which subscriptions can match.
 const PATH: &str = "/";
@@ -18,8 +18,22 @@ const PATH: &str = "/";
 #[async_trait]
 impl Fire for Emitter {
     /// Queues the event of a slot: for the function of its schedule, or for subscribers like a client's event.
-    async fn fire(&self, slot: &Slot) -> Result<(), Failure> {
-        self.accept_own(self.deliveries(slot)?).await
+    async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
+        let (schedule, deliveries) = (&slot.schedule, self.deliveries(slot)?);
+        let is_exclusive = schedule.skips_overlap() && schedule.function_id.is_some();
+        let run = deliveries.first().filter(|_| is_exclusive).cloned();
+        if let Some(run) = &run
+            && !overlap::begin_run(self, schedule, run, now_ms()).await?
+        {
+            return Ok(SlotOutcome::Skipped);
+        }
+        let accepted = self.accept_own(deliveries).await;
+        if let (Some(run), Err(failure)) = (&run, &accepted)
+            && failure.effect == Effect::Refused
+        {
+            overlap::end_run(self, run).await;
+        }
+        accepted.map(|()| SlotOutcome::Queued)
     }
 }
 

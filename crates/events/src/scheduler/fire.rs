@@ -16,7 +16,7 @@ use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use super::state::{Attempt, AttemptKind, AttemptResult, Known, slots_between};
-use super::{Fire, Slot};
+use super::{Fire, Slot, SlotOutcome};
 
 /// A claim that took longer than this is renewed once before the event is queued: meanwhile other nodes may consider this one
 /// dead. Only once, so that slots still fire with a slow store.
@@ -49,6 +49,7 @@ pub(super) struct Trouble {
 pub(super) struct Meters {
     fired: Counter,
     missed: Counter,
+    skipped: Counter,
     pub(super) store: Counter,
     queue: Counter,
     late: Histogram,
@@ -62,6 +63,7 @@ impl Meters {
         Self {
             fired: slots("fired"),
             missed: slots("missed"),
+            skipped: slots("skipped"),
             store: failures("store"),
             queue: failures("queue"),
             late: metrics::histogram!("hearth_schedule_late_seconds"),
@@ -137,10 +139,11 @@ impl AttemptRunner {
             slot_ms,
         };
         match tokio::time::timeout(self.queue_timeout, self.fire.fire(&slot)).await {
-            Ok(Ok(())) => {
+            Ok(Ok(SlotOutcome::Queued)) => {
                 self.settle(attempt, claimed, slot_ms, begun.elapsed())
                     .await
             }
+            Ok(Ok(SlotOutcome::Skipped)) => self.skip(attempt, claimed).await,
             // It may have been queued: this node keeps the claim and tries again.
             Ok(Err(failure)) if failure.effect != Effect::Refused => {
                 self.warn_queue(attempt, &failure.message);
@@ -189,6 +192,24 @@ impl AttemptRunner {
                 known: claimed,
                 slot_ms,
             },
+            Err(ended) => ended,
+        }
+    }
+
+    /// Ends the claim of a slot that was skipped. The slot that fired last stays the same.
+    async fn skip(&self, attempt: &Attempt, claimed: Known) -> AttemptResult {
+        let skipped = Progress {
+            claim: None,
+            ..claimed.progress.clone()
+        };
+        match self.end_claim(attempt, &claimed, skipped).await {
+            Ok(known) => {
+                self.meters.skipped.increment(1);
+                tracing::debug!(schedule = %attempt.key, "slot skipped: the last run has not ended");
+                AttemptResult::Stored(known)
+            }
+            // This node keeps the claim, and decides again.
+            Err(AttemptResult::Away) => AttemptResult::Refused(Some(claimed)),
             Err(ended) => ended,
         }
     }

@@ -58,7 +58,7 @@ struct RecordingFire {
 
 #[async_trait]
 impl Fire for RecordingFire {
-    async fn fire(&self, slot: &Slot) -> Result<(), Failure> {
+    async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
         if self.refuses {
             let code = protocol::ErrorCode::Overloaded;
             let component = protocol::Component::Queue;
@@ -70,7 +70,7 @@ impl Fire for RecordingFire {
             ));
         }
         self.fires.lock().push((self.node, slot.slot_ms, correct()));
-        Ok(())
+        Ok(SlotOutcome::Queued)
     }
 }
 
@@ -324,13 +324,13 @@ struct EditDuringFire(Arc<MemoryStore>);
 
 #[async_trait]
 impl Fire for EditDuringFire {
-    async fn fire(&self, slot: &Slot) -> Result<(), Failure> {
+    async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
         let mut edited = ScheduleRecord::clone(&slot.schedule);
         edited.metadata = Some([("a".to_owned(), "b".to_owned())].into());
         let value = serde_json::to_vec(&edited).unwrap();
         let put = self.0.put("schedules/default/a", value.into(), None);
         put.await.unwrap();
-        Ok(())
+        Ok(SlotOutcome::Queued)
     }
 }
 
@@ -376,4 +376,40 @@ async fn queued_slot_is_recorded_although_schedule_changed() {
         firing.attempt(&attempt).await,
         AttemptResult::Lost
     ));
+}
+
+/// Skips all slots, and records them.
+#[derive(Debug, Default)]
+struct SkippingFire(Mutex<Vec<u64>>);
+
+#[async_trait]
+impl Fire for SkippingFire {
+    async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
+        self.0.lock().push(slot.slot_ms);
+        Ok(SlotOutcome::Skipped)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn skipped_slot_is_neither_repeated_nor_shown_as_fired() {
+    let cluster = Cluster::start(&[]).await;
+    let fire = Arc::new(SkippingFire::default());
+    let (_members, receiver) = watch::channel(members(std::iter::empty()));
+    let _scheduler = Scheduler::start(Args {
+        settings: SchedulesSettings::default(),
+        node_id: node_id("n1"),
+        node_name: "n1".into(),
+        generation: Generation(1),
+        store: Arc::clone(&cluster.store) as Arc<dyn Store>,
+        registry: cluster.registry.reader(),
+        members: receiver,
+        fire: Arc::clone(&fire) as Arc<dyn Fire>,
+        clock: correct,
+    });
+    until("two slots are skipped", || fire.0.lock().len() >= 2).await;
+    let slots = fire.0.lock().clone();
+    assert_eq!(slots[1] - slots[0], 1_000);
+    let key = format!("{PROGRESS_PREFIX}default/a");
+    let stored = cluster.store.get(&key).await.unwrap().unwrap();
+    assert_eq!(Progress::read(&stored.value).unwrap().fired, None);
 }

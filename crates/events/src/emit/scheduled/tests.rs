@@ -148,3 +148,61 @@ async fn slot_refused_by_queue_is_not_fired() {
     assert_eq!(refused.code, ErrorCode::Overloaded);
     assert!(node.requests.lock().is_empty());
 }
+
+/// The slot of this number, of a schedule that skips slots while its last run has not ended.
+fn exclusive(number: u64) -> Slot {
+    let first = slot(&json!({"functionId": "f", "overlap": "skip"}));
+    Slot {
+        slot_ms: first.slot_ms + number * 1_000,
+        ..first
+    }
+}
+
+/// Records a slot's run at this time as another node does, without queueing it here.
+async fn run_elsewhere(emitter: &Emitter, slot: &Slot, at_ms: u64) -> Delivery {
+    let run = emitter.deliveries(slot).unwrap().remove(0);
+    let begun = overlap::begin_run(emitter, &slot.schedule, &run, at_ms).await;
+    assert!(begun.unwrap(), "slot {} is skipped", slot.slot_ms);
+    run
+}
+
+#[tokio::test(start_paused = true)]
+async fn slots_are_skipped_until_the_last_run_has_ended() {
+    let (node, queues) = start(&Settings::default());
+    register(&node, &[]);
+    let emitter = &queues.emitter;
+    let run = run_elsewhere(emitter, &exclusive(0), now_ms()).await;
+    assert_eq!(
+        emitter.fire(&exclusive(1)).await.unwrap(),
+        SlotOutcome::Skipped
+    );
+    overlap::end_run(emitter, &run).await;
+    // The delivery of each of these ends its run.
+    for number in [2, 3] {
+        assert_eq!(called(&node, &queues, &exclusive(number)).await, ["f"]);
+    }
+    assert_eq!(node.requests.lock().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slot_of_a_node_that_died_before_it_queued_the_run_is_fired() {
+    let (node, queues) = start(&Settings::default());
+    register(&node, &[]);
+    run_elsewhere(&queues.emitter, &exclusive(0), now_ms()).await;
+    assert_eq!(called(&node, &queues, &exclusive(0)).await, ["f"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_run_is_replaced_and_its_late_end_changes_nothing() {
+    let (node, queues) = start(&Settings::default());
+    register(&node, &[]);
+    let emitter = &queues.emitter;
+    let two_hours_ago = now_ms() - 7_200_000;
+    let lost = run_elsewhere(emitter, &exclusive(0), two_hours_ago).await;
+    run_elsewhere(emitter, &exclusive(1), now_ms()).await;
+    overlap::end_run(emitter, &lost).await;
+    assert_eq!(
+        emitter.fire(&exclusive(2)).await.unwrap(),
+        SlotOutcome::Skipped
+    );
+}

@@ -1,0 +1,135 @@
+//! Skips the slots of a schedule while its last run has not ended.
+//!
+//! The run is recorded in the store before it is queued, and whichever node ends its delivery removes the record. A run whose end
+//! nobody reports counts as lost after a time, so that it does not stop the schedule.
+
+use std::time::Duration;
+
+use catalog::progress::run_key;
+use config::Store;
+use config::store::retry::OUTAGE_BACKOFF;
+use config::store::{Entry, Error as StoreError, Precondition};
+use protocol::time::duration_ms;
+use protocol::{Failure, ScheduleRecord};
+use queue::{Delivery, Origin};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::emit::Emitter;
+use crate::node::loaded;
+
+/// How long a run may wait and be retried before it counts as lost, if its function has no `delivery.maxAgeSeconds`.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+
+/// The stored record of a run that has not ended.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RunRecord {
+    /// The id of its delivery.
+    delivery: String,
+    /// When it was queued, in milliseconds since 1970.
+    at_ms: u64,
+}
+
+/// Records a delivery as the run of its schedule. Returns `false`, and records nothing, while an earlier run has not ended.
+///
+/// # Errors
+/// When the store fails, or another node has recorded a run meanwhile.
+pub(crate) async fn begin_run(
+    emitter: &Emitter,
+    schedule: &ScheduleRecord,
+    delivery: &Delivery,
+    now_ms: u64,
+) -> Result<bool, Failure> {
+    let lost_after = lost_after(emitter, delivery)?;
+    let store = emitter.executions().store();
+    let key = run_key(schedule.space.as_str(), schedule.schedule_id.as_str());
+    let run = RunRecord {
+        delivery: delivery.id.to_string(),
+        at_ms: now_ms,
+    };
+    let entry = store
+        .get(&key)
+        .await
+        .map_err(|error| Failure::from(&error))?;
+    match entry.as_ref().and_then(read) {
+        // The slot is repeated, since its node died or the queue did not answer.
+        Some(last) if last.delivery == run.delivery => return Ok(true),
+        Some(last) if now_ms.abs_diff(last.at_ms) < duration_ms(lost_after) => return Ok(false),
+        Some(last) => tracing::warn!(
+            space = %schedule.space, schedule = %schedule.schedule_id, delivery = %last.delivery,
+            "run of a schedule counts as lost: it has not ended within {lost_after:?}"
+        ),
+        None => {}
+    }
+    let unchanged = entry.map_or(Precondition::Absent, |entry| {
+        Precondition::At(entry.revision)
+    });
+    let value = serde_json::to_vec(&run).expect("a record has string keys only");
+    let stored = store.put(&key, value.into(), Some(unchanged)).await;
+    stored.map(|_| true).map_err(|error| Failure::from(&error))
+}
+
+/// Lets the schedule of a delivery fire again. It is for every delivery that succeeded or is given up; only those of schedules
+/// that skip slots reach the store.
+pub(crate) async fn end_run(emitter: &Emitter, delivery: &Delivery) {
+    let Some(key) = run_key_of(emitter, delivery) else {
+        return;
+    };
+    let executions = emitter.executions();
+    let deadline = Instant::now() + executions.settings().record_timeout;
+    let mut backoff = OUTAGE_BACKOFF;
+    while let Err(error) = remove(executions.store(), &key, delivery).await {
+        if Instant::now() >= deadline {
+            tracing::warn!(%key, %error, "end of a schedule's run not stored: slots are skipped until it counts as lost");
+            return;
+        }
+        backoff.sleep().await;
+    }
+}
+
+/// The key that may name this delivery as a run.
+fn run_key_of(emitter: &Emitter, delivery: &Delivery) -> Option<String> {
+    let Origin::Subscription(subscription_id) = &delivery.origin else {
+        return None;
+    };
+    let (space, id) = (delivery.space.as_str(), subscription_id.schedule_id()?);
+    let registry = emitter.node().registry();
+    // The node that fired may know a schedule that this one does not know yet.
+    let known = registry.table::<ScheduleRecord>().get(space, id);
+    let may_skip = known.is_none_or(|known| known.schedule.skips_overlap());
+    may_skip.then(|| run_key(space, id))
+}
+
+/// Removes the record of a run, unless a later run has replaced it.
+async fn remove(store: &dyn Store, key: &str, delivery: &Delivery) -> Result<(), StoreError> {
+    let Some(entry) = store.get(key).await? else {
+        return Ok(());
+    };
+    if read(&entry).is_none_or(|run| run.delivery != delivery.id.to_string()) {
+        return Ok(());
+    }
+    match store
+        .delete(key, Some(Precondition::At(entry.revision)))
+        .await
+    {
+        Ok(_) | Err(StoreError::Precondition { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The age at which a run counts as lost: its latest start, and then its time limit.
+fn lost_after(emitter: &Emitter, delivery: &Delivery) -> Result<Duration, Failure> {
+    let registry = loaded(emitter.node())?;
+    let Some(registered) = registry.function(&delivery.space, &delivery.function_id) else {
+        return Ok(WAIT_MAX);
+    };
+    let function = &registered.function;
+    let age_max = function.delivery.as_ref().and_then(|spec| spec.age_max());
+    Ok(age_max.unwrap_or(WAIT_MAX) + function.limits().timeout)
+}
+
+/// Reads a record; an unreadable one counts as missing.
+fn read(entry: &Entry) -> Option<RunRecord> {
+    serde_json::from_slice(&entry.value).ok()
+}

@@ -238,8 +238,8 @@ async fn redirected_event_delivery_becomes_dead_letter() {
     let letters = node.dead_letters().await;
     let letter = letters[0].to_string();
     assert!(
-        letter.contains("302") && letter.contains("/page"),
-        "the reason names the redirect's target: {letter}"
+        letter.contains("302, a redirect") && !letter.contains("/page"),
+        "the reason names the redirect, but no path, which may be a credential: {letter}"
     );
     assert_eq!(hook.envelopes().len(), 1, "it was called once");
 }

@@ -72,6 +72,7 @@ async fn trace_covers_forward_cold_start_and_run() {
 async fn refused_export_to_the_standard_endpoint_is_logged() {
     let (endpoint, spans) = collector("401 Unauthorized").await;
     let sandbox = Sandbox::builder()
+        .nodes(1)
         .embedded()
         .env(
             "OTEL_EXPORTER_OTLP_ENDPOINT",

@@ -165,7 +165,11 @@ pub fn status_failure(status: u16, retry_hints: Option<&RetryHints>, body: &[u8]
     let location = retry_hints.and_then(|retry_hints| retry_hints.location.as_deref());
     let mut why = format!("status {status}");
     if let Some(location) = location.filter(|_| (300..400).contains(&status)) {
-        let origin = shown_origin(location);
+        let origin = if location.starts_with('/') && !location.starts_with("//") {
+            "another path".to_owned()
+        } else {
+            shown_origin(location)
+        };
         let origin: String = origin.chars().take(MESSAGE_CHARS_MAX).collect();
         why.push_str(&format!(", a redirect to {origin} that was not followed"));
     }

@@ -160,7 +160,10 @@ fn region_of_queue(url: &str) -> Option<&str> {
         .strip_prefix("sqs.")
         .or_else(|| host.strip_prefix("sqs-fips."))?;
     let (region, domain) = labels.split_once('.')?;
-    let is_of_aws = matches!(domain, "amazonaws.com" | "amazonaws.com.cn" | "api.aws");
+    let is_of_aws = matches!(
+        domain,
+        "amazonaws.com" | "amazonaws.com.cn" | "amazonaws.eu" | "api.aws"
+    );
     is_of_aws.then_some(region)
 }
 

@@ -36,7 +36,7 @@ impl Proxies {
             match proxy {
                 Some(Ok(proxy)) => proxies.push(proxy.no_proxy(exceptions.clone())),
                 Some(Err(_)) => {
-                    tracing::warn!(variable = name, "ignoring a proxy that is not a URL")
+                    tracing::warn!(variable = name, "ignoring a proxy that is not a URL");
                 }
                 None => {}
             }

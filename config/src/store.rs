@@ -13,6 +13,7 @@ pub mod conformance;
 pub mod embedded;
 pub mod etcd;
 mod follower;
+mod group_commit;
 mod history;
 pub mod memory;
 mod records;
@@ -21,6 +22,7 @@ pub mod retry;
 pub use embedded::EmbeddedStore;
 pub use etcd::EtcdStore;
 pub use follower::Follower;
+pub use group_commit::GroupCommit;
 pub use history::{Checkpoint, Comparison, Epoch, History};
 pub use memory::MemoryStore;
 

@@ -1,0 +1,222 @@
+//! Lets concurrent transactions share one commit of the store.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use protocol::Effect;
+use tokio::sync::oneshot;
+use tokio_util::task::TaskTracker;
+
+use super::{Error, Revision, Store, Transaction, Write};
+
+/// The writes, and the preconditions, of one commit: etcd accepts 128 of each by default.
+const OPERATIONS_MAX: usize = 120;
+/// The bytes that one commit writes, unless a single transaction has more: etcd accepts 1.5 MiB by default.
+const BYTES_MAX: usize = 512 << 10;
+
+/// Commits the transactions that arrive during one commit together in the next. Each has the result that it would have had alone.
+/// Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct GroupCommit {
+    store: Arc<dyn Store>,
+    state: Arc<Mutex<State>>,
+    tasks: TaskTracker,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    waiting: VecDeque<Pending>,
+    /// Whether a task commits. It ends when nothing waits.
+    is_running: bool,
+}
+
+#[derive(Debug)]
+struct Pending {
+    transaction: Transaction,
+    reply: oneshot::Sender<Result<Revision, Error>>,
+}
+
+impl GroupCommit {
+    /// Commits to this store.
+    pub fn new(store: Arc<dyn Store>) -> Self {
+        Self {
+            store,
+            state: Arc::default(),
+            tasks: TaskTracker::new(),
+        }
+    }
+
+    /// Like [`Store::commit`].
+    ///
+    /// # Errors
+    /// As [`Store::commit`].
+    ///
+    /// # Cancel safety
+    /// The transaction of a dropped future may be committed.
+    pub async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
+        let (reply, result) = oneshot::channel();
+        let was_running = {
+            let mut state = self.state.lock();
+            state.waiting.push_back(Pending { transaction, reply });
+            std::mem::replace(&mut state.is_running, true)
+        };
+        if !was_running {
+            // A task of its own, since any caller may go away. The store's time limits bound it.
+            self.tasks.spawn(self.clone().run());
+        }
+        result.await.unwrap_or_else(|_| {
+            Err(unavailable(
+                "the node is shutting down",
+                Effect::Interrupted,
+            ))
+        })
+    }
+
+    async fn run(self) {
+        while let Some(group) = self.next_group() {
+            self.commit_group(group).await;
+        }
+    }
+
+    /// Takes the oldest transactions that fit one commit and have no key in common.
+    fn next_group(&self) -> Option<Vec<Pending>> {
+        let mut state = self.state.lock();
+        state.waiting.retain(|pending| !pending.reply.is_closed());
+        let (mut keys, mut operations, mut bytes, mut len) = (HashSet::new(), 0, 0, 0);
+        for pending in &state.waiting {
+            let Transaction {
+                preconditions,
+                writes,
+            } = &pending.transaction;
+            operations += writes.len().max(preconditions.len());
+            bytes += writes.iter().map(size).sum::<usize>();
+            let is_apart = pending.keys().all(|key| !keys.contains(key));
+            if len > 0 && (!is_apart || operations > OPERATIONS_MAX || bytes > BYTES_MAX) {
+                break;
+            }
+            keys.extend(pending.keys());
+            len += 1;
+        }
+        state.is_running = len > 0;
+        (len > 0).then(|| state.waiting.drain(..len).collect())
+    }
+
+    async fn commit_group(&self, mut group: Vec<Pending>) {
+        while group.len() > 1 {
+            let all = group.iter().map(|pending| &pending.transaction);
+            let merged = Transaction {
+                preconditions: all
+                    .clone()
+                    .flat_map(|one| one.preconditions.iter().cloned())
+                    .collect(),
+                writes: all.flat_map(|one| one.writes.iter().cloned()).collect(),
+            };
+            match self.store.commit(merged).await {
+                Ok(revision) => {
+                    return group
+                        .into_iter()
+                        .for_each(|pending| pending.answer(Ok(revision)));
+                }
+                Err(Error::Unavailable { why, effect }) => return self.fail(group, &why, effect),
+                Err(Error::Precondition { key }) => {
+                    let Some(index) = group
+                        .iter()
+                        .position(|pending| pending.keys().any(|own| own == key))
+                    else {
+                        break;
+                    };
+                    group
+                        .swap_remove(index)
+                        .answer(Err(Error::Precondition { key }));
+                }
+                // Nothing was written. Alone, each gets its own error.
+                Err(Error::TooLarge { .. } | Error::Damaged { .. }) => break,
+            }
+        }
+        for Pending { transaction, reply } in group {
+            let result = self.store.commit(transaction).await;
+            if let Err(Error::Unavailable { why, .. }) = &result {
+                self.fail(Vec::new(), why, Effect::Refused);
+            }
+            let _ = reply.send(result);
+        }
+    }
+
+    /// Fails a group, and refuses all that wait, so that none waits for more than one time limit of the store.
+    fn fail(&self, group: Vec<Pending>, why: &str, effect: Effect) {
+        for pending in group {
+            pending.answer(Err(unavailable(why, effect)));
+        }
+        for pending in std::mem::take(&mut self.state.lock().waiting) {
+            pending.answer(Err(unavailable(why, Effect::Refused)));
+        }
+    }
+}
+
+impl Pending {
+    fn keys(&self) -> impl Iterator<Item = &str> {
+        let Transaction {
+            preconditions,
+            writes,
+        } = &self.transaction;
+        let required = preconditions.iter().map(|(key, _)| key.as_str());
+        required.chain(writes.iter().map(Write::key))
+    }
+
+    fn answer(self, result: Result<Revision, Error>) {
+        // An error means that the caller has gone.
+        let _ = self.reply.send(result);
+    }
+}
+
+fn size(write: &Write) -> usize {
+    match write {
+        Write::Put(key, value) => key.len() + value.len(),
+        Write::Delete(key) => key.len(),
+    }
+}
+
+fn unavailable(why: &str, effect: Effect) -> Error {
+    let why = why.to_owned();
+    Error::Unavailable { why, effect }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use bytes::Bytes;
+    use futures_util::future::join_all;
+
+    use super::*;
+    use crate::store::{MemoryStore, Precondition};
+
+    fn create(key: String) -> Transaction {
+        Transaction {
+            preconditions: vec![(key.clone(), Precondition::Absent)],
+            writes: vec![Write::Put(key, Bytes::from_static(b"1"))],
+        }
+    }
+
+    #[tokio::test]
+    async fn concurrent_transactions_share_commits() {
+        let store = Arc::new(MemoryStore::new());
+        let group = GroupCommit::new(store.clone());
+        let results =
+            join_all((0..200).map(|number| group.commit(create(format!("k/{number}"))))).await;
+        let revisions: BTreeSet<_> = results.into_iter().map(Result::unwrap).collect();
+        assert_eq!(revisions.len(), 2);
+        assert_eq!(store.list("k/").await.unwrap().entries.len(), 200);
+    }
+
+    #[tokio::test]
+    async fn failed_precondition_fails_only_its_transaction() {
+        let group = GroupCommit::new(Arc::new(MemoryStore::new()));
+        group.commit(create("old".into())).await.unwrap();
+        let results =
+            join_all(["a", "old", "b", "a", "c"].map(|key| group.commit(create(key.into())))).await;
+        let written: Vec<_> = results.iter().map(Result::is_ok).collect();
+        assert_eq!(written, [true, false, true, false, true]);
+    }
+}

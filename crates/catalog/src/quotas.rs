@@ -8,6 +8,7 @@ use config::settings::QuotasSettings;
 use config::store;
 use limits::{Exceeded, ExternalUsage, Limits, Permit, Rate, RateLimitStatus, Subject};
 use protocol::{Function, RateSpec, Record, Space};
+use tokio::time::Instant;
 
 /// Applies the limits of functions, spaces and users on this node; cheap to clone.
 #[derive(Debug, Clone)]
@@ -224,6 +225,44 @@ impl Quotas {
             }
         }
         Ok(admitted)
+    }
+
+    /// Admits a queued job within all limits; `None` if they do not allow it by `until`. While it waits for a rate, it holds no
+    /// permits, which other calls may need.
+    pub async fn admit_job(&self, limits: ApplicableLimits, until: Instant) -> Option<Admitted> {
+        let mut admitted = Some(self.wait_for_permits(&limits, until).await?);
+        for step in 0..STEPS {
+            if let Some((subject, LimitCheck::Rate(rate))) = limits.step(step)
+                && !self
+                    .0
+                    .limits
+                    .wait_for_token(subject, rate, Instant::now())
+                    .await
+            {
+                admitted = None;
+                let has_token = self.0.limits.wait_for_token(subject, rate, until).await;
+                has_token.then_some(())?;
+            }
+        }
+        match admitted {
+            Some(admitted) => Some(admitted),
+            None => self.wait_for_permits(&limits, until).await,
+        }
+    }
+
+    async fn wait_for_permits(
+        &self,
+        limits: &ApplicableLimits,
+        until: Instant,
+    ) -> Option<Admitted> {
+        let mut admitted = Admitted::default();
+        for step in 0..STEPS {
+            if let Some((subject, LimitCheck::Concurrent(max))) = limits.step(step) {
+                admitted.permits[step] =
+                    Some(self.0.limits.wait_for_permit(subject, max, until).await?);
+            }
+        }
+        Some(admitted)
     }
 
     /// Admits `count` deliveries to the queue of a space. The permit counts them until they are queued; `queued` counts those

@@ -19,6 +19,9 @@ use crate::shares::{Share, Shares};
 /// How often a settlement is tried when others change the record meanwhile.
 const TRIES_MAX: usize = 8;
 
+/// How long after a job has stopped waiting its node still counts as having a backlog: the next job follows within this time.
+const BACKLOG_GAP: Duration = Duration::from_millis(20);
+
 /// Counts usage besides the permits, such as what a queue holds.
 pub type ExternalUsage = Arc<dyn Fn() -> u64 + Send + Sync>;
 
@@ -34,6 +37,8 @@ pub(crate) struct ConcurrencyLimit {
     /// The most that was used since the last settlement.
     peak: AtomicU32,
     waiting: AtomicU32,
+    /// The jobs that wait, and when the last one stopped waiting.
+    backlog: parking_lot::Mutex<(u32, Option<Instant>)>,
     others_need_more: AtomicBool,
     /// Wakes waiting callers, which then try again.
     freed: Notify,
@@ -68,6 +73,9 @@ pub struct Permit {
 /// Counts a waiting caller until it is dropped.
 struct WaitGuard<'a>(&'a ConcurrencyLimit);
 
+/// Counts a waiting job until it is dropped.
+struct BacklogGuard<'a>(&'a ConcurrencyLimit);
+
 impl std::fmt::Debug for ConcurrencyLimit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ConcurrencyLimit")
@@ -92,6 +100,7 @@ impl ConcurrencyLimit {
             usage: AtomicU64::new(0),
             peak: AtomicU32::new(0),
             waiting: AtomicU32::new(0),
+            backlog: parking_lot::Mutex::default(),
             others_need_more: AtomicBool::new(false),
             freed: Notify::new(),
             settle_requested: Notify::new(),
@@ -153,6 +162,17 @@ impl ConcurrencyLimit {
         }
     }
 
+    /// Enters for a job that is first in line. Others may wait behind it, so this node asks for the whole limit meanwhile; its demand
+    /// is then steady, and is not written again for each job.
+    ///
+    /// # Cancel safety
+    /// Safe: a dropped call stops waiting.
+    pub(crate) async fn enter_for_job(self: &Arc<Self>, until: Instant) -> Option<Permit> {
+        self.backlog.lock().0 += 1;
+        let _backlog = BacklogGuard(self);
+        self.enter(1, until, u32::MAX).await
+    }
+
     /// Settles with the store what this node needs, and takes its share. Returns whether the limit is at rest, so that the node
     /// may forget it. `now` reads a monotonic clock of this node, whatever its zero.
     ///
@@ -181,7 +201,10 @@ impl ConcurrencyLimit {
                 false => peak,
             };
             let waiting = self.waiting.load(Ordering::Relaxed);
-            let demand = self.external_usage() + u64::from(used) + u64::from(waiting);
+            let demand = match self.has_backlog() {
+                true => max,
+                false => self.external_usage() + u64::from(used) + u64::from(waiting),
+            };
             let allowed = shares.fair_share(&self.own_id, max, demand);
             // Lowered before the write, so that what is used can only become less meanwhile; raised after it.
             let held = allowed.max(self.external_usage() + u64::from(self.lower_allowed(allowed)));
@@ -257,6 +280,11 @@ impl ConcurrencyLimit {
     /// Whether nothing on this node uses the limit or waits for it.
     pub(crate) fn is_idle(&self) -> bool {
         self.usage().used == 0 && self.waiting.load(Ordering::Relaxed) == 0
+    }
+
+    fn has_backlog(&self) -> bool {
+        let (jobs, left_at) = *self.backlog.lock();
+        jobs > 0 || left_at.is_some_and(|at| at.elapsed() < BACKLOG_GAP)
     }
 
     fn set_allowed(&self, allowed: u64, others_need_more: bool) {
@@ -371,6 +399,13 @@ impl Drop for Permit {
 impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Drop for BacklogGuard<'_> {
+    fn drop(&mut self) {
+        let mut backlog = self.0.backlog.lock();
+        *backlog = (backlog.0 - 1, Some(Instant::now()));
     }
 }
 

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// How long a node keeps what rounding leaves of a limit, before it is the next node's turn.
+const TURN_MICROS: u64 = 1_000_000;
+
 /// The record in the store. A limit that nobody uses has none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -59,7 +62,8 @@ impl Shares {
         fair.min(max.saturating_sub(held))
     }
 
-    /// The part of a node if all together need more than `max`. What rounding leaves goes to the first nodes, one each.
+    /// The part of a node if all together need more than `max`. What rounding leaves goes to the nodes in turn, one each, so
+    /// that none starves where the limit is smaller than their number.
     fn proportional_share(&self, own_id: &str, max: u64, demand: u64, wanted: u64) -> u64 {
         // Widened, so that no product overflows.
         let part = |demand: u64| {
@@ -70,7 +74,16 @@ impl Shares {
         let given: u64 = others().map(|(_, share)| part(share.demand)).sum();
         let left = max - given - part(demand);
         let before = others().filter(|(node, _)| node.as_str() < own_id).count() as u64;
-        part(demand) + u64::from(demand > 0 && before < left)
+        let place = self.place_in_turn(before, others().count() as u64 + 1);
+        part(demand) + u64::from(demand > 0 && place < left)
+    }
+
+    /// The place of a node in the current turn. Each node is first once in a round. Rounds begin with varying nodes, so that calls
+    /// as long as a round do not always end in the same node's turn.
+    fn place_in_turn(&self, index: u64, nodes: u64) -> u64 {
+        let turn = self.at_micros / TURN_MICROS;
+        let offset = (turn / nodes).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        (index + turn + offset) % nodes
     }
 
     /// Whether another node needs more than it has.
@@ -136,6 +149,24 @@ mod tests {
         assert_eq!(others.fair_share("b", 4, 9), 1);
         let others = shares(&[("b", 10, 1_000)]);
         assert_eq!(others.fair_share("a", 10, 1), 0);
+    }
+
+    #[test]
+    fn limit_of_one_goes_to_each_node_once_in_a_round() {
+        let mut all = shares(&[("a", 0, 1), ("b", 0, 1), ("c", 0, 1)]);
+        for round in 0..20 {
+            let mut served = Vec::new();
+            for turn in 0..3 {
+                all.at_micros = (3 * round + turn) * TURN_MICROS;
+                served.extend(
+                    ["a", "b", "c"]
+                        .into_iter()
+                        .filter(|node| all.fair_share(node, 1, 1) == 1),
+                );
+            }
+            served.sort_unstable();
+            assert_eq!(served, ["a", "b", "c"], "round {round}");
+        }
     }
 
     #[test]

@@ -22,6 +22,8 @@ use crate::error::Error;
 use crate::rate::{RateLimit, RateLimitStatus, Verdict};
 use crate::subject::{Exceeded, LimitKind, Subject};
 
+mod jobs;
+
 /// The prefix of the buckets.
 const RATES_PREFIX: &str = "limits/rate/";
 

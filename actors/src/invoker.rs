@@ -25,11 +25,15 @@ mod attempt;
 mod choose;
 mod explain;
 mod forward;
+mod job;
 mod nested;
+mod remote;
 mod run;
 mod serve;
 
 use self::attempt::Attempt;
+pub use self::job::StartGate;
+use self::job::{Job, Jobs};
 use crate::executor::{Budget, Checkout, Launchers, PoolKind, Pools};
 use crate::function_log;
 use crate::remotes::Remotes;
@@ -159,6 +163,7 @@ pub struct Parts {
 #[derive(Debug, Clone)]
 pub struct Invoker {
     parts: Arc<Parts>,
+    jobs: Arc<Jobs>,
 }
 
 /// How one attempt ended.
@@ -174,6 +179,7 @@ impl Invoker {
     pub fn new(parts: Parts) -> Self {
         Self {
             parts: Arc::new(parts),
+            jobs: Arc::default(),
         }
     }
 
@@ -186,16 +192,24 @@ impl Invoker {
     ///
     /// # Cancel safety
     /// Dropping the future, or a streaming body, cancels the invocation; an instance that had received the payload is recycled.
-    pub async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
+    pub fn invoke(&self, request: Request) -> impl Future<Output = Result<Completed, Box<Failed>>> {
+        self.invoke_as(request, None)
+    }
+
+    async fn invoke_as(
+        &self,
+        request: Request,
+        job: Option<Box<Job>>,
+    ) -> Result<Completed, Box<Failed>> {
         let in_flight = self.parts.in_flight.track();
-        let mut attempt = Attempt::new();
+        let mut attempt = Attempt::new(job);
         // Calls of unknown functions count towards no limit.
         let mut registered =
             match self.registered(&request.space, &request.function_id, request.version) {
                 Ok(registered) => registered,
                 Err(failure) => return Err(self.failed(failure, attempt, None)),
             };
-        let admitted = match self.admit_call(&registered).await {
+        let admitted = match self.admit_call(&registered, attempt.job.is_some()).await {
             Ok(admitted) => admitted,
             Err(exceeded) => {
                 let failure = Failure::from(&exceeded);
@@ -266,9 +280,13 @@ impl Invoker {
     }
 
     /// Applies the limits of the function and its space, on the node where the invocation enters the cluster. All versions of a
-    /// function share the limits of its current record.
-    async fn admit_call(&self, registered: &Registered) -> Result<Admitted, Exceeded> {
-        let Some(quotas) = &self.parts.quotas else {
+    /// function share the limits of its current record. A job was admitted before.
+    async fn admit_call(
+        &self,
+        registered: &Registered,
+        is_job: bool,
+    ) -> Result<Admitted, Exceeded> {
+        let Some(quotas) = self.parts.quotas.as_ref().filter(|_| !is_job) else {
             return Ok(Admitted::default());
         };
         let limits = match registered.function.version {
@@ -474,43 +492,6 @@ impl Invoker {
         let registry = self.parts.registry.load();
         let newest = registry.at(&function.space, &function.function_id, function.version);
         newest.is_some_and(|newest| newest.key == registered.key)
-    }
-
-    async fn call_remote(
-        &self,
-        registered: &Registered,
-        invocation: &mut Invocation,
-        attempt: &mut Attempt,
-    ) -> AttemptOutcome {
-        let Some(remote) = self.parts.remotes.of(&registered.function.provider) else {
-            let type_name = registered.function.type_name();
-            let message = format!("this node cannot call functions of type {type_name}");
-            return AttemptOutcome::Failed(refusal(
-                ErrorCode::Internal,
-                Component::Provider,
-                message,
-            ));
-        };
-        let begun = attempt.routed();
-        let (span, trace) = self.span(
-            || tracing::info_span!("call", otel.kind = "client"),
-            &invocation.trace,
-        );
-        let caller_trace = std::mem::replace(&mut invocation.trace, trace);
-        let call = remote.invoke(&registered.function, invocation);
-        let result = tracing::Instrument::instrument(call, span).await;
-        invocation.trace = caller_trace;
-        attempt.phases.run = Some(micros(begun.elapsed()));
-        match result {
-            Ok(reply) => AttemptOutcome::Done(self.completed(reply, StartKind::Warm, attempt)),
-            Err(error) => {
-                let outcome = attempt.on_remote_error(&error, &registered.function);
-                if let AttemptOutcome::Failed(failure) = &outcome {
-                    self.log_timeout(&registered.function, (None, &invocation.id), failure);
-                }
-                outcome
-            }
-        }
     }
 
     /// Adds a line to the function's output if the invocation failed by exceeding a time limit.

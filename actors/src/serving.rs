@@ -58,6 +58,9 @@ impl PeerHandler for Serving {
     }
 
     async fn query(&self, query: Bytes) -> Option<Bytes> {
+        if let Some(answer) = self.invoker.answer_start_query(&query).await {
+            return Some(answer);
+        }
         match self.images.answer(&query).await {
             Some(answer) => Some(answer),
             None => self.queries.answer(query).await,

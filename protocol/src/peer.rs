@@ -56,6 +56,17 @@ pub struct InvokeHead {
     /// Milliseconds until the deadline of the call whose function made this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller_remaining_ms: Option<u64>,
+    /// Set for a queued event or invocation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobHead>,
+}
+
+/// What the receiver of a job needs to know. A draining receiver starts no job, and lets those that run finish.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobHead {
+    /// If set, the sender has not recorded the job's start. Once the receiver has a slot, it asks for that with this number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ticket: Option<u64>,
 }
 
 /// The head of the answer to a forwarded invocation; the function's body follows it.
@@ -213,6 +224,9 @@ mod tests {
                         chain: None,
                     },
                     caller_remaining_ms: may_start.then_some(remaining_ms),
+                    job: may_start.then_some(JobHead {
+                        ticket: Some(remaining_ms),
+                    }),
                 }
             },
         )
@@ -341,67 +355,68 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn messages_survive_the_wire(invoke in invoke_heads(), reply in reply_heads(), payload: Vec<u8>) {
-            let (head, rest) = decode::<InvokeHead>(encode(&invoke, &payload)).unwrap();
-            prop_assert_eq!((head, &rest[..]), (invoke, &payload[..]));
-            let (head, rest) = decode::<ReplyHead>(encode(&reply, &payload)).unwrap();
-            prop_assert_eq!((head, &rest[..]), (reply, &payload[..]));
-        }
+           #[test]
+           fn messages_survive_the_wire(invoke in invoke_heads(), reply in reply_heads(), payload: Vec<u8>) {
+               let (head, rest) = decode::<InvokeHead>(encode(&invoke, &payload)).unwrap();
+               prop_assert_eq!((head, &rest[..]), (invoke, &payload[..]));
+               let (head, rest) = decode::<ReplyHead>(encode(&reply, &payload)).unwrap();
+               prop_assert_eq!((head, &rest[..]), (reply, &payload[..]));
+           }
 
-        #[test]
-        fn fields_of_a_later_version_are_passed_over(invoke in invoke_heads(), reply in reply_heads()) {
-            let later = encode(&Later { priority: vec![1, 2], known: &invoke, zone: "west" }, b"payload");
-            prop_assert_eq!(decode::<InvokeHead>(later).unwrap(), (invoke, Bytes::from_static(b"payload")));
-            let later = encode(&Later { priority: vec![], known: &reply, zone: "" }, b"");
-            prop_assert_eq!(decode::<ReplyHead>(later).unwrap().0, reply);
-        }
+           #[test]
+           fn fields_of_a_later_version_are_passed_over(invoke in invoke_heads(), reply in reply_heads()) {
+               let later = encode(&Later { priority: vec![1, 2], known: &invoke, zone: "west" }, b"payload");
+               prop_assert_eq!(decode::<InvokeHead>(later).unwrap(), (invoke, Bytes::from_static(b"payload")));
+               let later = encode(&Later { priority: vec![], known: &reply, zone: "" }, b"");
+               prop_assert_eq!(decode::<ReplyHead>(later).unwrap().0, reply);
+           }
 
-        #[test]
-        fn fields_an_earlier_version_lacks_have_defaults(invoke in invoke_heads(), reply in reply_heads()) {
-            let earlier = EarlierInvokeHead {
-                remaining_ms: invoke.remaining_ms,
-                from: &invoke.from,
-                instance_key: invoke.instance_key,
-                function_id: &invoke.function_id,
-                space: &invoke.space,
-                invocation: &invoke.invocation,
-            };
-            let expected = InvokeHead {
-                version: None,
-                content_type: String::new(),
-                call: None,
-                may_start: false,
-                trace: TraceContext::default(),
-                caller_remaining_ms: None,
-                ..invoke.clone()
-            };
-            prop_assert_eq!(decode::<InvokeHead>(encode(&earlier, b"")).unwrap().0, expected);
-            let read = decode::<ReplyHead>(encode(&EarlierReplyHead { outcome: &reply.outcome }, b"")).unwrap().0;
-            let expected = ReplyHead { free_slots: 0, instances: 0, phases: Phases::default(), stream: None, ..reply };
-            prop_assert_eq!(read, expected);
-        }
+           #[test]
+           fn fields_an_earlier_version_lacks_have_defaults(invoke in invoke_heads(), reply in reply_heads()) {
+               let earlier = EarlierInvokeHead {
+                   remaining_ms: invoke.remaining_ms,
+                   from: &invoke.from,
+                   instance_key: invoke.instance_key,
+                   function_id: &invoke.function_id,
+                   space: &invoke.space,
+                   invocation: &invoke.invocation,
+               };
+               let expected = InvokeHead {
+                   version: None,
+                   content_type: String::new(),
+                   call: None,
+                   may_start: false,
+                   trace: TraceContext::default(),
+                   caller_remaining_ms: None,
+    job: None,
+                   ..invoke.clone()
+               };
+               prop_assert_eq!(decode::<InvokeHead>(encode(&earlier, b"")).unwrap().0, expected);
+               let read = decode::<ReplyHead>(encode(&EarlierReplyHead { outcome: &reply.outcome }, b"")).unwrap().0;
+               let expected = ReplyHead { free_slots: 0, instances: 0, phases: Phases::default(), stream: None, ..reply };
+               prop_assert_eq!(read, expected);
+           }
 
-        #[test]
-        fn truncated_or_altered_message_does_not_panic(
-            invoke in invoke_heads(), cut: prop::sample::Index, position: prop::sample::Index, change: u8,
-        ) {
-            let message = encode(&invoke, b"");
-            let short = message.slice(..cut.index(message.len()));
-            prop_assert!(decode::<InvokeHead>(short).is_err());
-            let mut altered = message.to_vec();
-            let position = position.index(altered.len());
-            altered[position] ^= change;
-            let _ = decode::<InvokeHead>(altered.clone().into());
-            let _ = decode::<ReplyHead>(altered.into());
-        }
+           #[test]
+           fn truncated_or_altered_message_does_not_panic(
+               invoke in invoke_heads(), cut: prop::sample::Index, position: prop::sample::Index, change: u8,
+           ) {
+               let message = encode(&invoke, b"");
+               let short = message.slice(..cut.index(message.len()));
+               prop_assert!(decode::<InvokeHead>(short).is_err());
+               let mut altered = message.to_vec();
+               let position = position.index(altered.len());
+               altered[position] ^= change;
+               let _ = decode::<InvokeHead>(altered.clone().into());
+               let _ = decode::<ReplyHead>(altered.into());
+           }
 
-        #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
-            let _ = decode::<InvokeHead>(bytes.clone().into());
-            let _ = decode::<ReplyHead>(bytes.into());
-        }
-    }
+           #[test]
+           fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+               let _ = decode::<InvokeHead>(bytes.clone().into());
+               let _ = decode::<ReplyHead>(bytes.into());
+           }
+       }
 
     #[test]
     fn unreadable_message_names_the_reason() {

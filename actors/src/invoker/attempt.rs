@@ -4,7 +4,7 @@ use protocol::{Effect, Failure, Function, NodeId, Phases};
 use providers::Error as ProviderError;
 use tokio::time::Instant;
 
-use super::{AttemptOutcome, micros};
+use super::{AttemptOutcome, Job, micros};
 
 /// What an invocation learned from its attempts so far.
 #[derive(Debug)]
@@ -24,10 +24,12 @@ pub(super) struct Attempt {
     pub(super) may_have_run: bool,
     pub(super) last_failure: Option<Box<Failure>>,
     pub(super) is_forwarded: bool,
+    /// Set if the invocation is a job.
+    pub(super) job: Option<Box<Job>>,
 }
 
 impl Attempt {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(job: Option<Box<Job>>) -> Self {
         Self {
             begun: Instant::now(),
             phases: Phases::default(),
@@ -39,6 +41,7 @@ impl Attempt {
             may_have_run: false,
             last_failure: None,
             is_forwarded: false,
+            job,
         }
     }
 

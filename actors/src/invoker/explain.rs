@@ -32,7 +32,7 @@ impl Invoker {
                 inputs: BTreeMap::new(),
             };
         };
-        let (mut local, mut peers, request) = self.view(registered, pool, &Attempt::new());
+        let (mut local, mut peers, request) = self.view(registered, pool, &Attempt::new(None));
         self.add_ranks(registered, &mut local, &mut peers);
         let choice = pick(&local, &peers, &request);
         let routes = self.parts.routes.load();

@@ -28,6 +28,13 @@ impl Invoker {
             attempt.peer_refusals += 1;
             return AttemptOutcome::Retry(transient_failure("the peer left"));
         };
+        let (job, _ticket) = match attempt.job.as_deref() {
+            None => (None, None),
+            Some(job) => match Box::pin(self.hand_over_job(job, &route, may_start)).await {
+                Ok((head, ticket)) => (Some(head), ticket),
+                Err(failure) => return AttemptOutcome::Failed(failure),
+            },
+        };
         attempt.is_forwarded = true;
         let in_flight = route.health.begin();
         route.note_sent(registered.key);
@@ -52,6 +59,7 @@ impl Invoker {
             may_start,
             trace,
             caller_remaining_ms: caller_remaining.map(duration_ms),
+            job,
         };
         let call = self.parts.client.invoke(
             &route.peer,
@@ -161,6 +169,13 @@ impl Invoker {
                 attempt.retry(failure.at_node(peer))
             }
             ReplyOutcome::Failed(failure) => {
+                if attempt
+                    .job
+                    .as_mut()
+                    .is_some_and(|job| job.stop_asking_after(&failure))
+                {
+                    return attempt.retry(failure.at_node(peer));
+                }
                 let may_retry = match failure.effect {
                     Effect::Refused => is_specific_to_node(failure.code),
                     Effect::Interrupted => {

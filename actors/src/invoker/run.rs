@@ -68,6 +68,11 @@ impl Invoker {
             checkout.finish(false);
             return AttemptOutcome::Retry(failure);
         }
+        if attempt.job.is_some()
+            && let Err(failure) = Box::pin(self.start_job(invocation, attempt)).await
+        {
+            return AttemptOutcome::Failed(failure);
+        }
         let (span, trace) = self.span(
             || tracing::info_span!("run", otel.kind = "client", instance = %checkout.instance_id()),
             &invocation.trace,
@@ -159,6 +164,9 @@ impl Invoker {
             Err(error) => return attempt.on_wait_error(error, registered, micros(begun.elapsed())),
         };
         attempt.phases.queue = Some(micros(begun.elapsed()));
+        if let Err(failure) = self.start_job(invocation, attempt).await {
+            return AttemptOutcome::Failed(failure);
+        }
         let Some(launch) = self.parts.launchers.get(Kind::of(&registered.function)) else {
             return AttemptOutcome::Failed(refusal(
                 ErrorCode::EngineUnavailable,

@@ -13,7 +13,7 @@ use protocol::{Component, Deadline, ErrorCode, Failure, Hop, Invocation, Reply, 
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::{Attempt, AttemptOutcome, Invoker, choose, refusal};
+use super::{Attempt, AttemptOutcome, Invoker, Job, choose, refusal};
 use crate::executor::PoolKind;
 use crate::router::pick::{Choice, PickRequest, pick};
 
@@ -27,7 +27,12 @@ impl Invoker {
     /// Dropping the future, or a streaming body, cancels the invocation; an instance that had received the payload is recycled.
     pub async fn serve(&self, head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
         let in_flight = self.parts.in_flight.track();
-        let mut attempt = Attempt::new();
+        let job = head.job.map(|job| Job::Forwarded {
+            from: head.from.clone(),
+            ticket: job.ticket,
+            running: None,
+        });
+        let mut attempt = Attempt::new(job.map(Box::new));
         let (span, mut trace) = self.span(
             || tracing::info_span!("serve", otel.kind = "server", invocation = %head.invocation),
             &head.trace,
@@ -52,7 +57,8 @@ impl Invoker {
             hop: Hop::Forwarded(head.from),
             trace,
         };
-        let result = match self.forwarded(&invocation, version, key) {
+        let is_taken = head.job.map_or(Ok(()), |_| self.check_takes_jobs());
+        let result = match is_taken.and_then(|()| self.forwarded(&invocation, version, key)) {
             Ok(registered) => {
                 self.serve_here(&registered, invocation, head.may_start, &mut attempt)
                     .instrument(span)

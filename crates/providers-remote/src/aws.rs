@@ -202,14 +202,34 @@ impl Aws {
     }
 }
 
-#[async_trait]
-impl Remote for Aws {
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
+impl Aws {
+    async fn invoke_with(
+        &self,
+        start: Option<providers::Start<'_>>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
         let call = self.call(function, invocation)?;
         let exchange = || self.exchange(&invocation.space, &call);
         self.calls
-            .call_with_retries(function, invocation, exchange)
+            .call_with_retries(start, function, invocation, exchange)
             .await
+    }
+}
+
+#[async_trait]
+impl Remote for Aws {
+    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
+        self.invoke_with(None, function, invocation).await
+    }
+
+    async fn invoke_after(
+        &self,
+        start: providers::Start<'_>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
+        self.invoke_with(Some(start), function, invocation).await
     }
 
     fn forget(&self, space: &Space, function_id: &FunctionId) {

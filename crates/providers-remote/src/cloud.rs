@@ -40,7 +40,7 @@ impl CloudCaller {
         }
     }
 
-    /// Makes a call within its function's time limit, with retries; `exchange` makes one attempt.
+    /// Makes a call within its function's time limit, with retries; `exchange` makes one attempt. A job awaits `start` first.
     ///
     /// # Errors
     /// The error of the last attempt, or that there were too many calls or too little time.
@@ -49,6 +49,7 @@ impl CloudCaller {
     /// Dropping the future closes the connection; the call may have been received.
     pub(crate) async fn call_with_retries<E: Future<Output = Result<Reply, Error>>>(
         &self,
+        start: Option<providers::Start<'_>>,
         function: &Function,
         invocation: &Invocation,
         exchange: impl Fn() -> E,
@@ -56,6 +57,9 @@ impl CloudCaller {
         let limits = function.limits();
         let endpoint = self.endpoints.find_or_create(function, || Ok(()))?;
         let mut attempt = Attempt::begin(endpoint, limits.concurrency)?;
+        if let Some(start) = start {
+            start.await?;
+        }
         let began = Instant::now();
         let until = (began + limits.timeout).min(Instant::from_std(invocation.deadline.instant()));
         let exchanges = async {

@@ -153,9 +153,13 @@ impl OpenWhisk {
     }
 }
 
-#[async_trait]
-impl Remote for OpenWhisk {
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
+impl OpenWhisk {
+    async fn invoke_with(
+        &self,
+        start: Option<providers::Start<'_>>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
         let Provider::OpenWhisk(provider) = &function.provider else {
             let type_name = function.type_name();
             let why = format!("a function of type {type_name} is not an action of OpenWhisk");
@@ -164,8 +168,24 @@ impl Remote for OpenWhisk {
         let call = call(provider, &invocation.payload)?;
         let exchange = || self.exchange(&call);
         self.calls
-            .call_with_retries(function, invocation, exchange)
+            .call_with_retries(start, function, invocation, exchange)
             .await
+    }
+}
+
+#[async_trait]
+impl Remote for OpenWhisk {
+    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
+        self.invoke_with(None, function, invocation).await
+    }
+
+    async fn invoke_after(
+        &self,
+        start: providers::Start<'_>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
+        self.invoke_with(Some(start), function, invocation).await
     }
 
     fn forget(&self, space: &Space, function_id: &FunctionId) {

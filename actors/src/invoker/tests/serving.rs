@@ -19,6 +19,7 @@ pub(super) fn head(node: &TestNode, key: InstanceKey, may_start: bool) -> Invoke
         may_start,
         trace: TraceContext::default(),
         caller_remaining_ms: None,
+        job: None,
     }
 }
 

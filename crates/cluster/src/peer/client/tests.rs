@@ -299,6 +299,7 @@ fn head() -> InvokeHead {
         may_start: true,
         trace: protocol::invocation::TraceContext::default(),
         caller_remaining_ms: None,
+        job: None,
     }
 }
 

@@ -1,0 +1,59 @@
+//! Calls a function that has no instances: a webhook, or a function of another cloud.
+
+use catalog::registry::Registered;
+use protocol::invocation::StartKind;
+use protocol::{Component, ErrorCode, Invocation};
+
+use super::{Attempt, AttemptOutcome, Invoker, micros, refusal};
+
+impl Invoker {
+    pub(super) async fn call_remote(
+        &self,
+        registered: &Registered,
+        invocation: &mut Invocation,
+        attempt: &mut Attempt,
+    ) -> AttemptOutcome {
+        let Some(remote) = self.parts.remotes.of(&registered.function.provider) else {
+            let type_name = registered.function.type_name();
+            let message = format!("this node cannot call functions of type {type_name}");
+            return AttemptOutcome::Failed(refusal(
+                ErrorCode::Internal,
+                Component::Provider,
+                message,
+            ));
+        };
+        let begun = attempt.routed();
+        let (span, trace) = self.span(
+            || tracing::info_span!("call", otel.kind = "client"),
+            &invocation.trace,
+        );
+        let caller_trace = std::mem::replace(&mut invocation.trace, trace);
+        let (function, sent) = (&*registered.function, &*invocation);
+        let call = if attempt.job.is_some() {
+            // The caller of a job replaces this error by the gate's.
+            let start = async {
+                let started = self.start_job(sent, attempt).await;
+                started.map_err(|failure| providers::Error::Unreachable {
+                    why: failure.message,
+                    retry_after_ms: None,
+                })
+            };
+            remote.invoke_after(Box::pin(start), function, sent)
+        } else {
+            remote.invoke(function, sent)
+        };
+        let result = tracing::Instrument::instrument(call, span).await;
+        invocation.trace = caller_trace;
+        attempt.phases.run = Some(micros(begun.elapsed()));
+        match result {
+            Ok(reply) => AttemptOutcome::Done(self.completed(reply, StartKind::Warm, attempt)),
+            Err(error) => {
+                let outcome = attempt.on_remote_error(&error, &registered.function);
+                if let AttemptOutcome::Failed(failure) = &outcome {
+                    self.log_timeout(&registered.function, (None, &invocation.id), failure);
+                }
+                outcome
+            }
+        }
+    }
+}

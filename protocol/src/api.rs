@@ -310,6 +310,9 @@ pub struct ExecutionDetail {
     /// The function's answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<ExecutionResult>,
+    /// The whole payload of an execution that failed or expired, while it is kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload: Option<crate::destination::Content>,
     /// The path of the config API that returns its logs.
     pub logs: String,
 }

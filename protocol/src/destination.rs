@@ -125,8 +125,9 @@ pub struct EventName {
 }
 
 /// A payload, or the beginning of a long one.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = Payload)]
 pub struct Content {
     /// Its media type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -137,6 +138,7 @@ pub struct Content {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
     /// JSON as it is, other text as a string, other bytes as base64.
+    #[schema(value_type = serde_json::Value)]
     pub value: Box<serde_json::value::RawValue>,
     /// `base64` when the value is encoded so.
     #[serde(default, skip_serializing_if = "Option::is_none")]

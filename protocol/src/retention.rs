@@ -55,6 +55,11 @@ impl<O: Ord + Clone, K: Ord + Copy, V> Retained<O, K, V> {
         self.remove(&owner, oldest)
     }
 
+    /// The number of values, and their bytes.
+    pub fn size(&self) -> (usize, u64) {
+        (self.len, self.bytes)
+    }
+
     /// The values of an owner, oldest first.
     pub fn of(&self, owner: &O) -> impl DoubleEndedIterator<Item = &V> {
         let part = self.parts.get(owner).into_iter();

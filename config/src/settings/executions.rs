@@ -22,6 +22,11 @@ section! {
         /// Time for which a finished execution is kept.
         #[serde(with = "humantime_serde")]
         pub keep_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
+        /// Maximum number of failed executions whose payloads the cluster keeps, for `hearth execution retry`. Beyond it, the space that has most loses its oldest payload. These executions do not count towards `keep_len_max`.
+        pub payloads_len_max: usize = 10_000,
+        /// Maximum size of these payloads together. With 0, none is kept.
+        #[serde(with = "size")]
+        pub payloads_bytes_max: ByteSize = ByteSize::mib(64),
         /// Interval at which one of the nodes removes old executions.
         #[serde(with = "humantime_serde")]
         pub sweep_interval: Duration = Duration::from_secs(60),
@@ -36,7 +41,7 @@ section! {
         /// Maximum delay that a request may set.
         #[serde(with = "humantime_serde")]
         pub delay_max: Duration = Duration::from_secs(30 * 24 * 3600),
-        /// Time for which a node tries to store the result of an execution while the config store is unreachable. Afterwards, the function is invoked again.
+        /// Time for which a node tries to store the result of an execution while the config store is unreachable. Afterwards, the attempt counts as interrupted.
         #[serde(with = "humantime_serde")]
         pub record_timeout: Duration = Duration::from_secs(60),
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::invoker::{Completed, Request};
+use actors::invoker::{Completed, Request, StartGate};
 use async_trait::async_trait;
 use protocol::destination::{EventName, InvocationEnded};
 use protocol::execution::{Status, Trouble};
@@ -15,7 +15,9 @@ use protocol::{
     InvocationId, Space, subscription,
 };
 use queue::delivery::RetryOverride;
-use queue::{Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased, Origin, Outcome};
+use queue::{
+    Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased, Origin, Outcome,
+};
 use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;
@@ -24,7 +26,8 @@ use crate::destinations::{self, CompletionEvent, CompletionNotice};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
 use crate::executions::deliver as executions;
-use crate::{content, loops};
+use crate::scheduler::overlap;
+use crate::{content, loops, node};
 
 /// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
 const NOTIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -48,31 +51,11 @@ impl Invocations {
         Self { emitter, guarantee }
     }
 
-    /// A durable queue has deliveries before the node has its functions. To refuse one would postpone it for about as long as it
-    /// has waited already.
-    async fn wait_for_functions(&self) {
-        let is_loaded = || self.emitter.node().registry().is_loaded;
-        if is_loaded() {
-            return;
-        }
-        let deadline = Instant::now() + LOAD_WAIT_MAX;
-        let mut backoff = Backoff::capped(Duration::from_millis(5), Duration::from_millis(200));
-        while !is_loaded() && Instant::now() < deadline {
-            backoff.sleep().await;
-        }
-    }
-
     /// The function of a delivery.
     fn function(&self, space: &Space, function_id: &FunctionId) -> Result<Arc<Function>, Failure> {
         let registry = self.emitter.node().registry();
         match registry.function(space, function_id) {
             Some(registered) => Ok(Arc::clone(&registered.function)),
-            None if !registry.is_loaded => Err(Failure::new(
-                ErrorCode::StoreUnavailable,
-                Component::Store,
-                Effect::Refused,
-                "this node has not loaded its functions yet",
-            )),
             None => Err(Failure::new(
                 ErrorCode::FunctionNotFound,
                 Component::Gateway,
@@ -99,11 +82,13 @@ impl Invocations {
         }
     }
 
-    async fn call(&self, leased: &Leased, event: &mut Event) -> Result<Completed, Failure> {
+    async fn call(&self, attempt: &Attempt<'_>, event: &mut Event) -> Result<Completed, Failure> {
+        let leased = attempt.leased;
         let delivery = &leased.delivery;
         let (space, function_id) = (&delivery.space, &delivery.function_id);
         let function = self.function(space, function_id)?;
         event.attributes.chain = Some(self.next_hop(leased, event, &function)?);
+        let _admitted = node::admit(self.emitter.node(), &function, leased).await?;
         let permitted = self
             .emitter
             .run_invoking_plugins(space, function_id, event)
@@ -114,7 +99,11 @@ impl Invocations {
                 let started = StepKind::Started(request.id.clone());
                 self.emitter.event_log().record(event, delivery, started);
                 self.emitter.invoking(space, function_id, event);
-                let outcome = self.emitter.node().invoke(request).await;
+                let outcome = self
+                    .emitter
+                    .node()
+                    .invoke_job(request, &EventGate(attempt))
+                    .await;
                 let outcome = outcome.map_err(|failed| failed.failure);
                 outcome.and_then(|completed| check_answer(&function, completed))
             }
@@ -171,14 +160,19 @@ impl Invocations {
     }
 
     /// Delivers a completion notice to its destination.
-    async fn deliver_end(&self, leased: &Leased) -> Result<(), Failure> {
+    async fn deliver_end(&self, attempt: &Attempt<'_>) -> Result<(), Failure> {
+        let leased = attempt.leased;
         let CompletionNotice {
             destination, event, ..
         } = self.notice(&leased.delivery)?;
         match &destination {
-            Destination::Function(_) => self.call_and_notify(leased, event).await,
-            Destination::Url(url) => destinations::post(&self.emitter, url, &event).await,
+            Destination::Function(_) => self.call_and_notify(attempt, event).await,
+            Destination::Url(url) => {
+                attempt.start().await?;
+                destinations::post(&self.emitter, url, &event).await
+            }
             Destination::Event(_) => {
+                attempt.start().await?;
                 destinations::emit(&self.emitter, &leased.delivery, &event).await
             }
         }
@@ -192,11 +186,16 @@ impl Invocations {
         Ok(notice)
     }
 
-    /// Calls the function, and notifies the `onSuccess` of its record. If that fails, the delivery is retried, including the
-    /// call.
-    async fn call_and_notify(&self, leased: &Leased, mut event: Event) -> Result<(), Failure> {
+    /// Calls the function, and notifies the `onSuccess` of its record. If that fails, the attempt counts as interrupted, and a
+    /// further one repeats the call.
+    async fn call_and_notify(
+        &self,
+        attempt: &Attempt<'_>,
+        mut event: Event,
+    ) -> Result<(), Failure> {
+        let leased = attempt.leased;
         let delivery = &leased.delivery;
-        let completed = self.call(leased, &mut event).await?;
+        let completed = self.call(attempt, &mut event).await?;
         if !self.has_destination(delivery, &event, |spec| spec.on_success.is_some()) {
             return Ok(());
         }
@@ -208,7 +207,11 @@ impl Invocations {
             attempts: leased.attempts + 1,
             ..self.ended(leased, &event, Status::Succeeded)
         };
-        self.notify_destinations(delivery, &event, ended).await
+        let notified = self.notify_destinations(delivery, &event, ended).await;
+        notified.map_err(|failure| Failure {
+            effect: Effect::Interrupted,
+            ..failure
+        })
     }
 
     /// Notifies the `onFailure` of the function's record that a delivery failed permanently.
@@ -320,6 +323,18 @@ impl Invocations {
 
 #[async_trait]
 impl Deliver for Invocations {
+    /// A durable queue has deliveries before the node has its functions.
+    async fn ready(&self) -> Result<(), Failure> {
+        let deadline = Instant::now() + LOAD_WAIT_MAX;
+        let mut backoff = Backoff::capped(Duration::from_millis(5), Duration::from_millis(200));
+        loop {
+            match node::loaded(self.emitter.node()) {
+                Err(_) if Instant::now() < deadline => backoff.sleep().await,
+                loaded => return loaded.map(drop),
+            }
+        }
+    }
+
     fn retry_override(&self, delivery: &Delivery) -> RetryOverride {
         let registry = self.emitter.node().registry();
         let function = registry.function(&delivery.space, &delivery.function_id);
@@ -335,6 +350,9 @@ impl Deliver for Invocations {
         RetryOverride {
             attempts_max: attempts_max.or_else(|| function_spec?.attempts),
             until_age: until_age.or_else(|| function_spec?.age_max()),
+            statuses: (subscription_spec.and_then(|spec| spec.retry_on.clone()))
+                .or_else(|| function_spec?.retry_on.clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -351,9 +369,11 @@ impl Deliver for Invocations {
             let step = StepKind::of_failure(failure, &outcome);
             self.emitter.event_log().record(&event, delivery, step);
         }
-        if !matches!(outcome, Outcome::DeadLetter { .. }) {
+        // A notification for each delivery that overflows would fill the queue in its place.
+        if !matches!(outcome, Outcome::DeadLetter { .. }) || leased.handling.is_overflow {
             return outcome;
         }
+        overlap::end_run(&self.emitter, delivery).await;
         match self.notify_failure(leased, failure).await {
             Ok(()) => outcome,
             Err(error) => {
@@ -369,21 +389,34 @@ impl Deliver for Invocations {
         }
     }
 
-    async fn deliver(&self, leased: &Leased) -> Result<Settled, Failure> {
-        self.wait_for_functions().await;
-        let delivery = &leased.delivery;
+    async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
+        let delivery = &attempt.leased.delivery;
         match delivery.origin {
             Origin::Execution(id) => {
-                // Fails before the execution begins while the functions are not loaded, so that this counts as no attempt.
                 let function = self.function(&delivery.space, &delivery.function_id)?;
-                executions::run(&self.emitter, delivery, id, &function).await
+                executions::run(&self.emitter, attempt, id, &function).await
             }
-            Origin::End(_) => self.deliver_end(leased).await.map(|()| Settled::Delivered),
+            Origin::End(_) => self.deliver_end(attempt).await.map(|()| Settled::Delivered),
             Origin::Subscription(_) => {
-                let outcome = self.call_and_notify(leased, read(delivery)?).await;
-                outcome.map(|()| Settled::Delivered)
+                self.call_and_notify(attempt, read(delivery)?).await?;
+                overlap::end_run(&self.emitter, delivery).await;
+                Ok(Settled::Delivered)
             }
         }
+    }
+}
+
+/// Records the start of an event's delivery in its queue.
+struct EventGate<'a>(&'a Attempt<'a>);
+
+#[async_trait]
+impl StartGate for EventGate<'_> {
+    async fn start(&self) -> Result<(), Failure> {
+        self.0.start().await
+    }
+
+    fn is_stored(&self) -> bool {
+        self.0.must_store()
     }
 }
 

@@ -252,6 +252,7 @@ impl CompletionEvent<'_> {
             ordinal: 0,
             accepted_at: SystemTime::now(),
             not_before: None,
+            may_overflow: false,
         }
     }
 

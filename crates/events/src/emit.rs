@@ -13,6 +13,7 @@ use limits::ExternalUsage;
 use metrics::Counter;
 use plugins::{Hooks, Stage};
 use protocol::event::AwsAccount;
+use protocol::subscription::WhenFull;
 use protocol::{Event, Failure, FunctionId, Space, Subscription};
 use queue::{Delivery, DeliveryId, MemoryQueue, Origin, Queue};
 
@@ -332,6 +333,10 @@ fn delivery(
     ordinal: u32,
     accepted_at: SystemTime,
 ) -> Delivery {
+    let when_full = subscription
+        .delivery
+        .as_ref()
+        .and_then(|spec| spec.when_full);
     Delivery {
         id: DeliveryId::random(),
         event,
@@ -341,6 +346,7 @@ fn delivery(
         ordinal,
         accepted_at,
         not_before: None,
+        may_overflow: when_full == Some(WhenFull::DeadLetter),
     }
 }
 

@@ -116,7 +116,7 @@ impl StepKind {
     pub(crate) fn of_failure(failure: &Failure, outcome: &queue::Outcome) -> Self {
         let reason = truncate(&failure.message);
         match outcome {
-            queue::Outcome::Retry { .. } => Self::Retrying(reason),
+            queue::Outcome::Retry { .. } | queue::Outcome::Wait { .. } => Self::Retrying(reason),
             _ => Self::Failed(reason),
         }
     }

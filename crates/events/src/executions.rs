@@ -4,16 +4,17 @@
 //! ends once, and an idempotency key names one execution. These records are not part of the registry. Their keys:
 //! `executions/<space>/<name>`, where a later execution has a smaller name, so that the newest are read first;
 //! `results/<space>/<id>`, the function's result; `idempotency/<space>/<function>/<hash>`, the execution of an idempotency key;
-//! `cancelled/<id>`, which every node watches to cancel its runs. See docs/adr/0023.
+//! `cancelled/<id>`, which every node watches to cancel its runs; and those of `payloads.rs`. See docs/adr/0023.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::ExecutionsSettings;
 use config::store::retry::{OUTAGE_BACKOFF, pause_after_conflict};
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Entry, Error as StoreError, GroupCommit, Precondition, Transaction, Write};
 use config::{Revision, Store};
 use parking_lot::Mutex;
 use protocol::execution::Status;
@@ -29,6 +30,9 @@ mod accept;
 pub(crate) mod deliver;
 mod maintenance;
 mod notification;
+mod payloads;
+mod recent;
+mod retry;
 mod run;
 mod submit;
 mod sweep;
@@ -38,6 +42,7 @@ mod tests;
 
 pub use accept::{Accepted, Claim, IdempotencyKey, NewExecution};
 pub use notification::{CompletionNotifier, PendingNotification};
+pub use retry::retry;
 pub use run::{BeginOutcome, Run};
 pub use submit::{Options, Start, submit};
 pub use synchronous::SynchronousRunEnd;
@@ -60,9 +65,14 @@ const SCANNED_RECORDS_MAX: usize = 5_000;
 #[derive(Debug, Clone)]
 pub struct Executions {
     store: Arc<dyn Store>,
+    /// All changes of single executions share commits.
+    commits: GroupCommit,
+    recent: Arc<recent::RecentRecords>,
     settings: ExecutionsSettings,
     node_name: Arc<str>,
     running: Arc<Mutex<LocalRuns>>,
+    /// The bytes of payloads that this node has stored since it last removed those beyond the limits.
+    untrimmed_bytes: Arc<AtomicU64>,
 }
 
 /// The executions that run on this node, so that they can be cancelled.
@@ -70,6 +80,8 @@ pub struct Executions {
 struct LocalRuns {
     next: u64,
     runs: HashMap<u64, (ExecutionId, CancellationToken)>,
+    /// Executions that did not start, although the store may have recorded that they did, and since when.
+    unstarted: HashMap<ExecutionId, u64>,
 }
 
 /// The stored record of an execution.
@@ -79,6 +91,9 @@ struct Record {
     execution: Execution,
     /// Grows each time the execution is queued; queued deliveries with an earlier claim are void.
     claim: u32,
+    /// The attempts that count towards its limit. Earlier versions count them only in the queue.
+    #[serde(default)]
+    attempts_used: u32,
     /// It must have begun by then, or, if its caller waits, have ended; in milliseconds since 1970.
     expires_at_ms: u64,
     /// Whether it is a synchronous run, which is in no queue.
@@ -96,7 +111,7 @@ struct Record {
 }
 
 /// A record and the revision it was read at.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct VersionedRecord {
     record: Record,
     revision: Revision,
@@ -132,6 +147,14 @@ pub enum Error {
         /// Its final status.
         status: Status,
     },
+    /// It cannot be run again.
+    #[error("execution {id} cannot be retried: {why}")]
+    NotRetryable {
+        /// The execution.
+        id: ExecutionId,
+        /// The reason.
+        why: String,
+    },
     /// The key was used with another payload.
     #[error(
         "Idempotency-Key: it was sent with another payload before, for execution {0}; another payload needs another key"
@@ -156,7 +179,7 @@ impl Error {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::NotFound { .. } => ErrorCode::NotFound,
-            Self::Ended { .. } => ErrorCode::Conflict,
+            Self::Ended { .. } | Self::NotRetryable { .. } => ErrorCode::Conflict,
             Self::KeyReused(_) => ErrorCode::InvalidRequest,
             Self::Contended | Self::GivenUp(_) => ErrorCode::Overloaded,
             Self::Failed(failure) => failure.code,
@@ -171,6 +194,7 @@ impl Error {
             Self::Store(error) => error.effect(),
             Self::NotFound { .. }
             | Self::Ended { .. }
+            | Self::NotRetryable { .. }
             | Self::KeyReused(_)
             | Self::Contended
             | Self::GivenUp(_) => Effect::Refused,
@@ -193,6 +217,9 @@ impl Executions {
     /// Gives a node access to the executions. The metrics recorder must be installed before.
     pub fn new(store: Arc<dyn Store>, settings: ExecutionsSettings, node_name: Arc<str>) -> Self {
         Self {
+            commits: GroupCommit::new(Arc::clone(&store)),
+            recent: Arc::default(),
+            untrimmed_bytes: Arc::default(),
             store,
             settings,
             node_name,
@@ -363,32 +390,55 @@ impl Executions {
         }
     }
 
+    /// Changes the record as this node last saw it, which saves a read. Reads it if it has changed since, or if `decide` leaves it as
+    /// it is: that may be for an outdated reason.
     async fn change_once(
         &self,
         space: &Space,
         id: ExecutionId,
         decide: &mut impl FnMut(&mut Record) -> Option<Vec<Write>>,
     ) -> Result<Option<(Record, bool)>, StoreError> {
-        let Some(VersionedRecord {
-            mut record,
-            revision,
-        }) = self.read(space, id).await?
-        else {
+        let slot = self.recent.slot(id);
+        let mut recent = slot.lock().await;
+        if let Some(mut known) = recent
+            .take()
+            .filter(|known| known.record.execution.space == *space)
+            && let Some(more) = decide(&mut known.record)
+        {
+            match self.write(known, more).await {
+                Ok(written) => return Ok(Some((recent.insert(written).record.clone(), true))),
+                Err(StoreError::Precondition { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let Some(mut read) = self.read(space, id).await? else {
             return Ok(None);
         };
-        let Some(more) = decide(&mut record) else {
-            return Ok(Some((record, false)));
+        let (current, is_changed) = match decide(&mut read.record) {
+            Some(more) => (self.write(read, more).await?, true),
+            None => (read, false),
         };
-        let key = execution_key(space, id);
-        let mut writes = vec![Write::Put(key.clone(), record.write())];
-        writes.extend(more);
+        Ok(Some((recent.insert(current).record.clone(), is_changed)))
+    }
+
+    /// Writes a changed record if the store still has it at its revision.
+    async fn write(
+        &self,
+        changed: VersionedRecord,
+        mut writes: Vec<Write>,
+    ) -> Result<VersionedRecord, StoreError> {
+        let VersionedRecord { record, revision } = changed;
+        let key = execution_key(&record.execution.space, record.execution.id);
+        writes.push(Write::Put(key.clone(), record.write()));
         let preconditions = vec![(key, Precondition::At(revision))];
-        let transaction = Transaction {
-            preconditions,
-            writes,
-        };
-        self.store.commit(transaction).await?;
-        Ok(Some((record, true)))
+        let revision = self
+            .commits
+            .commit(Transaction {
+                preconditions,
+                writes,
+            })
+            .await?;
+        Ok(VersionedRecord { record, revision })
     }
 }
 

@@ -2,11 +2,18 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
-use actors::invoker::{Completed, Failed, Request};
+use actors::invoker::{Completed, Failed, Request, StartGate};
 use async_trait::async_trait;
+use catalog::quotas::Admitted;
 use catalog::{Quotas, Registry};
-use protocol::{Component, Effect, ErrorCode, Failure};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Phases};
+use queue::Leased;
+use tokio::time::Instant;
+
+/// How long a job waits for a limit at a time. Then it returns to the front of the queue, where its age and its function are checked.
+const LIMIT_WAIT: Duration = Duration::from_secs(2);
 
 /// The node as event processing uses it: [`actors::Control`] in a running node, a scripted one in tests.
 #[async_trait]
@@ -20,6 +27,20 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// [`Failed`], with the code for the caller.
     async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>>;
+
+    /// Runs a queued event or invocation that the limits have admitted, once it has a slot and the gate lets it start.
+    ///
+    /// # Errors
+    /// [`Failed`], also with the gate's failure.
+    async fn invoke_job(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<Completed, Box<Failed>> {
+        let started = gate.start().await;
+        started.map_err(|failure| Box::new(failed_before_call(failure)))?;
+        self.invoke(request).await
+    }
 
     /// The quotas; without them there are no limits.
     fn quotas(&self) -> Option<&Quotas>;
@@ -41,8 +62,63 @@ impl Node for actors::Control {
         outcome
     }
 
+    async fn invoke_job(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<Completed, Box<Failed>> {
+        let meter = self.calls.of(&request.space, &request.function_id);
+        let (id, version) = (request.id.clone(), request.version);
+        let outcome = self.invoker.invoke_job(request, gate).await;
+        // A job that has to wait is no failed call.
+        let is_waiting = outcome
+            .as_ref()
+            .is_err_and(|failed| queue::delivery::is_capacity_refusal(&failed.failure));
+        if let Some(meter) = meter.filter(|_| !is_waiting) {
+            meter.record(id, version, &outcome);
+        }
+        outcome
+    }
+
     fn quotas(&self) -> Option<&Quotas> {
         self.quotas.as_ref()
+    }
+}
+
+/// Admits a job within the limits of its function and its space. Only the first in line waits for them.
+///
+/// # Errors
+/// A refusal that returns the job to its place in the queue.
+pub(crate) async fn admit(
+    node: &dyn Node,
+    function: &Function,
+    leased: &Leased,
+) -> Result<Admitted, Failure> {
+    let Some(quotas) = node.quotas() else {
+        return Ok(Admitted::default());
+    };
+    let until = Instant::now() + LIMIT_WAIT * u32::from(leased.handling.may_wait);
+    let admitted = quotas
+        .admit_job(quotas.limits_of_call(function), until)
+        .await;
+    admitted.ok_or_else(|| {
+        let message = "it waits for the rate or concurrency limit of its function or space";
+        Failure::new(
+            ErrorCode::RateLimited,
+            Component::Gateway,
+            Effect::Refused,
+            message,
+        )
+    })
+}
+
+/// An attempt that failed before the function was called.
+pub(crate) fn failed_before_call(failure: Failure) -> Failed {
+    Failed {
+        failure,
+        is_forwarded: false,
+        phases: Phases::default(),
+        rate_limit_status: None,
     }
 }
 

@@ -58,6 +58,7 @@ pub struct Args {
 #[derive(Debug)]
 pub struct EventSources {
     tasks: TaskTracker,
+    pollers: TaskTracker,
     stop: CancellationToken,
     abort: CancellationToken,
 }
@@ -85,10 +86,17 @@ impl EventSources {
             args.settings.event_sources.lease_timeout,
         );
         tasks.spawn(leases.run(enabled_changes, held, stop.clone()));
-        let pollers = run_pollers(args, enabled, held_changes, tasks.clone(), abort.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(pollers));
+        let pollers = TaskTracker::new();
+        let polling = run_pollers(args, enabled, held_changes, pollers.clone(), abort.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(polling));
         tasks.close();
-        Self { tasks, stop, abort }
+        pollers.close();
+        Self {
+            tasks,
+            pollers,
+            stop,
+            abort,
+        }
     }
 
     /// Stops polling and leaves the mappings to other nodes. Messages that were received are still processed.
@@ -96,13 +104,19 @@ impl EventSources {
         self.stop.cancel();
     }
 
+    /// Whether received messages are still being processed after [`EventSources::begin_drain`].
+    pub fn has_batches(&self) -> bool {
+        !self.pollers.is_empty()
+    }
+
     /// Stops polling, and waits for the received messages to be processed, at most until the deadline.
     pub async fn stop(self, deadline: Instant) {
         self.begin_drain();
-        if tokio::time::timeout_at(deadline, self.tasks.wait())
-            .await
-            .is_err()
-        {
+        let ended = async {
+            self.tasks.wait().await;
+            self.pollers.wait().await;
+        };
+        if tokio::time::timeout_at(deadline, ended).await.is_err() {
             tracing::warn!(
                 "stopped with unfinished SQS batches, their messages return to the queue"
             );

@@ -128,6 +128,7 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
         .routes(routes!(executions::list))
         .routes(routes!(executions::read, executions::cancel))
+        .routes(routes!(executions::retry))
 }
 
 /// The routes of all records.

@@ -99,6 +99,7 @@ impl Wanted {
                 start,
                 key,
                 callback,
+                retry_of: None,
             },
         }))
     }

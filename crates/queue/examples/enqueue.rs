@@ -152,6 +152,7 @@ fn delivery() -> Delivery {
         ordinal: 0,
         accepted_at: SystemTime::now(),
         not_before: None,
+        may_overflow: false,
     }
 }
 

@@ -23,10 +23,12 @@ mod failure_detector;
 mod fair_queue;
 #[cfg(feature = "jetstream")]
 pub mod jetstream;
+mod lane;
 mod lease_table;
 pub mod limits;
 pub mod memory;
 mod record;
+mod retention;
 
 pub use backlog::Backlog;
 pub use books::{Audit, Books, Change, Counters};
@@ -37,6 +39,7 @@ pub use failure_detector::FailureDetector;
 pub use jetstream::JetStreamQueue;
 pub use limits::Limits;
 pub use memory::MemoryQueue;
+pub(crate) use retention::overflow_reason;
 
 /// The id of a delivery, unique across all queues and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,6 +69,9 @@ pub struct Delivery {
     pub accepted_at: SystemTime,
     /// The earliest moment at which it may be leased; `None` for at once.
     pub not_before: Option<SystemTime>,
+    /// Whether it becomes a dead letter, instead of its event being refused, when its function is failing and has no room. This
+    /// matters only to [`Queue::enqueue`], and is not stored.
+    pub may_overflow: bool,
 }
 
 /// What a delivery belongs to.
@@ -95,11 +101,23 @@ pub struct Leased {
     pub lease: Lease,
     /// The delivery.
     pub delivery: Arc<Delivery>,
-    /// How often it was leased before, since it was accepted or redriven, without the leases that did not count: see
-    /// [`Outcome::Retry`].
+    /// The attempts that it has used since it was accepted or redriven.
     pub attempts: u32,
     /// The time since it was accepted or redriven, by the queue's clock.
     pub age: Duration,
+    /// How it is to be handled.
+    pub handling: Handling,
+}
+
+/// What the queue knows about a leased delivery besides its attempts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Handling {
+    /// It is among the first in line for its function, so it may wait for a limit. Others are settled with [`Outcome::Wait`].
+    pub may_wait: bool,
+    /// It comes from a node that died, which it may have caused, so the start of each attempt must be stored.
+    pub is_suspect: bool,
+    /// It was accepted only to become a dead letter: see [`Delivery::may_overflow`].
+    pub is_overflow: bool,
 }
 
 /// How a lease ends.
@@ -118,6 +136,13 @@ pub enum Outcome {
         /// Whether this lease counts as an attempt in [`Leased::attempts`].
         counts: bool,
     },
+    /// Its function cannot take it now. It keeps its place in line and its attempts, and the function's other deliveries wait behind it.
+    Wait {
+        /// The least pause before the function gets its next delivery, unless one that runs ends before.
+        at_least: Duration,
+        /// Why.
+        cause: WaitCause,
+    },
     /// It failed for good and becomes a dead letter.
     DeadLetter {
         /// Why.
@@ -127,6 +152,17 @@ pub enum Outcome {
     },
 }
 
+/// Why a function cannot take a delivery now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitCause {
+    /// It is busy or at a limit, or something that all its deliveries need is missing.
+    Busy,
+    /// It is failing, and is not called for a while.
+    Failing,
+    /// No node takes this delivery. That may be due to the version that it names, so others get their turn after a while.
+    Unplaced,
+}
+
 /// An entry of the dead letter queue (DLQ): a delivery that was given up, kept for inspection.
 #[derive(Debug, Clone)]
 pub struct DlqEntry {
@@ -134,7 +170,7 @@ pub struct DlqEntry {
     pub position: u64,
     /// The delivery.
     pub delivery: Delivery,
-    /// How often it was leased.
+    /// The attempts that it used.
     pub attempts: u32,
     /// When it ended.
     pub died_at: SystemTime,
@@ -207,6 +243,13 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// Safe: nothing is lost when the future is dropped. Only one task may wait at a time.
     async fn ready(&self);
 
+    /// Counts the attempt of a lease, whose function is about to be called. A lease that is lost before this costs no attempt. With
+    /// `must_store`, the attempt counts even if this node dies, since this returns only when it is stored.
+    ///
+    /// # Errors
+    /// [`Error::LeaseLost`] or [`Error::Unavailable`]: the function must not be called.
+    async fn start(&self, lease: &Lease, must_store: bool) -> Result<(), Error>;
+
     /// Extends a lease by another lease timeout.
     ///
     /// # Errors
@@ -253,6 +296,11 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
 
     /// How much it contains, as far as this node knows. Cheap.
     fn stats(&self) -> Stats;
+
+    /// Why this node cannot deliver now, if it cannot. Cheap.
+    fn problem(&self) -> Option<String> {
+        None
+    }
 
     /// How many deliveries of a space wait on this node. Cheap.
     fn waiting_of(&self, space: &Space) -> usize;
@@ -307,6 +355,8 @@ pub enum Bound {
     Function(FunctionId),
     /// The share of one space.
     Space(Space),
+    /// The share of all failing functions together.
+    Failing(FunctionId),
     /// The bytes on disk.
     Disk(u64),
     /// The bytes of all nodes together.
@@ -322,7 +372,7 @@ impl Outcome {
             Self::Delivered => Change::Delivered,
             Self::Void => Change::Void,
             Self::Failed => Change::Failed,
-            Self::Retry { .. } => Change::Retried,
+            Self::Retry { .. } | Self::Wait { .. } => Change::Retried,
             Self::DeadLetter { .. } => Change::DeadLettered,
         }
     }
@@ -414,6 +464,10 @@ impl fmt::Display for Bound {
             Self::Space(space) => write!(
                 f,
                 "space {space} has used its share of this node's queue (queue.space_share)"
+            ),
+            Self::Failing(id) => write!(
+                f,
+                "function {id} is failing, and failing functions have used their share of this node's queue"
             ),
             Self::Disk(max) => write!(f, "its files take {max} bytes of disk (queue.disk_max)"),
             Self::Cluster(max) => write!(

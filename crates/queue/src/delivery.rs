@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use protocol::Failure;
+use protocol::{Effect, Failure};
 use support::Backoff;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -16,13 +16,15 @@ use tokio_util::task::TaskTracker;
 
 use crate::backend::{Delivery, DeliveryGuarantee, Leased, Outcome, Permits, Queue, Stats};
 
+mod attempt;
 pub(crate) mod log_throttle;
 mod meters;
 mod retry;
 
+pub use attempt::Attempt;
 use log_throttle::LogThrottle;
 pub use meters::Meters;
-pub use retry::{Retry, RetryOverride};
+pub use retry::{Retry, RetryOverride, attempts_exhausted, is_capacity_refusal};
 
 /// The least time that the queue has to close.
 const CLOSE_TIME_MIN: Duration = Duration::from_secs(1);
@@ -39,14 +41,22 @@ pub enum Completion {
 /// Hands an event, or an invocation, to a function.
 #[async_trait]
 pub trait Deliver: Send + Sync + fmt::Debug + 'static {
-    /// Makes one attempt and waits for its end.
+    /// Makes one attempt and waits for its end. Must call [`Attempt::start`] before the function.
     ///
     /// # Errors
     /// Why the attempt failed. That decides what happens to the delivery: see [`Retry`].
     ///
     /// # Cancel safety
     /// Dropping the future cancels the invocation.
-    async fn deliver(&self, leased: &Leased) -> Result<Completion, Failure>;
+    async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Completion, Failure>;
+
+    /// Waits until [`Deliver::retry_override`] knows the functions.
+    ///
+    /// # Errors
+    /// A refusal for lack of capacity, if it does not know them in time.
+    async fn ready(&self) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// The settings of the subscription or function that replace those of [`Retry`]. Runs for every delivery, so it must be cheap.
     fn retry_override(&self, _delivery: &Delivery) -> RetryOverride {
@@ -94,6 +104,8 @@ struct Shared {
     args: Args,
     running: Running,
     failures: LogThrottle,
+    /// Whether no attempt may start.
+    paused: watch::Sender<bool>,
 }
 
 /// Counts the deliveries that run.
@@ -124,6 +136,7 @@ impl DeliveryLoop {
             args,
             running: Running::default(),
             failures: LogThrottle::default(),
+            paused: watch::Sender::new(false),
         });
         let (tasks, abort) = (TaskTracker::new(), CancellationToken::new());
         let stop = abort.child_token();
@@ -143,14 +156,21 @@ impl DeliveryLoop {
         }
     }
 
+    /// Starts no more attempts until [`DeliveryLoop::drain`]. Those that run go on, and those that wait for a slot return to the queue.
+    pub fn pause(&self) {
+        self.shared.set_paused(true);
+    }
+
     /// Stops the loop by the deadline, which cancels deliveries that still run. Until then it waits for them, and also delivers what
     /// waits if the queue would lose it. Callers must have stopped enqueueing. Returns what is left in the queue.
     pub async fn drain(self, deadline: Instant) -> Stats {
         let queue = &self.shared.args.queue;
         let guarantee = queue.guarantee();
+        self.shared
+            .set_paused(guarantee == DeliveryGuarantee::AtLeastOnce);
         if guarantee == DeliveryGuarantee::AtLeastOnce {
             self.stop.cancel();
-            // Deliveries that are being leased still start, so that no lease is left without a task. The deadline cancels them.
+            // Deliveries that are being leased still get their tasks, so that no lease is left without a task. The deadline cancels them.
             let _ = tokio::time::timeout_at(deadline, self.leasing).await;
         }
         let is_drained = || match guarantee {
@@ -189,15 +209,13 @@ async fn lease_deliveries(
     let queue = &shared.args.queue;
     while !stop.is_cancelled() {
         let permits = shared.permits();
-        let leased = match permits.free {
-            0 => Vec::new(),
-            _ => queue.lease(permits).await.unwrap_or_else(|error| {
-                shared
-                    .failures
-                    .warn(|more| tracing::warn!(%error, more, "leasing deliveries failed"));
-                Vec::new()
-            }),
-        };
+        // Also without free permits: a queue that other nodes share then hands its deliveries to them.
+        let leased = queue.lease(permits).await.unwrap_or_else(|error| {
+            shared
+                .failures
+                .warn(|more| tracing::warn!(%error, more, "leasing deliveries failed"));
+            Vec::new()
+        });
         let has_none = leased.is_empty();
         if !has_none {
             fault_point!("loop.leased");
@@ -249,33 +267,59 @@ impl Shared {
         let total = self.args.permits;
         let running = self.running.count.load(Ordering::Acquire);
         Permits {
-            free: total.saturating_sub(running),
+            free: if *self.paused.borrow() {
+                0
+            } else {
+                total.saturating_sub(running)
+            },
             total,
         }
     }
 
+    fn set_paused(&self, is_paused: bool) {
+        self.paused.send_replace(is_paused);
+        self.running.ended.notify_one();
+    }
+
     /// Makes an attempt, and decides what happens to the delivery.
     async fn deliver(&self, leased: &Leased) -> AttemptEnd {
-        let deliver = &self.args.deliver;
+        let Args { queue, deliver, .. } = &self.args;
         fault_point!("loop.begun");
-        let (failure, outcome) = match self.exhausted_reason(leased) {
-            Some(reason) => (reason.clone(), self.give_up(leased, reason)),
-            None => match deliver.deliver(leased).await {
-                Ok(completion) => {
-                    let outcome = match completion {
-                        Completion::Delivered => Outcome::Delivered,
-                        Completion::Void => Outcome::Void,
-                    };
-                    return AttemptEnd {
-                        settled: outcome.clone(),
-                        outcome,
-                    };
-                }
-                Err(failure) => (failure.clone(), self.classify_failure(leased, failure)),
-            },
+        let readiness = deliver.ready().await;
+        let retry = self.retry(leased);
+        let attempt = Attempt::new(
+            &**queue,
+            leased,
+            retry.attempts_max(),
+            self.paused.subscribe(),
+        );
+        let (failure, outcome) = if let Err(failure) = readiness {
+            (
+                failure.clone(),
+                self.classify_failure(leased, &retry, failure),
+            )
+        } else if let Some(reason) = self.exhausted_reason(leased, &retry) {
+            (reason.clone(), self.give_up(leased, reason))
+        } else {
+            let delivered = tokio::select! {
+                biased;
+                delivered = deliver.deliver(&attempt) => delivered,
+                failure = attempt.interrupted() => Err(failure),
+            };
+            match delivered {
+                Ok(completion) => return completion.into(),
+                Err(failure) => (
+                    failure.clone(),
+                    self.classify_failure(leased, &retry, failure),
+                ),
+            }
         };
         fault_point!("loop.failed");
-        let settled = deliver.failed(leased, &failure, outcome.clone()).await;
+        let mut settled = deliver.failed(leased, &failure, outcome.clone()).await;
+        if let Outcome::Retry { counts, .. } = &mut settled {
+            // An attempt that may have run counts even if its end could not be recorded.
+            *counts |= attempt.is_started() && failure.effect != Effect::Refused;
+        }
         AttemptEnd { outcome, settled }
     }
 
@@ -306,6 +350,19 @@ impl Shared {
         let Args { queue, meters, .. } = &self.args;
         if queue.guarantee() == DeliveryGuarantee::AtMostOnce {
             meters.lost.increment(count as u64);
+        }
+    }
+}
+
+impl From<Completion> for AttemptEnd {
+    fn from(completion: Completion) -> Self {
+        let outcome = match completion {
+            Completion::Delivered => Outcome::Delivered,
+            Completion::Void => Outcome::Void,
+        };
+        Self {
+            settled: outcome.clone(),
+            outcome,
         }
     }
 }

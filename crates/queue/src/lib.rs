@@ -1,7 +1,7 @@
 //! Queues of event deliveries, and the loop that hands each delivery to its function.
 //!
 //! Invariants: an event is accepted for all its subscribers or for none; a full queue refuses and never drops; a lost lease cannot
-//! settle a delivery; a function that is slow, fails or hangs does not use up the permits or the queue space of others.
+//! settle a delivery; waiting costs no attempt; a function that is slow, fails or hangs does not use up the permits or the queue space of others.
 //! This crate does not know what a function is or how to call one: the loop calls a [`Deliver`].
 
 #[macro_use]
@@ -15,6 +15,6 @@ pub mod delivery;
 pub use backend::JetStreamQueue;
 pub use backend::{
     Audit, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, EmbeddedQueue, Error, EtcdQueue,
-    Lease, Leased, MemoryQueue, Origin, Outcome, Permits, Queue, Stats,
+    Handling, Lease, Leased, MemoryQueue, Origin, Outcome, Permits, Queue, Stats,
 };
-pub use delivery::{Completion, Deliver, DeliveryLoop};
+pub use delivery::{Attempt, Completion, Deliver, DeliveryLoop};

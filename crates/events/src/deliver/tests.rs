@@ -26,6 +26,7 @@ async fn subscription_retry_settings_override_those_of_function() {
             ordinal: 0,
             accepted_at: std::time::SystemTime::now(),
             not_before: None,
+            may_overflow: false,
         };
         let function: Function = serde_json::from_value(function).unwrap();
         let registry = catalog::testing::registry([function], [subscription]);
@@ -51,7 +52,6 @@ async fn subscription_retry_settings_override_those_of_function() {
     );
 }
 
-/// A refusal would postpone an old delivery by up to 45 s.
 #[tokio::test(start_paused = true)]
 async fn delivery_waits_until_the_node_has_loaded_its_functions() {
     let function = json!({ "space": "default", "functionId": "f", "type": "http", "provider": { "url": "http://a.example/" } });
@@ -63,29 +63,15 @@ async fn delivery_waits_until_the_node_has_loaded_its_functions() {
     let load = |registry| *node.registry.lock() = registry;
     load(Arc::clone(&loaded));
     let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
-    let event = Event::of_json("a", "/", &1, 0);
-    let deliveries = queues
-        .emitter
-        .own_deliveries(&Space::default_space(), &event, "/");
-    let delivery = Arc::new(deliveries.unwrap().remove(0));
-    let leased = Leased {
-        lease: queue::Lease {
-            id: delivery.id,
-            epoch: 1,
-        },
-        delivery,
-        attempts: 0,
-        age: Duration::from_secs(60),
-    };
     let deliver = Invocations::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
 
     load(Arc::default());
-    let refused = deliver.deliver(&leased).await.unwrap_err();
+    let refused = deliver.ready().await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::StoreUnavailable);
 
-    let (delivered, ()) = tokio::join!(deliver.deliver(&leased), async {
+    let (ready, ()) = tokio::join!(deliver.ready(), async {
         tokio::time::sleep(LOAD_WAIT_MAX / 2).await;
         load(loaded);
     });
-    assert_eq!(delivered.unwrap(), Settled::Delivered);
+    assert_eq!(ready, Ok(()));
 }

@@ -99,6 +99,7 @@ fn delivery_to(function_id: &FunctionId, schedule: &ScheduleRecord, event: &Even
         ordinal: 0,
         accepted_at: SystemTime::now(),
         not_before: None,
+        may_overflow: false,
     }
 }
 

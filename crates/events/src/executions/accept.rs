@@ -38,6 +38,8 @@ pub struct NewExecution<'a> {
     pub expires_at: SystemTime,
     /// The URL to notify when it has ended.
     pub callback: Option<&'a str>,
+    /// The failed execution that it repeats.
+    pub retry_of: Option<ExecutionId>,
     /// Its idempotency key, if any.
     pub key: Option<IdempotencyKey<'a>>,
 }
@@ -129,7 +131,11 @@ impl Executions {
                 KeyLookup::BeingQueued(stored) => self.claim(new.space, *stored).await.map(Some),
             };
             match outcome {
-                Ok(Some(claim)) => return Ok(Accepted::New(Box::new(claim))),
+                Ok(Some(claim)) => {
+                    let (record, revision) = (claim.record.clone(), claim.revision);
+                    self.recent.keep(VersionedRecord { record, revision }).await;
+                    return Ok(Accepted::New(Box::new(claim)));
+                }
                 Ok(None) | Err(StoreError::Precondition { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -147,32 +153,28 @@ impl Executions {
     /// [`Error::GivenUp`], or the store's; then the client must not be told so.
     pub async fn mark_queued(&self, claim: Box<Claim>) -> Result<Status, Error> {
         let Claim {
-            id,
-            number,
-            space,
-            revision,
-            mut record,
+            id, number, space, ..
         } = *claim;
-        record.execution.status = Status::Queued;
-        let at = Some(Precondition::At(revision));
-        let key = execution_key(&space, id);
-        match self.store.put(&key, record.write(), at).await {
-            Ok(_) => {}
-            // It has already begun, or was cancelled, claimed or swept.
-            Err(StoreError::Precondition { .. }) => {
-                let stored = self.read(&space, id).await?;
-                let record = stored.ok_or(Error::GivenUp(id))?.record;
-                let status = record.execution.status;
-                if status == Status::Accepted || record.claim != number {
-                    return Err(Error::GivenUp(id));
-                }
-                count(Status::Accepted);
-                return Ok(status);
-            }
-            Err(error) => return Err(error.into()),
+        let status_of = |record: &Record| {
+            let status = record.execution.status;
+            (status != Status::Accepted && record.claim == number).then_some(status)
+        };
+        // Where it has begun on this node meanwhile, its record says all that is needed.
+        let mut status = self.recent.inspect(id, status_of).await.flatten();
+        if status.is_none() {
+            let changed = self.change(&space, id, Duration::ZERO, |record| {
+                // Otherwise it has already begun, or was cancelled or claimed.
+                let is_own = record.execution.status == Status::Accepted && record.claim == number;
+                is_own.then(|| {
+                    record.execution.status = Status::Queued;
+                    Vec::new()
+                })
+            });
+            status = changed.await?.and_then(|(record, _)| status_of(&record));
         }
+        let status = status.ok_or(Error::GivenUp(id))?;
         count(Status::Accepted);
-        Ok(Status::Queued)
+        Ok(status)
     }
 
     /// Removes an execution that could not be queued, with its key.
@@ -190,7 +192,8 @@ impl Executions {
             preconditions: vec![(key, Precondition::At(revision))],
             writes: writes.map(Write::Delete).collect(),
         };
-        if let Err(error) = self.store.commit(transaction).await {
+        self.recent.forget(id);
+        if let Err(error) = self.commits.commit(transaction).await {
             tracing::info!(execution = %id, %error, "removing a refused execution failed, the sweep will remove it");
         }
     }
@@ -263,10 +266,11 @@ impl Executions {
                 error: None,
                 callback: new.callback.map(str::to_owned),
                 told: Vec::new(),
-                retry_of: None,
+                retry_of: new.retry_of,
                 retried_as: None,
             },
             claim: 1,
+            attempts_used: 0,
             expires_at_ms: unix_ms(new.expires_at),
             is_waited_for: false,
             key: key.map(|(key, _)| key.clone()),
@@ -290,7 +294,7 @@ impl Executions {
             let write = Write::Put(key.clone(), Bytes::from(key_record));
             transaction.writes.push(write);
         }
-        let revision = self.store.commit(transaction).await?;
+        let revision = self.commits.commit(transaction).await?;
         Ok(Claim {
             id,
             number: record.claim,

@@ -2,18 +2,53 @@
 
 use std::time::Duration;
 
-use actors::invoker::{Completed, Failed, Request};
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Function, Phases, api};
-use queue::{Completion, Delivery, Outcome};
+use actors::invoker::{Completed, Failed, Request, StartGate};
+use async_trait::async_trait;
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Function, api};
+use queue::delivery::{attempts_exhausted, is_capacity_refusal};
+use queue::{Attempt, Completion, Delivery, Outcome};
 
 use super::submit::Submitted;
-use super::{BeginOutcome, PendingNotification, Run};
+use super::{BeginOutcome, Executions, PendingNotification, Run};
 use crate::emit::Emitter;
-use crate::node::loaded;
+use crate::node::{admit, failed_before_call, loaded};
 use crate::{content, destinations, loops};
 
 /// The pause before a retry of an execution whose end could not be recorded.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Records the start of a run in its queue and in its execution.
+struct RunGate<'a> {
+    executions: &'a Executions,
+    attempt: &'a Attempt<'a>,
+    run: &'a Run,
+}
+
+#[async_trait]
+impl StartGate for RunGate<'_> {
+    async fn start(&self) -> Result<(), Failure> {
+        self.attempt.start().await?;
+        match self
+            .executions
+            .start(self.run, attempts_max(self.attempt))
+            .await
+        {
+            Ok(true) => Ok(()),
+            // Its next lease finds out what is left to do.
+            Ok(false) => Err(Failure::new(
+                ErrorCode::Overloaded,
+                Component::Store,
+                Effect::Refused,
+                "the execution changed while it waited for a slot",
+            )),
+            Err(error) => Err(record_failure(&error, Effect::Refused)),
+        }
+    }
+
+    fn is_stored(&self) -> bool {
+        true
+    }
+}
 
 /// Calls the function once and records the outcome, unless the execution has already ended.
 ///
@@ -24,16 +59,22 @@ const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Dropping the future cancels the invocation; the execution begins again with its next delivery.
 pub(crate) async fn run(
     emitter: &Emitter,
-    delivery: &Delivery,
+    attempt: &Attempt<'_>,
     id: ExecutionId,
     function: &Function,
 ) -> Result<Completion, Failure> {
-    let node = emitter.node();
+    let (node, delivery) = (emitter.node(), &*attempt.leased.delivery);
     let mut submitted = read(delivery)?;
     let executions = emitter.executions();
-    let begun = executions.begin(&delivery.space, id, submitted.claim).await;
-    let mut run = match begun.map_err(|error| record_failure(&error))? {
+    let prepared = executions.prepare(&delivery.space, id, submitted.claim, attempts_max(attempt));
+    let mut run = match prepared
+        .await
+        .map_err(|error| record_failure(&error, Effect::Refused))?
+    {
         BeginOutcome::Run(run) => run,
+        BeginOutcome::Exhausted(used) => {
+            return Err(attempts_exhausted(used, attempts_max(attempt)));
+        }
         // It has ended, but its node died before sending the notifications, or could not send them.
         BeginOutcome::Ended(notification) => {
             notify(emitter, *notification, &submitted, None).await?;
@@ -41,37 +82,20 @@ pub(crate) async fn run(
         }
         BeginOutcome::Obsolete => return Ok(Completion::Void),
     };
-    match loops::next_hop(submitted.trace.chain.as_deref(), function, 0) {
-        Ok(chain) => submitted.trace.chain = Some(chain),
-        Err(failure) => return fail(emitter, &run, failed_before_call(failure)).await,
-    }
-    let resolved = match &submitted.qualifier {
-        Some(qualifier) => {
-            let (space, id) = (&delivery.space, &delivery.function_id);
-            loaded(node).and_then(|registry| {
-                // The headers of the call are not stored.
-                let version = registry.resolve(space, id, qualifier, |_| None, rand::random());
-                version.map_err(Failure::from)
-            })
-        }
-        None => Ok(None),
+    let request = request(emitter, (delivery, id), &mut submitted, function);
+    run.set_version(request.as_ref().ok().and_then(|request| request.version));
+    let gate = RunGate {
+        executions,
+        attempt,
+        run: &run,
     };
-    let version = match resolved {
-        Ok(version) => version,
-        Err(failure) => return fail(emitter, &run, failed_before_call(failure)).await,
-    };
-    run.set_version(version);
-    let request = Request {
-        // The same id for each attempt, so that a function can recognize a repeated one.
-        id: id.invocation_id(),
-        space: delivery.space.clone(),
-        function_id: delivery.function_id.clone(),
-        version,
-        payload: submitted.payload.clone(),
-        content_type: submitted.content_type.clone(),
-        call: None,
-        trace: submitted.trace.clone(),
-        begun: None,
+    let call = async {
+        let before_call = |failure| Box::new(failed_before_call(failure));
+        let request = request.map_err(before_call)?;
+        let _admitted = admit(node, function, attempt.leased)
+            .await
+            .map_err(before_call)?;
+        node.invoke_job(request, &gate).await
     };
     let outcome = tokio::select! {
         biased;
@@ -79,22 +103,62 @@ pub(crate) async fn run(
             tracing::info!(execution = %id, space = %delivery.space, function = %delivery.function_id, "a running execution was cancelled");
             return Ok(Completion::Void);
         }
-        outcome = node.invoke(request) => outcome,
+        outcome = call => outcome,
     };
     match outcome {
-        Ok(completed) => succeed(emitter, delivery, &run, &submitted, completed).await,
-        Err(failed) => fail(emitter, &run, *failed).await,
+        Ok(completed) => succeed(emitter, &gate, &submitted, completed).await,
+        Err(failed) => fail(&gate, *failed).await,
     }
+}
+
+fn request(
+    emitter: &Emitter,
+    (delivery, id): (&Delivery, ExecutionId),
+    submitted: &mut Submitted,
+    function: &Function,
+) -> Result<Request, Failure> {
+    let (space, function_id) = (&delivery.space, &delivery.function_id);
+    submitted.trace.chain = Some(loops::next_hop(
+        submitted.trace.chain.as_deref(),
+        function,
+        0,
+    )?);
+    let version = match &submitted.qualifier {
+        // The headers of the call are not stored.
+        Some(qualifier) => loaded(emitter.node())?.resolve(
+            space,
+            function_id,
+            qualifier,
+            |_| None,
+            rand::random(),
+        )?,
+        None => None,
+    };
+    Ok(Request {
+        // The same id for each attempt, so that a function can recognize a repeated one.
+        id: id.invocation_id(),
+        space: space.clone(),
+        function_id: function_id.clone(),
+        version,
+        payload: submitted.payload.clone(),
+        content_type: submitted.content_type.clone(),
+        call: None,
+        trace: submitted.trace.clone(),
+        begun: None,
+    })
+}
+
+fn attempts_max(attempt: &Attempt<'_>) -> u32 {
+    attempt.attempts_max.unwrap_or(u32::MAX)
 }
 
 async fn succeed(
     emitter: &Emitter,
-    delivery: &Delivery,
-    run: &Run,
+    gate: &RunGate<'_>,
     submitted: &Submitted,
     completed: Completed,
 ) -> Result<Completion, Failure> {
-    let executions = emitter.executions();
+    let (executions, run, delivery) = (gate.executions, gate.run, &gate.attempt.leased.delivery);
     let bytes_max = executions.settings().result_max.as_u64();
     let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     let result = stored_result(&completed, bytes_max);
@@ -114,7 +178,7 @@ async fn succeed(
                 phases,
                 rate_limit_status: None,
             };
-            return fail(emitter, run, failed).await;
+            return fail(gate, failed).await;
         }
     };
     let (space, function_id) = (&delivery.space, &delivery.function_id);
@@ -122,7 +186,10 @@ async fn succeed(
         spec.on_success.is_some()
     });
     let recorded = executions.succeed(run, &node_name, (start, phases), &result, has_destination);
-    let (is_recorded, notification) = recorded.await.map_err(|error| record_failure(&error))?;
+    // The function has run, so the attempt counts.
+    let (is_recorded, notification) = recorded
+        .await
+        .map_err(|error| record_failure(&error, Effect::Interrupted))?;
     if let Some(notification) = notification {
         notify(emitter, notification, submitted, Some(result)).await?;
     }
@@ -150,13 +217,24 @@ async fn notify(
 }
 
 /// Records a failed attempt, which is no error if the execution has ended meanwhile.
-async fn fail(emitter: &Emitter, run: &Run, failed: Failed) -> Result<Completion, Failure> {
+async fn fail(gate: &RunGate<'_>, failed: Failed) -> Result<Completion, Failure> {
     let Failed {
-        failure, phases, ..
+        mut failure,
+        phases,
+        ..
     } = failed;
-    match emitter
-        .executions()
-        .attempt_failed(run, &failure, phases)
+    if gate.run.attempts_used().is_none() {
+        if is_capacity_refusal(&failure) {
+            return Err(failure);
+        }
+        // An instance that does not start is an attempt as well.
+        gate.start().await?;
+    }
+    // After a crash, the execution knows of more attempts than its queue.
+    failure.is_last |= gate.run.attempts_used() >= Some(attempts_max(gate.attempt));
+    match gate
+        .executions
+        .attempt_failed(gate.run, &failure, phases)
         .await
     {
         Ok(false) => Ok(Completion::Void),
@@ -206,6 +284,11 @@ async fn give_up(
         spec.on_failure.is_some()
     });
     let executions = emitter.executions();
+    // First, so that no failed execution lacks its payload because its node died in between.
+    let kept = executions
+        .keep_payload(space, id, claim, &delivery.event)
+        .await;
+    kept.map_err(|error| Failure::from(&error))?;
     let given_up = executions.give_up(space, id, claim, failure, has_destination);
     let notification = given_up.await.map_err(|error| Failure::from(&error))?;
     match (notification, submitted) {
@@ -234,22 +317,12 @@ fn read(delivery: &Delivery) -> Result<Submitted, Failure> {
     })
 }
 
-/// An attempt that failed before the function was called.
-fn failed_before_call(failure: Failure) -> Failed {
-    Failed {
-        failure,
-        is_forwarded: false,
-        phases: Phases::default(),
-        rate_limit_status: None,
-    }
-}
-
-/// The failure for the queue when the store is unreachable, which does not count against the function.
-fn record_failure(error: &super::Error) -> Failure {
+/// The failure for the queue when the store is unreachable.
+fn record_failure(error: &super::Error, effect: Effect) -> Failure {
     Failure::new(
         ErrorCode::StoreUnavailable,
         Component::Store,
-        Effect::Refused,
+        effect,
         error.to_string(),
     )
 }
@@ -280,8 +353,8 @@ pub(crate) fn stored_result(
 mod tests {
     use std::sync::Arc;
 
-    use protocol::Reply;
     use protocol::invocation::{Body, StartKind};
+    use protocol::{Phases, Reply};
 
     use super::*;
 

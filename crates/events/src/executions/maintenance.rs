@@ -47,6 +47,7 @@ impl Executions {
     fn cancel_local_run(&self, key: &str) {
         let id = key.strip_prefix(CANCELLED).map(str::parse);
         if let Some(Ok(id)) = id {
+            self.recent.forget(id);
             self.running.lock().cancel(id);
         }
     }

@@ -1,6 +1,6 @@
 //! Records the attempts and the end of an execution on the node that runs it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,14 +18,17 @@ use super::{
 /// How many attempts of an execution are stored: the last ones.
 const ATTEMPTS_KEPT: usize = 10;
 
-/// An execution that runs on this node, until this is dropped.
+/// How many starts with an unknown result a node remembers.
+const UNSTARTED_MAX: usize = 10_000;
+
+/// An execution that waits for a slot or runs on this node, until this is dropped.
 #[derive(Debug)]
 pub struct Run {
     pub(super) id: ExecutionId,
     pub(super) space: Space,
     claim: u32,
-    /// The number of the attempt, from 1.
-    pub(super) attempt: u32,
+    /// Once it has started: the number of the attempt, from 1, and the attempts that count towards the limit.
+    started: OnceLock<(u32, u32)>,
     /// The version of the function that runs, if the call names one.
     version: Option<Version>,
     cancelled: CancellationToken,
@@ -33,11 +36,13 @@ pub struct Run {
     running: Arc<Mutex<LocalRuns>>,
 }
 
-/// The outcome of [`Executions::begin`].
+/// The outcome of [`Executions::prepare`].
 #[derive(Debug)]
 pub enum BeginOutcome {
-    /// It runs.
+    /// It may start.
     Run(Run),
+    /// It has used this number of attempts, which is all that it has.
+    Exhausted(u32),
     /// It has ended, and its notifications are pending.
     Ended(Box<PendingNotification>),
     /// There is nothing to do.
@@ -55,6 +60,16 @@ impl Run {
         self.version = version;
     }
 
+    /// The attempts that count towards the execution's limit, with this one; `None` before its start.
+    pub fn attempts_used(&self) -> Option<u32> {
+        self.started.get().map(|(_, used)| *used)
+    }
+
+    pub(super) fn note_start(&self, record: &Record) {
+        self.started
+            .get_or_init(|| (record.execution.attempts_made, record.attempts_used));
+    }
+
     /// Waits until the execution is cancelled.
     pub async fn cancelled(&self) {
         self.cancelled.cancelled().await;
@@ -69,43 +84,88 @@ impl Drop for Run {
 }
 
 impl Executions {
-    /// Records that an execution begins on this node, unless it has ended, is unknown, or belongs to another delivery. One that
-    /// is already running is taken over: only one delivery of it can be leased, so its node was lost.
+    /// Checks that an execution may start on this node: it has not ended, belongs to this delivery, and has an attempt left.
     ///
     /// # Errors
-    /// The store's; then the execution must not begin.
+    /// The store's; then the execution must not start.
+    pub async fn prepare(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        claim: u32,
+        attempts_max: u32,
+    ) -> Result<BeginOutcome, Error> {
+        // Registered before the record is read: a cancellation after that finds the run.
+        let run = self.enter(space, id, claim);
+        let may_start =
+            |record: &Record| record.is_open_for(claim) && record.attempts_used() < attempts_max;
+        let unstarted_since = self.running.lock().unstarted.get(&id).copied();
+        if unstarted_since.is_none() && self.recent.inspect(id, may_start).await == Some(true) {
+            return Ok(BeginOutcome::Run(run));
+        }
+        let changed = self.change(space, id, Duration::ZERO, |record| {
+            record
+                .take_back_start(&self.node_name, unstarted_since?)
+                .then(Vec::new)
+        });
+        let Some((record, _)) = changed.await? else {
+            tracing::info!(execution = %id, %space, "delivery skipped: the record of its execution has expired");
+            return Ok(BeginOutcome::Obsolete);
+        };
+        if may_start(&record) {
+            return Ok(BeginOutcome::Run(run));
+        }
+        self.running.lock().unstarted.remove(&id);
+        if record.is_open_for(claim) {
+            return Ok(BeginOutcome::Exhausted(record.attempts_used()));
+        }
+        if let Some(notification) = record.pending_notification() {
+            return Ok(BeginOutcome::Ended(Box::new(notification)));
+        }
+        let status = record.execution.status;
+        tracing::debug!(execution = %id, %status, "delivery skipped: its execution has ended, or belongs to another delivery");
+        Ok(BeginOutcome::Obsolete)
+    }
+
+    /// Records that a run starts; false if [`Executions::prepare`] would no longer let it. An execution that is already running is
+    /// taken over: only one delivery of it can be leased, so its node was lost.
+    ///
+    /// # Errors
+    /// The store's; then the run must not start.
+    pub async fn start(&self, run: &Run, attempts_max: u32) -> Result<bool, Error> {
+        let now = now_ms();
+        // First, since the write can take effect although it fails, or although this future is dropped.
+        self.running.lock().note_unstarted(run.id, now);
+        let changed = self.change(&run.space, run.id, Duration::ZERO, |record| {
+            let may_start = record.is_open_for(run.claim) && record.attempts_used() < attempts_max;
+            may_start.then(|| {
+                record.begin(&self.node_name, now);
+                Vec::new()
+            })
+        });
+        let Some((record, true)) = changed.await? else {
+            return Ok(false);
+        };
+        self.running.lock().unstarted.remove(&run.id);
+        run.note_start(&record);
+        Ok(true)
+    }
+
+    /// Prepares and starts an execution, without a limit on its attempts.
+    ///
+    /// # Errors
+    /// The store's.
+    #[cfg(any(test, feature = "test-util"))]
     pub async fn begin(
         &self,
         space: &Space,
         id: ExecutionId,
         claim: u32,
     ) -> Result<BeginOutcome, Error> {
-        // Registered before the record is written: a cancellation after that finds the run.
-        let mut run = self.enter(space, id, claim);
-        let now = now_ms();
-        let changed = self.change(space, id, Duration::ZERO, |record| {
-            if record.execution.status.is_end() || record.claim != claim {
-                return None;
-            }
-            record.begin(&self.node_name, now);
-            Some(Vec::new())
-        });
-        match changed.await? {
-            Some((record, true)) => {
-                run.attempt = record.execution.attempts_made;
-                Ok(BeginOutcome::Run(run))
-            }
-            Some((record, false)) => {
-                if let Some(notification) = record.pending_notification() {
-                    return Ok(BeginOutcome::Ended(Box::new(notification)));
-                }
-                let status = record.execution.status;
-                tracing::debug!(execution = %id, %status, "delivery skipped: its execution has ended, or belongs to another delivery");
-                Ok(BeginOutcome::Obsolete)
-            }
-            None => {
-                tracing::info!(execution = %id, %space, "delivery skipped: the record of its execution has expired");
-                Ok(BeginOutcome::Obsolete)
+        loop {
+            match self.prepare(space, id, claim, u32::MAX).await? {
+                BeginOutcome::Run(run) if !self.start(&run, u32::MAX).await? => {}
+                outcome => return Ok(outcome),
             }
         }
     }
@@ -158,6 +218,7 @@ impl Executions {
     ) -> Result<bool, Error> {
         let retry_for = self.settings.record_timeout;
         let closed = self.close(run, retry_for, |record| {
+            record.attempts_used -= u32::from(queue::delivery::is_capacity_refusal(failure));
             let execution = &mut record.execution;
             execution.status = Status::Queued;
             if let Some(attempt) = execution.attempts.last_mut() {
@@ -192,7 +253,7 @@ impl Executions {
         };
         let retry_for = self.settings.record_timeout;
         let changed = self.change(space, id, retry_for, |record| {
-            if record.execution.status.is_end() || record.claim != claim {
+            if !record.is_open_for(claim) {
                 return None;
             }
             end(&mut record.execution, status, now_ms());
@@ -220,7 +281,10 @@ impl Executions {
         let changed = self.change(&run.space, run.id, retry_for, |record| {
             let is_own = record.execution.status == Status::Running
                 && record.claim == run.claim
-                && record.execution.attempts_made == run.attempt;
+                && run
+                    .started
+                    .get()
+                    .is_some_and(|(number, _)| *number == record.execution.attempts_made);
             is_own.then(|| change(record))
         });
         changed.await
@@ -236,7 +300,7 @@ impl Executions {
             id,
             space: space.clone(),
             claim,
-            attempt: 0,
+            started: OnceLock::new(),
             version: None,
             cancelled,
             place,
@@ -245,8 +309,42 @@ impl Executions {
     }
 }
 
+impl LocalRuns {
+    fn note_unstarted(&mut self, id: ExecutionId, now: u64) {
+        if self.unstarted.len() >= UNSTARTED_MAX {
+            self.unstarted.clear();
+        }
+        self.unstarted.entry(id).or_insert(now);
+    }
+}
+
 impl Record {
+    /// The attempts that count towards its limit: at least the one that an earlier version left running.
+    fn attempts_used(&self) -> u32 {
+        self.attempts_used
+            .max(u32::from(self.execution.status == Status::Running))
+    }
+
+    /// Whether it has not ended, and belongs to the delivery with this claim.
+    pub(super) fn is_open_for(&self, claim: u32) -> bool {
+        !self.execution.status.is_end() && self.claim == claim
+    }
+
+    /// Removes an attempt that this node has recorded since this time and did not make; false if there is none.
+    fn take_back_start(&mut self, node: &str, since_ms: u64) -> bool {
+        let execution = &mut self.execution;
+        let is_own = |last: &mut Attempt| last.node == node && last.started_at_ms >= since_ms;
+        if execution.status != Status::Running || execution.attempts.pop_if(is_own).is_none() {
+            return false;
+        }
+        execution.status = Status::Queued;
+        execution.attempts_made -= 1;
+        self.attempts_used = self.attempts_used.saturating_sub(1);
+        true
+    }
+
     pub(super) fn begin(&mut self, node: &str, now: u64) {
+        self.attempts_used = self.attempts_used() + 1;
         let execution = &mut self.execution;
         let last = execution.attempts.last_mut();
         if let Some(lost) = last.filter(|last| last.ended_at_ms.is_none()) {

@@ -24,6 +24,8 @@ pub struct Options {
     pub key: Option<String>,
     /// The URL to notify when it has ended.
     pub callback: Option<String>,
+    /// The failed execution that it repeats.
+    pub retry_of: Option<ExecutionId>,
 }
 
 /// When an execution may begin.
@@ -108,6 +110,7 @@ pub async fn submit(
         not_before,
         expires_at: not_before.unwrap_or(accepted_at) + function_age_max.unwrap_or(age_max),
         callback: options.callback.as_deref(),
+        retry_of: options.retry_of,
         key: key.map(|text| IdempotencyKey {
             text,
             payload: &request.payload,
@@ -165,6 +168,7 @@ async fn enqueue(
         ordinal: 0,
         accepted_at,
         not_before,
+        may_overflow: false,
     };
     if let Err(failure) = emitter.enqueue(vec![delivery]).await {
         executions.withdraw(claim).await;

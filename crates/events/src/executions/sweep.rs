@@ -113,6 +113,11 @@ impl Executions {
         notifier: &dyn CompletionNotifier,
     ) -> Result<SweepReport, StoreError> {
         let mut candidates = self.collect_candidates(now).await?;
+        // An execution stays as long as its payload.
+        let with_payload = self.trim_payloads(now).await?;
+        candidates
+            .ended
+            .retain(|candidate| !with_payload.contains(&candidate.id));
         let keep = self.settings.keep_len_max;
         let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
         candidates.ended.sort_by_key(|candidate| candidate.at_ms);
@@ -130,7 +135,7 @@ impl Executions {
                 let key = execution_key(&candidate.space, candidate.id);
                 [key, result_key(&candidate.space, candidate.id)].map(Write::Delete)
             });
-            // No precondition: an ended execution never changes.
+            // No precondition: an ended execution stays ended.
             self.store.commit(deletion(writes.collect())).await?;
         }
         for notification in candidates.notifications {

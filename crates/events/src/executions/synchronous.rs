@@ -61,6 +61,7 @@ impl Executions {
                 retried_as: None,
             },
             claim: 1,
+            attempts_used: 0,
             expires_at_ms: unix_ms(now + limit),
             is_waited_for: true,
             key: None,
@@ -69,8 +70,8 @@ impl Executions {
         };
         record.begin(&self.node_name, unix_ms(now));
         // Registered before the record is written: a cancellation after that finds the run.
-        let mut run = self.enter(space, id, record.claim);
-        run.attempt = record.execution.attempts_made;
+        let run = self.enter(space, id, record.claim);
+        run.note_start(&record);
         let absent = Some(Precondition::Absent);
         let key = execution_key(space, id);
         self.store.put(&key, record.write(), absent).await?;

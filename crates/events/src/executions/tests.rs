@@ -13,6 +13,7 @@ use protocol::time::unix_ms;
 use super::sweep::SweepReport;
 use super::*;
 
+mod attempts;
 mod notification;
 mod synchronous;
 
@@ -65,6 +66,7 @@ impl Cluster {
             not_before: None,
             expires_at: accepted_at + Duration::from_secs(60),
             callback: None,
+            retry_of: None,
             key: key.map(|(text, payload)| IdempotencyKey {
                 text,
                 payload: payload.as_bytes(),

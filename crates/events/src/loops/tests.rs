@@ -5,7 +5,8 @@ use config::Settings;
 use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{Event, InvocationId, Space, Subscription};
-use queue::{Deliver, DeliveryGuarantee, Lease, Queue};
+use queue::backend::{conformance, memory};
+use queue::{Attempt, Deliver, DeliveryGuarantee, MemoryQueue, Permits, Queue};
 use serde_json::{Value, json};
 
 use super::*;
@@ -88,21 +89,28 @@ async fn stopped_event_shows_its_loop_and_can_be_redriven() {
     let deliver = Invocations::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
     let mut delivery = deliveries(&queues, 3).remove(0);
     delivery.accepted_at = SystemTime::now() - Duration::from_secs(600);
-    let queued_for = |seconds| Leased {
-        lease: Lease {
-            id: delivery.id,
-            epoch: 1,
-        },
-        delivery: Arc::new(delivery.clone()),
-        attempts: 0,
-        age: Duration::from_secs(seconds),
+    let queue = MemoryQueue::new(conformance::limits(), memory::Meters::none());
+    queue.enqueue(vec![delivery]).await.unwrap();
+    let leased = queue
+        .lease(Permits { free: 1, total: 1 })
+        .await
+        .unwrap()
+        .remove(0);
+    let deliver_after = async |seconds| {
+        let age = Duration::from_secs(seconds);
+        let leased = Leased {
+            age,
+            ..leased.clone()
+        };
+        let attempt = Attempt::new(&queue, &leased, 1, tokio::sync::watch::channel(false).1);
+        deliver.deliver(&attempt).await
     };
-    let stopped = deliver.deliver(&queued_for(660)).await.unwrap_err();
+    let stopped = deliver_after(660).await.unwrap_err();
     assert_eq!(
         stopped.message,
         "loop stopped after 3 hops without a delay: ... -> g -> f; function f allows 3 (delivery.hopsMax, where 0 allows loops)"
     );
-    deliver.deliver(&queued_for(0)).await.unwrap();
+    deliver_after(0).await.unwrap();
     assert_eq!(calls(&node, &queues).await, ["f 1"]);
 }
 

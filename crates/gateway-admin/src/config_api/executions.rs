@@ -1,13 +1,14 @@
-//! Executions, which any node can read and cancel. The functions API has the same routes.
+//! Executions, which any node can read, cancel and retry. The functions API has the same routes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
+use axum::http::StatusCode;
 use events::destinations;
-use events::executions::Filter;
+use events::executions::{self, Filter};
 use gateway_core::{Error, Query, Segments, Shared};
-use protocol::api::{self, Errors, ExecutionDetail, Executions, InvokeError};
+use protocol::api::{self, Accepted, Errors, ExecutionDetail, Executions, InvokeError};
 use protocol::execution::Status;
 use protocol::{Execution, ExecutionId, FunctionId, Space};
 use serde::{Deserialize, Serialize};
@@ -102,7 +103,7 @@ impl Page {
     }
 }
 
-/// Read an execution, with its result.
+/// Read an execution, with its result, or with its payload if it failed.
 #[utoipa::path(
     get,
     operation_id = "read_execution",
@@ -120,11 +121,13 @@ pub(super) async fn read(
 ) -> Result<JsonLine<api::ExecutionDetail>, Error> {
     let (space, id) = parse_path(&space, &id)?;
     let (execution, result) = shared.emitter.executions().get(&space, id).await?;
+    let payload = shared.emitter.executions().payload(&execution).await?;
     let function_id = &execution.function_id;
     let logs = format!("/v1/spaces/{space}/functions/{function_id}/logs?invocation={id}");
     Ok(JsonLine(api::ExecutionDetail {
         execution,
         result,
+        payload,
         logs,
     }))
 }
@@ -167,6 +170,35 @@ pub(super) async fn cancel(
         told: notified,
         ..execution
     }))
+}
+
+/// Run a failed or expired execution again, as a new one with the same payload.
+#[utoipa::path(
+    post,
+    operation_id = "retry_execution",
+    path = "/v1/spaces/{space}/executions/{id}/retry",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
+    responses(
+        (status = 202, description = "The new execution; a repeated request returns the same one", body = Accepted),
+        (status = 404, description = "There is no such execution, or its function is gone", body = ErrorBody),
+        (status = 409, description = "The execution has not failed, or its payload is not kept", body = ErrorBody),
+    ),
+)]
+pub(super) async fn retry(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+) -> Result<(StatusCode, JsonLine<Accepted>), Error> {
+    let (space, id) = parse_path(&space, &id)?;
+    if shared.closing.is_cancelled() {
+        return Err(Error::draining());
+    }
+    let (execution, status) =
+        executions::retry(&shared.emitter, &space, id, shared.queued_age_max).await?;
+    Ok((
+        StatusCode::ACCEPTED,
+        JsonLine(Accepted { execution, status }),
+    ))
 }
 
 fn parse_path(space: &str, id: &str) -> Result<(Space, ExecutionId), Error> {

@@ -18,6 +18,8 @@ pub struct Backlog {
     pub leased: usize,
     /// When the oldest of them was accepted or redriven.
     pub oldest: SystemTime,
+    /// Whether its last attempts failed, or its endpoint is ejected.
+    pub is_failing: bool,
 }
 
 impl Backlog {
@@ -35,6 +37,7 @@ impl Backlog {
                     waiting: 0,
                     leased: 0,
                     oldest: since,
+                    is_failing: false,
                 });
             backlog.waiting += usize::from(!is_leased);
             backlog.leased += usize::from(is_leased);

@@ -18,6 +18,7 @@ use super::{
     Permits, Queue, Stats,
 };
 
+mod backlogs;
 mod dead;
 mod spaces;
 
@@ -66,6 +67,10 @@ where
         dead::dlq_entries_stay_until_purged,
         dead::redriven_delivery_starts_over,
         ready_wakes_when_a_delivery_arrives,
+        backlogs::refused_deliveries_keep_their_order_and_attempts,
+        backlogs::notices_pass_the_backlog_of_their_function,
+        backlogs::failing_subscriber_overflows_for_a_healthy_one,
+        backlogs::failing_functions_leave_room,
         spaces::space_that_hangs_leaves_permits,
         spaces::space_with_most_dead_letters_loses_first,
     );
@@ -133,16 +138,16 @@ fn delivery(function: &str, ordinal: u32, bytes: usize) -> Delivery {
         event: Bytes::from(vec![b'x'; bytes]),
         space: Space::default_space(),
         function_id: function.parse().unwrap(),
-        origin: match ordinal % 3 {
+        origin: match ordinal % 2 {
             0 => Origin::Subscription(SubscriptionId::from_url(&format!(
                 "user.created,{function},%2F"
             ))),
-            1 => Origin::Execution(ExecutionId::at(SystemTime::now())),
-            _ => Origin::End(DeliveryId::random()),
+            _ => Origin::Execution(ExecutionId::at(SystemTime::now())),
         },
         ordinal,
         accepted_at: SystemTime::now(),
         not_before: None,
+        may_overflow: false,
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Guarantees. A delivery is synced to disk before `enqueue` returns. Its end is written at once and synced within a second: a process
 //! that is killed forgets nothing, and a machine that fails may repeat the deliveries of its last second. The same holds for
-//! attempts. Leases belong to the process: open deliveries wait again after a restart. What cannot be written is refused, and does
+//! attempts, unless their start must be stored. Leases belong to the process: open deliveries wait again after a restart. What cannot be written is refused, and does
 //! not reappear after a restart.
 //!
 //! `record.rs` is the content of the journal, `segment.rs` the format of its files, `journal.rs` the files, `writer.rs` the thread that
@@ -25,6 +25,7 @@ use super::{
     Error, Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
 };
 use super::{clock, record};
+use crate::delivery::log_throttle::LogThrottle;
 
 mod audit;
 mod disk;
@@ -98,6 +99,7 @@ pub struct EmbeddedQueue {
     /// Permits for the bytes on their way to the disk.
     handover: Arc<Semaphore>,
     disk_bytes_max: u64,
+    drop_warnings: LogThrottle,
     writer: Option<std::thread::JoinHandle<()>>,
 }
 
@@ -182,6 +184,7 @@ impl EmbeddedQueue {
             disk,
             handover: Arc::new(Semaphore::new(HANDOVER_BYTES_MAX)),
             disk_bytes_max: options.disk_bytes_max,
+            drop_warnings: LogThrottle::default(),
             writer: Some(writer),
         })
     }
@@ -257,14 +260,6 @@ impl Queue for EmbeddedQueue {
             let mut index = self.shared.index.lock();
             let lost = index.lease_table.expire(now);
             let taken = index.lease_table.take(permits, now);
-            let leased = taken
-                .iter()
-                .map(|taken| (Id(taken.lease.id), taken.attempts + 1));
-            let leased: Vec<_> = leased.collect();
-            if !leased.is_empty() {
-                self.note(&Record::Leased(leased));
-                fault_point!("embedded.lease.noted");
-            }
             self.trim(&mut index, now);
             self.shared.meters.update(&mut index);
             (taken, lost)
@@ -288,6 +283,26 @@ impl Queue for EmbeddedQueue {
         }
     }
 
+    async fn start(&self, lease: &Lease, must_store: bool) -> Result<(), Error> {
+        let on_disk = {
+            let mut index = self.shared.index.lock();
+            let attempts = index.lease_table.start(lease);
+            let attempts = attempts.ok_or(Error::LeaseLost(*lease))?;
+            let mut job = Job::note(&Record::Leased(vec![(Id(lease.id), attempts)]));
+            let on_disk = must_store.then(|| job.on_disk());
+            self.shared.push(job);
+            fault_point!("embedded.lease.noted");
+            if index.stats().waiting > 0 {
+                self.shared.changed.notify_one();
+            }
+            on_disk
+        };
+        match on_disk {
+            Some(on_disk) => on_disk.wait().await,
+            None => Ok(()),
+        }
+    }
+
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
         match self.shared.index.lock().lease_table.extend(lease, now) {
@@ -301,29 +316,33 @@ impl Queue for EmbeddedQueue {
         let mut index = self.shared.index.lock();
         let id = Id(lease.id);
         let change = outcome.change();
-        let record = match outcome {
+        if let Some(attempts) = index.lease_table.record(lease, &outcome, now) {
+            self.note(&Record::Leased(vec![(id, attempts)]));
+        }
+        let (is_held, record) = match outcome {
             Outcome::Delivered | Outcome::Void | Outcome::Failed => {
-                index.end(lease).then_some(Record::Ended(id))
+                (index.end(lease), Some(Record::Ended(id)))
             }
-            Outcome::Retry { after, counts } => {
+            Outcome::Retry { after, .. } => {
                 let due = now.saturating_add(micros(after));
                 let is_held = index.lease_table.requeue(lease, due, now);
-                if is_held
-                    && !counts
-                    && let Some(attempts) = index.lease_table.uncount_attempt(lease.id)
-                {
-                    self.note(&Record::Leased(vec![(id, attempts)]));
-                }
-                is_held.then_some(Record::Again(id, due))
+                (is_held, Some(Record::Again(id, due)))
             }
-            Outcome::DeadLetter { reason, answer } => index
-                .move_to_dlq(lease, now, reason, answer)
-                .map(|death| Record::Died(id, Death::clone(&death))),
+            Outcome::Wait { .. } => (index.lease_table.put_back(lease), None),
+            Outcome::DeadLetter { reason, answer } => {
+                let death = index.move_to_dlq(lease, now, reason, answer);
+                let record = death.map(|death| Record::Died(id, Death::clone(&death)));
+                (record.is_some(), record)
+            }
         };
-        let record = record.ok_or(Error::LeaseLost(*lease))?;
+        if !is_held {
+            return Err(Error::LeaseLost(*lease));
+        }
         index.ledger.note(change, 1);
         fault_point!("embedded.settle.before_note");
-        self.note(&record);
+        if let Some(record) = &record {
+            self.note(record);
+        }
         fault_point!("embedded.settle.noted");
         if change == Change::DeadLettered {
             fault_point!("embedded.death.noted");
@@ -399,6 +418,10 @@ impl Queue for EmbeddedQueue {
         self.shared.index.lock().stats()
     }
 
+    fn problem(&self) -> Option<String> {
+        self.shared.write_error.lock().clone()
+    }
+
     fn backlogs(&self) -> Vec<Backlog> {
         self.shared.index.lock().lease_table.backlogs()
     }
@@ -442,10 +465,13 @@ impl EmbeddedQueue {
         }
         if !dropped.is_empty() {
             self.shared.meters.dropped.increment(dropped.len() as u64);
-            tracing::warn!(
-                dropped = dropped.len(),
-                "the oldest dead letters were dropped: there are too many, or they are too old"
-            );
+            self.drop_warnings.warn(|more| {
+                tracing::warn!(
+                    dropped = dropped.len(),
+                    more,
+                    "the oldest dead letters were dropped: there are too many, or they are too old"
+                );
+            });
         }
     }
 }

@@ -1,7 +1,7 @@
 //! An at-least-once queue in etcd, shared by the nodes of a cluster: the others take over the deliveries of a node that dies.
 //!
 //! Guarantees. A delivery is in etcd before `enqueue` returns. It belongs to the session of the node that accepted it. When that
-//! session ends, other nodes take it over, and repeat what was running. The end of a delivery is written at once but not waited for,
+//! session ends, other nodes take it over, and repeat what was running. Only stored attempts count then. The end of a delivery is written at once but not waited for,
 //! so a node that is killed may have made deliveries whose end is not stored. A node without a session accepts, leases and settles
 //! nothing.
 //!
@@ -258,6 +258,27 @@ impl Queue for EtcdQueue {
         }
     }
 
+    async fn start(&self, lease: &Lease, must_store: bool) -> Result<(), Error> {
+        let shared = &self.shared;
+        let awaited = {
+            let mut state = shared.state.lock();
+            let session = state.current().ok_or(Error::LeaseLost(*lease))?;
+            let started = state.held.lease_table.start(lease);
+            started.ok_or(Error::LeaseLost(*lease))?;
+            if state.stats().waiting > 0 {
+                shared.changed.notify_one();
+            }
+            if !must_store {
+                return Ok(());
+            }
+            (session, state.held.store_start(lease.id))
+        };
+        shared.wake.notify_one();
+        shared.wait_for_change(awaited).await?;
+        // It may have been cancelled, or the session may have become doubtful.
+        self.extend(lease).await
+    }
+
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
         let mut state = self.shared.state.lock();
@@ -271,15 +292,18 @@ impl Queue for EtcdQueue {
         let shared = &self.shared;
         let now = shared.clock.now();
         let mut state = shared.state.lock();
-        let is_held = state.current().is_some();
+        // A delivery that did not run goes back even while the session is in doubt: its lease would block its lane.
+        let is_held = state.current().is_some() || matches!(outcome, Outcome::Wait { .. });
         let change = outcome.change();
         let held = &mut state.held;
+        let attempts = is_held.then(|| held.lease_table.record(lease, &outcome, now));
         let is_settled = is_held
             && match outcome {
+                Outcome::Wait { .. } => held.put_back(lease, attempts.flatten().is_some()),
                 Outcome::Delivered | Outcome::Void | Outcome::Failed => held.end(lease),
-                Outcome::Retry { after, counts } => {
+                Outcome::Retry { after, .. } => {
                     let due = now.saturating_add(micros(after));
-                    held.again(lease, due, counts, now)
+                    held.again(lease, due, now)
                 }
                 Outcome::DeadLetter { reason, answer } => {
                     held.move_to_dlq(lease, now, reason, answer)
@@ -332,6 +356,12 @@ impl Queue for EtcdQueue {
         self.shared.state.lock().stats()
     }
 
+    fn problem(&self) -> Option<String> {
+        let state = self.shared.state.lock();
+        let refusal = state.accepting().err().filter(|_| !state.is_closing);
+        refusal.map(|error| error.to_string())
+    }
+
     fn backlogs(&self) -> Vec<Backlog> {
         self.shared.state.lock().held.lease_table.backlogs()
     }
@@ -358,6 +388,7 @@ fn leased(taken: LeasedEntry<BatchEntry>, now: u64) -> Leased {
         delivery: taken.kept.delivery,
         attempts: taken.attempts,
         age: Duration::from_micros(now.saturating_sub(taken.since)),
+        handling: taken.handling,
     }
 }
 

@@ -2,16 +2,13 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use protocol::{FunctionId, Space};
+use protocol::Space;
 
-use super::{Delivery, Permits};
+use super::Permits;
+use super::lane::{Lane, LaneKey, Usage};
 
-/// The function that a lane belongs to.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct LaneKey {
-    pub(super) space: Space,
-    pub(super) function_id: FunctionId,
-}
+/// How far from the front of its lane a returned item is put at most. Only items that were leased together overtake each other.
+const RETURN_DEPTH_MAX: usize = 1_024;
 
 /// Items of type `T` by function, oldest first, and the number of leases of each function.
 #[derive(Debug)]
@@ -27,42 +24,6 @@ pub(super) struct FairQueue<T> {
 struct SpaceUsage {
     leased: usize,
     held: Usage,
-}
-
-#[derive(Debug)]
-struct Lane<T> {
-    items: VecDeque<T>,
-    leased: usize,
-    /// All waiting deliveries, including those that wait for another attempt.
-    held: Usage,
-}
-
-/// The number and the size of waiting deliveries.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Usage {
-    pub(super) len: usize,
-    pub(super) bytes: usize,
-}
-
-impl LaneKey {
-    pub(super) fn of(delivery: &Delivery) -> Self {
-        Self {
-            space: delivery.space.clone(),
-            function_id: delivery.function_id.clone(),
-        }
-    }
-}
-
-impl Usage {
-    pub(super) fn add(&mut self, bytes: usize) {
-        self.len += 1;
-        self.bytes += bytes;
-    }
-
-    pub(super) fn remove(&mut self, bytes: usize) {
-        self.len -= 1;
-        self.bytes -= bytes;
-    }
 }
 
 impl<T> Default for FairQueue<T> {
@@ -130,21 +91,68 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// Takes the oldest item of the next lane. Skips lanes that may not have another lease.
-    pub(super) fn take(&mut self, permits: Permits, bytes: impl Fn(&T) -> usize) -> Option<T> {
+    /// Returns an item to the front of its lane, behind those that are older.
+    pub(super) fn put_back(&mut self, key: &LaneKey, item: T, is_older: impl Fn(&T) -> bool) {
+        let lane = self.lane(key);
+        if lane.is_first_stuck {
+            return self.push(key, item);
+        }
+        let front = lane.items.iter().take(RETURN_DEPTH_MAX);
+        let place = front.take_while(|other| is_older(other)).count();
+        lane.items.insert(place, item);
+        if lane.items.len() == 1 {
+            self.order.push_back(key.clone());
+        }
+    }
+
+    /// Whether the deliveries of a lane keep failing.
+    pub(super) fn is_failing(&self, key: &LaneKey) -> bool {
+        self.lanes.get(key).is_some_and(Lane::is_failing)
+    }
+
+    /// The waiting deliveries of all failing lanes, and of those in a space.
+    pub(super) fn failing_usage(&self, space: &Space) -> (Usage, Usage) {
+        let (mut all, mut of_space) = (Usage::default(), Usage::default());
+        for (key, lane) in self.lanes.iter().filter(|(_, lane)| lane.is_failing()) {
+            all = all.plus(lane.held);
+            if key.space == *space {
+                of_space = of_space.plus(lane.held);
+            }
+        }
+        (all, of_space)
+    }
+
+    /// When the first pause of a lane with items ends.
+    pub(super) fn next_resume(&self) -> Option<u64> {
+        let waiting = self.lanes.values().filter(|lane| !lane.items.is_empty());
+        waiting.filter_map(Lane::paused_until).min()
+    }
+
+    /// Takes the oldest item of the next lane, and tells whether it is among the first in line. Skips lanes that may not have
+    /// another lease.
+    pub(super) fn take(
+        &mut self,
+        permits: Permits,
+        now: u64,
+        bytes: impl Fn(&T) -> usize,
+    ) -> Option<(T, bool)> {
         for _ in 0..self.order.len() {
             let key = self.order.pop_front()?;
             let Some(lane) = self.lanes.get_mut(&key) else {
                 continue;
             };
             let of_space = self.spaces.get(&key.space).map_or(0, |usage| usage.leased);
-            if !permits.allow_another(lane.leased) || !permits.allow_another_of_space(of_space) {
+            if !lane.is_open(now)
+                || !permits.allow_another(lane.leased)
+                || !permits.allow_another_of_space(of_space)
+            {
                 self.order.push_back(key);
                 continue;
             }
             let Some(item) = lane.items.pop_front() else {
                 continue;
             };
+            let may_wait = lane.may_next_wait();
             lane.leased += 1;
             let bytes = bytes(&item);
             lane.held.remove(bytes);
@@ -155,14 +163,15 @@ impl<T> FairQueue<T> {
             if !lane.items.is_empty() {
                 self.order.push_back(key);
             }
-            return Some(item);
+            return Some((item, may_wait));
         }
         None
     }
 
     /// Counts one lease less.
-    pub(super) fn end_lease(&mut self, key: &LaneKey) {
+    pub(super) fn end_lease(&mut self, key: &LaneKey, is_started: bool) {
         let lane = self.lane(key);
+        lane.started -= usize::from(is_started);
         lane.leased -= 1;
         change_space(&mut self.spaces, &key.space, |usage| usage.leased -= 1);
         self.forget_if_empty(key);
@@ -187,7 +196,7 @@ impl<T> FairQueue<T> {
         items.sum::<usize>() * size_of::<T>()
     }
 
-    fn lane(&mut self, key: &LaneKey) -> &mut Lane<T> {
+    pub(super) fn lane(&mut self, key: &LaneKey) -> &mut Lane<T> {
         // The lane usually exists, and cloning its key costs two atomic increments.
         if !self.lanes.contains_key(key) {
             self.lanes.insert(key.clone(), Lane::default());
@@ -219,24 +228,16 @@ fn change_space(
     }
 }
 
-impl<T> Default for Lane<T> {
-    fn default() -> Self {
-        Self {
-            items: VecDeque::new(),
-            leased: 0,
-            held: Usage::default(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::lane::LaneKind;
 
     fn key(function: &str) -> LaneKey {
         LaneKey {
             space: Space::default_space(),
             function_id: function.parse().unwrap(),
+            kind: LaneKind::Calls,
         }
     }
 
@@ -251,7 +252,7 @@ mod tests {
 
     fn taken(lanes: &mut FairQueue<u32>, permits: &mut Permits) -> Vec<u32> {
         let mut taken = Vec::new();
-        while let Some(item) = lanes.take(*permits, |_| 1) {
+        while let Some((item, _)) = lanes.take(*permits, 0, |_| 1) {
             taken.push(item);
             permits.free -= 1;
         }
@@ -281,7 +282,7 @@ mod tests {
         lanes.push(&key("b"), 1_000);
         assert_eq!(taken(&mut lanes, &mut permits), [1_000]);
         for _ in 0..25 {
-            lanes.end_lease(&key("a"));
+            lanes.end_lease(&key("a"), false);
             permits.free += 1;
         }
         assert_eq!(taken(&mut lanes, &mut permits).len(), 25);
@@ -309,7 +310,7 @@ mod tests {
     fn empty_lane_is_removed() {
         let mut lanes = lanes(&[("a", 1), ("b", 2)]);
         assert_eq!(taken(&mut lanes, &mut all_free(1)), [1]);
-        lanes.end_lease(&key("a"));
+        lanes.end_lease(&key("a"), false);
         let removed = lanes.remove(|item| *item == 2).map(|(key, _)| key);
         assert_eq!(removed, Some(key("b")));
         lanes.release(&key("b"), 1);

@@ -8,7 +8,7 @@
 //! `accept.rs` accepts deliveries, `held.rs` is what the node holds in memory, `persist.rs` writes its changes, and `audit.rs` compares
 //! it with NATS. `session.rs` knows which nodes are alive, `sweep.rs` takes over the deliveries of dead ones, and `run.rs` has the
 //! tasks. `dead.rs` has the dead letters, `trim.rs` limits their number, and `cancel.rs` cancels deliveries on any node. `api.rs` has
-//! the requests to JetStream, `connect.rs` the connection, and `streams.rs` the streams.
+//! the requests to JetStream, `connect.rs` the connection, `streams.rs` the streams, and `reserve.rs` makes room in a full one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,6 +41,7 @@ mod connect;
 mod dead;
 mod held;
 mod persist;
+mod reserve;
 mod run;
 mod session;
 mod streams;
@@ -172,6 +173,9 @@ struct Shared {
     sweeping: tokio::sync::Mutex<()>,
     /// Held while dead letters are dropped.
     dlq_index: tokio::sync::Mutex<trim::DlqIndex>,
+    reserve: reserve::Reserve,
+    /// Why the streams are not set up, until they are.
+    setup_error: Mutex<Option<String>>,
     meters: Meters,
     warnings: Warnings,
     tasks: TaskTracker,
@@ -217,6 +221,8 @@ impl JetStreamQueue {
             sweep: Notify::new(),
             sweeping: tokio::sync::Mutex::default(),
             dlq_index: tokio::sync::Mutex::default(),
+            reserve: reserve::Reserve::default(),
+            setup_error: Mutex::default(),
             warnings: Warnings::default(),
             tasks: TaskTracker::new(),
             stop: stop.clone(),
@@ -283,6 +289,7 @@ impl Queue for JetStreamQueue {
             delivery: taken.kept.delivery,
             attempts: taken.attempts,
             age: Duration::from_micros(now.saturating_sub(taken.since)),
+            handling: taken.handling,
         });
         Ok(leased.collect())
     }
@@ -300,6 +307,24 @@ impl Queue for JetStreamQueue {
         }
     }
 
+    async fn start(&self, lease: &Lease, must_store: bool) -> Result<(), Error> {
+        let shared = &self.shared;
+        let batch = shared.held.lock().start(lease);
+        let batch = batch.ok_or(Error::LeaseLost(*lease))?;
+        shared.notify_if_waiting();
+        if !must_store {
+            return Ok(());
+        }
+        batch.change();
+        match shared.persist_in_time(batch).await {
+            Some(Ok(())) if !shared.stop.is_cancelled() => self.extend(lease).await,
+            Some(Err(Lost)) => Err(Error::LeaseLost(*lease)),
+            _ => Err(unavailable(
+                "NATS did not store the start of an attempt in time",
+            )),
+        }
+    }
+
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
         match self.shared.held.lock().lease_table.extend(lease, now) {
@@ -311,13 +336,23 @@ impl Queue for JetStreamQueue {
     async fn settle(&self, lease: &Lease, outcome: Outcome) -> Result<(), Error> {
         let shared = &self.shared;
         let now = shared.clock.now();
+        let attempts = shared.held.lock().lease_table.record(lease, &outcome, now);
         let (batch, must_persist) = match outcome {
+            Outcome::Wait { .. } => (
+                shared.held.lock().again(lease, None, now),
+                attempts.is_some(),
+            ),
             Outcome::Delivered | Outcome::Void | Outcome::Failed => {
                 (shared.held.lock().end(lease, outcome.change()), true)
             }
             Outcome::Retry { after, counts } => {
                 let due = now.saturating_add(micros(after));
-                (shared.held.lock().again(lease, due, counts, now), counts)
+                // A pause that costs no attempt is not written: after a crash the delivery is only retried sooner.
+                let must_persist = counts || attempts.is_some();
+                (
+                    shared.held.lock().again(lease, Some(due), now),
+                    must_persist,
+                )
             }
             Outcome::DeadLetter { reason, answer } => {
                 let result = shared.move_to_dlq(lease, reason, answer).await;
@@ -330,6 +365,7 @@ impl Queue for JetStreamQueue {
         if !must_persist {
             return Ok(());
         }
+        batch.change();
         let persisted = shared.persist(batch).await;
         persisted.map_err(|Lost| Error::LeaseLost(*lease))
     }
@@ -361,6 +397,15 @@ impl Queue for JetStreamQueue {
 
     fn stats(&self) -> Stats {
         self.shared.held.lock().stats()
+    }
+
+    fn problem(&self) -> Option<String> {
+        let shared = &self.shared;
+        let is_silent = !shared.sessions.is_held() && !shared.sessions.is_ended();
+        let silence =
+            is_silent.then(|| format!("this node has no session with {}", shared.api.servers()));
+        let setup_error = shared.setup_error.lock().clone();
+        shared.reserve.problem().or(setup_error).or(silence)
     }
 
     fn backlogs(&self) -> Vec<Backlog> {

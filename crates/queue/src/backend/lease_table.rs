@@ -4,14 +4,17 @@
 //! A plain struct without a clock: all times are microseconds since 1970, given by the caller.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use protocol::Space;
+use protocol::{Component, Space};
 
-use super::fair_queue::{FairQueue, LaneKey, Usage};
-use super::{Backlog, Bound, Delivery, DeliveryId, Error, Lease, Limits, Permits, Stats};
+use super::fair_queue::FairQueue;
+use super::lane::{LaneKey, LaneKind, LeaseState, Usage};
+use super::{
+    Backlog, Bound, Delivery, DeliveryId, Error, Handling, Lease, Limits, Outcome, Permits, Stats,
+};
 
 /// One delivery. There may be 100,000 of them, so it is small.
 #[derive(Debug)]
@@ -48,6 +51,7 @@ pub(super) struct LeasedEntry<K> {
     pub(super) cached: Option<Arc<Delivery>>,
     pub(super) attempts: u32,
     pub(super) since: u64,
+    pub(super) handling: Handling,
 }
 
 /// An active lease.
@@ -55,6 +59,7 @@ pub(super) struct LeasedEntry<K> {
 struct ActiveLease {
     epoch: u64,
     until: u64,
+    state: LeaseState,
 }
 
 /// All deliveries that have not ended.
@@ -67,6 +72,8 @@ pub(super) struct LeaseTable<K> {
     /// Deliveries that are not due yet, the first one due on top. One that is cancelled stays until it is due, and is ignored then.
     paused: BinaryHeap<Reverse<(u64, DeliveryId)>>,
     leased: HashMap<DeliveryId, ActiveLease>,
+    /// Deliveries that came from a node that died.
+    suspects: HashSet<DeliveryId>,
     /// No lease expires before this.
     next_expiry: Option<u64>,
     epoch: u64,
@@ -91,6 +98,7 @@ impl<K: Clone> LeaseTable<K> {
             held: Usage::default(),
             paused: BinaryHeap::new(),
             leased: HashMap::new(),
+            suspects: HashSet::new(),
             next_expiry: None,
             epoch: now,
             cached_bytes: 0,
@@ -169,7 +177,7 @@ impl<K: Clone> LeaseTable<K> {
         loop {
             let (lanes, entries) = (&mut self.lanes, &self.entries);
             let room = |id: &DeliveryId| entries.get(id).map_or(0, |entry| entry.room as usize);
-            let Some(id) = lanes.take(permits, room) else {
+            let Some((id, may_wait)) = lanes.take(permits, now, room) else {
                 break;
             };
             let Some(entry) = self.entries.get_mut(&id) else {
@@ -181,15 +189,31 @@ impl<K: Clone> LeaseTable<K> {
             self.epoch += 1;
             entry.status = Status::Leased;
             let epoch = self.epoch;
-            self.leased.insert(id, ActiveLease { epoch, until });
+            let state = LeaseState {
+                leased_at: now,
+                may_wait,
+                is_started: false,
+            };
+            self.leased.insert(
+                id,
+                ActiveLease {
+                    epoch,
+                    until,
+                    state,
+                },
+            );
             taken.push(LeasedEntry {
                 lease: Lease { id, epoch },
                 kept: entry.kept.clone(),
                 cached: entry.cached.take(),
                 attempts: entry.attempts,
                 since: entry.since,
+                handling: Handling {
+                    may_wait,
+                    is_suspect: self.suspects.contains(&id),
+                    is_overflow: entry.lane.kind == LaneKind::Overflow,
+                },
             });
-            entry.attempts += 1;
         }
         for LeasedEntry { cached, .. } in &taken {
             self.cached_bytes -= cached.as_ref().map_or(0, |delivery| delivery.event.len());
@@ -234,19 +258,63 @@ impl<K: Clone> LeaseTable<K> {
         }
     }
 
+    /// Counts the attempt of a lease, once, and returns the delivery's attempts; `None` when the lease was lost.
+    pub(super) fn start(&mut self, lease: &Lease) -> Option<u32> {
+        let active = self.leased.get_mut(&lease.id);
+        let active = active.filter(|active| active.epoch == lease.epoch)?;
+        let entry = self.entries.get_mut(&lease.id)?;
+        if !std::mem::replace(&mut active.state.is_started, true) {
+            entry.attempts += 1;
+            self.lanes.lane(&entry.lane).started += 1;
+        }
+        Some(entry.attempts)
+    }
+
+    /// Notes how a lease ends, before the caller ends it. Returns the delivery's attempts if that changes them: a failure counts
+    /// even without a start, and a refusal does not count even after one.
+    pub(super) fn record(&mut self, lease: &Lease, outcome: &Outcome, now: u64) -> Option<u32> {
+        let state = self.active(lease)?.state;
+        let entry = self.entries.get_mut(&lease.id)?;
+        self.lanes.lane(&entry.lane).record(state, outcome, now);
+        let counts = match outcome {
+            Outcome::Delivered | Outcome::Void | Outcome::Failed => return None,
+            Outcome::Retry { counts, .. } => *counts,
+            Outcome::Wait { .. } => false,
+            // The queue gives up a delivery without another attempt.
+            Outcome::DeadLetter { reason, .. } => {
+                state.is_started || reason.component != Component::Queue
+            }
+        };
+        entry.attempts = entry.attempts + u32::from(counts) - u32::from(state.is_started);
+        (counts != state.is_started).then_some(entry.attempts)
+    }
+
     /// Ends a lease and queues the delivery again for `due`; false when the lease was lost.
     pub(super) fn requeue(&mut self, lease: &Lease, due: u64, now: u64) -> bool {
-        if !self.end_lease(lease) {
-            return false;
-        }
-        let Some(entry) = self.entries.get_mut(&lease.id) else {
+        let Some(entry) = self.unlease(lease) else {
             return false;
         };
         entry.due = due;
-        entry.status = Status::Waiting;
-        self.reserve(lease.id);
         self.schedule(lease.id, now);
         true
+    }
+
+    /// Ends a lease and returns the delivery to its place in line; false when the lease was lost.
+    pub(super) fn put_back(&mut self, lease: &Lease) -> bool {
+        let Some(entry) = self.unlease(lease) else {
+            return false;
+        };
+        let (lane, since, entries) = (entry.lane.clone(), entry.since, &self.entries);
+        let is_older = |id: &DeliveryId| entries.get(id).is_some_and(|other| other.since < since);
+        self.lanes.put_back(&lane, lease.id, is_older);
+        true
+    }
+
+    /// Notes that a delivery came from a node that died.
+    pub(super) fn mark_suspect(&mut self, id: DeliveryId) {
+        if self.entries.contains_key(&id) {
+            self.suspects.insert(id);
+        }
     }
 
     /// Queues a delivery that was accepted before, here or on another node. It is not refused even if it exceeds a limit.
@@ -265,22 +333,15 @@ impl<K: Clone> LeaseTable<K> {
         Some(exceeded)
     }
 
-    /// Does not count the last lease of a delivery as an attempt, and returns the number of attempts.
-    pub(super) fn uncount_attempt(&mut self, id: DeliveryId) -> Option<u32> {
-        let entry = self.entries.get_mut(&id)?;
-        entry.attempts = entry.attempts.saturating_sub(1);
-        Some(entry.attempts)
-    }
-
     /// Ends a lease; false when it was lost. The delivery is neither queued nor leased afterwards.
     pub(super) fn end_lease(&mut self, lease: &Lease) -> bool {
-        let is_held = |active: &&ActiveLease| active.epoch == lease.epoch;
-        if self.leased.get(&lease.id).filter(is_held).is_none() {
+        let Some(LeaseState { is_started, .. }) = self.active(lease).map(|active| active.state)
+        else {
             return false;
-        }
+        };
         self.leased.remove(&lease.id);
         if let Some(entry) = self.entries.get(&lease.id) {
-            self.lanes.end_lease(&entry.lane);
+            self.lanes.end_lease(&entry.lane, is_started);
         }
         true
     }
@@ -303,8 +364,9 @@ impl<K: Clone> LeaseTable<K> {
         match entry.status {
             Status::Dead(_) => return false,
             Status::Leased => {
-                self.leased.remove(&id);
-                self.lanes.end_lease(&lane);
+                let active = self.leased.remove(&id);
+                let is_started = active.is_some_and(|active| active.state.is_started);
+                self.lanes.end_lease(&lane, is_started);
             }
             Status::Waiting => {
                 self.lanes.remove(|item| *item == id);
@@ -317,19 +379,22 @@ impl<K: Clone> LeaseTable<K> {
     /// Removes a delivery that is neither queued nor leased.
     pub(super) fn remove(&mut self, id: DeliveryId) -> Option<Entry<K>> {
         let entry = self.entries.remove(&id)?;
+        self.suspects.remove(&id);
         self.cached_bytes -= entry.cached.as_ref().map_or(0, |cached| cached.event.len());
         // Returns memory after a large backlog.
         if self.entries.len() < self.entries.capacity() / 8 {
             self.entries.shrink_to(2 * self.entries.len() + 1_000);
+            self.suspects.shrink_to_fit();
         }
         self.forget_pauses();
         Some(entry)
     }
 
-    /// When the next paused delivery is due or the next lease may expire.
+    /// When the next paused delivery is due, a lane resumes, or a lease may expire.
     pub(super) fn next_due(&self) -> Option<u64> {
         let paused = self.paused.peek().map(|Reverse((due, _))| *due);
-        paused.into_iter().chain(self.next_expiry).min()
+        let times = [paused, self.lanes.next_resume(), self.next_expiry];
+        times.into_iter().flatten().min()
     }
 
     /// A new epoch, greater than `after` and than those of all leases so far.
@@ -346,11 +411,21 @@ impl<K: Clone> LeaseTable<K> {
     /// The deliveries that wait or are leased, by function.
     pub(super) fn backlogs(&self) -> Vec<Backlog> {
         let is_open = |entry: &&Entry<K>| !matches!(entry.status, Status::Dead(_));
-        Backlog::sum(self.entries.values().filter(is_open).map(|entry| {
-            let LaneKey { space, function_id } = &entry.lane;
+        let mut backlogs = Backlog::sum(self.entries.values().filter(is_open).map(|entry| {
+            let LaneKey {
+                space, function_id, ..
+            } = &entry.lane;
             let since = UNIX_EPOCH + Duration::from_micros(entry.since);
             (space, function_id, entry.status == Status::Leased, since)
-        }))
+        }));
+        for backlog in &mut backlogs {
+            backlog.is_failing = self.lanes.is_failing(&LaneKey {
+                space: backlog.space.clone(),
+                function_id: backlog.function_id.clone(),
+                kind: LaneKind::Calls,
+            });
+        }
+        backlogs
     }
 
     /// The size of the table, without dead letters.
@@ -392,6 +467,22 @@ impl<K: Clone> LeaseTable<K> {
         } else {
             self.lanes.push(&entry.lane, id);
         }
+    }
+
+    fn active(&self, lease: &Lease) -> Option<&ActiveLease> {
+        let active = self.leased.get(&lease.id);
+        active.filter(|active| active.epoch == lease.epoch)
+    }
+
+    /// Ends a lease and reserves room for its delivery, which the caller must queue.
+    fn unlease(&mut self, lease: &Lease) -> Option<&mut Entry<K>> {
+        self.active(lease)?;
+        // First, since a lane without deliveries is forgotten, and its state with it.
+        self.reserve(lease.id);
+        self.end_lease(lease);
+        let entry = self.entries.get_mut(&lease.id)?;
+        entry.status = Status::Waiting;
+        Some(entry)
     }
 
     fn reserve(&mut self, id: DeliveryId) {

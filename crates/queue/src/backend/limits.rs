@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-use super::fair_queue::{FairQueue, LaneKey, Usage};
-use super::{Bound, Delivery, Error, Origin};
+use super::fair_queue::FairQueue;
+use super::lane::{LaneKey, LaneKind, Usage};
+use super::{Bound, Delivery, Error};
+
+/// The part of the queue, and of each space's share, that failing functions may take together.
+const FAILING_SHARE: f64 = 0.75;
 
 /// The overhead that a delivery counts for besides its event, in bytes, approximately.
 const DELIVERY_BYTES: usize = 256;
@@ -34,20 +38,46 @@ impl Limits {
     ) -> Result<Vec<(LaneKey, usize)>, Error> {
         let before = *held;
         let mut added = Vec::with_capacity(deliveries.len());
-        for delivery in deliveries {
-            let (key, bytes) = (LaneKey::of(delivery), room(delivery));
-            let exceeded = self.reserve(held, lanes, &key, bytes);
-            added.push((key, bytes));
-            let is_end = matches!(delivery.origin, Origin::End(_));
-            if let Some(bound) = exceeded.filter(|_| !is_end) {
-                for (key, bytes) in added {
-                    lanes.release(&key, bytes);
-                }
-                *held = before;
-                return Err(Error::Full(bound));
-            }
+        let mut events = deliveries.chunk_by(|_, next| next.ordinal > 0);
+        let refusal = events.find_map(|event| self.admit_event(held, lanes, event, &mut added));
+        let Some(bound) = refusal else {
+            return Ok(added);
+        };
+        for (key, bytes) in added {
+            lanes.release(&key, bytes);
         }
-        Ok(added)
+        *held = before;
+        Err(Error::Full(bound))
+    }
+
+    /// Reserves room for the deliveries of one event, or returns the limit that refuses it. A delivery overflows only if the event has
+    /// another one that does not.
+    fn admit_event<T>(
+        &self,
+        held: &mut Usage,
+        lanes: &mut FairQueue<T>,
+        deliveries: &[Delivery],
+        added: &mut Vec<(LaneKey, usize)>,
+    ) -> Option<Bound> {
+        let (mut overflowed, mut is_taken) = (None, false);
+        for delivery in deliveries {
+            let (mut key, bytes) = (LaneKey::of(delivery), room(delivery));
+            let mut exceeded = self.reserve(held, lanes, &key, bytes);
+            if exceeded.is_some() && delivery.may_overflow && lanes.is_failing(&key) {
+                held.remove(bytes);
+                lanes.release(&key, bytes);
+                key.kind = LaneKind::Overflow;
+                overflowed = exceeded;
+                exceeded = self.reserve(held, lanes, &key, bytes);
+            }
+            let kind = key.kind;
+            added.push((key, bytes));
+            if exceeded.is_some() && kind != LaneKind::Notices {
+                return exceeded;
+            }
+            is_taken |= kind != LaneKind::Overflow;
+        }
+        overflowed.filter(|_| !is_taken)
     }
 
     /// Reserves room for one more, even if that exceeds a limit, and returns that limit.
@@ -66,12 +96,26 @@ impl Limits {
         if held.bytes > self.bytes_max {
             return Some(Bound::Bytes(self.bytes_max));
         }
-        if self.exceeds(lanes.usage(key), self.function_share) {
+        let mut usage = lanes.usage(key);
+        if key.kind == LaneKind::Calls {
+            // A destination that falls behind slows the function's producers.
+            usage = usage.plus(lanes.usage(&key.with_kind(LaneKind::Notices)));
+        }
+        if self.exceeds(usage, self.function_share) {
             return Some(Bound::Function(key.function_id.clone()));
         }
         let space_share = self.space_share.max(self.function_share);
-        self.exceeds(lanes.usage_of(&key.space), space_share)
-            .then(|| Bound::Space(key.space.clone()))
+        if self.exceeds(lanes.usage_of(&key.space), space_share) {
+            return Some(Bound::Space(key.space.clone()));
+        }
+        if !lanes.is_failing(key) {
+            return None;
+        }
+        let (all, of_space) = lanes.failing_usage(&key.space);
+        let failing_share = |share: f64| (share * FAILING_SHARE).max(self.function_share);
+        (self.exceeds(all, failing_share(1.0))
+            || self.exceeds(of_space, failing_share(space_share)))
+        .then(|| Bound::Failing(key.function_id.clone()))
     }
 
     /// Whether deliveries take more than a share. A single one is accepted whatever its size, as long as the queue has room.

@@ -16,6 +16,7 @@ use super::clock::Clock;
 use super::lease_table::{Entry, LeaseTable, Status, micros};
 pub use super::limits::Limits;
 use super::limits::{count, room_of};
+use super::record;
 use super::{
     Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
     Lease, Leased, Outcome, Permits, Queue, Stats,
@@ -81,7 +82,7 @@ impl MemoryQueue {
         result
     }
 
-    /// Wakes the caller of [`Queue::ready`] after a lease has ended, since its function may have another one now.
+    /// Wakes the caller of [`Queue::ready`] after an attempt has started or ended, since its function may have another one now.
     fn notify_if_waiting(&self) {
         if self.stats().waiting > 0 {
             self.changed.notify_one();
@@ -119,6 +120,7 @@ impl Queue for MemoryQueue {
             delivery: entry.kept,
             attempts: entry.attempts,
             age: Duration::from_micros(now.saturating_sub(entry.since)),
+            handling: entry.handling,
         });
         Ok(leased.collect())
     }
@@ -133,6 +135,13 @@ impl Queue for MemoryQueue {
             },
             None => self.changed.notified().await,
         }
+    }
+
+    async fn start(&self, lease: &Lease, _must_store: bool) -> Result<(), Error> {
+        let started = self.state.lock().table.start(lease);
+        started.ok_or(Error::LeaseLost(*lease))?;
+        self.notify_if_waiting();
+        Ok(())
     }
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
@@ -205,7 +214,9 @@ impl State {
     /// Accepts all of these or none. One that the queue has already is not queued again.
     fn accept(&mut self, deliveries: Vec<Delivery>, now: u64) -> Result<(), Error> {
         let admitted = self.table.admit(&deliveries)?;
-        for (delivery, (lane, room)) in deliveries.into_iter().zip(admitted) {
+        for ((delivery, (lane, room)), since) in
+            deliveries.into_iter().zip(admitted).zip(record::since(now))
+        {
             let id = delivery.id;
             if self.table.entries.contains_key(&id) {
                 self.table.release_room(&lane, room);
@@ -220,7 +231,7 @@ impl State {
                 kept: Arc::new(delivery),
                 attempts: 0,
                 status: Status::Waiting,
-                since: now,
+                since,
                 due: now + delay.and_then(Result::ok).map_or(0, micros),
                 cached: None,
             };
@@ -232,13 +243,12 @@ impl State {
 
     /// Ends a lease; false when it was lost.
     fn settle(&mut self, lease: &Lease, outcome: &Outcome, now: u64) -> bool {
+        self.table.record(lease, outcome, now);
         let is_held = match *outcome {
+            Outcome::Wait { .. } => self.table.put_back(lease),
             Outcome::Retry { after, .. } => self.table.requeue(lease, now + micros(after), now),
             _ => self.table.end_lease(lease) && self.table.remove(lease.id).is_some(),
         };
-        if is_held && matches!(outcome, Outcome::Retry { counts: false, .. }) {
-            self.table.uncount_attempt(lease.id);
-        }
         self.ledger.note(outcome.change(), usize::from(is_held));
         is_held
     }

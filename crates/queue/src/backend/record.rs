@@ -18,7 +18,7 @@ pub(super) enum Record<'a> {
     /// Deliveries that were accepted together; or deliveries that were moved here from another segment, with their state at that time.
     #[serde(rename = "p", borrow)]
     Put(Put<'a>),
-    /// These were leased; the number is that of their attempts.
+    /// These have used this number of attempts.
     #[serde(rename = "l")]
     Leased(Vec<(Id, u32)>),
     /// It is retried, no sooner than this.
@@ -218,6 +218,7 @@ impl<'a> Put<'a> {
                 ordinal: row.ordinal,
                 accepted_at: system_time(row.accepted_at),
                 not_before: row.not_before.map(system_time),
+                may_overflow: false,
             })
         });
         deliveries.collect()
@@ -361,6 +362,7 @@ mod tests {
                 ordinal: 0,
                 accepted_at: system_time(5),
                 not_before: None,
+                may_overflow: false,
             };
             let record = Record::Put(Put::accepted(std::slice::from_ref(&written), 7)).write();
             let Record::Put(put) = Record::read(&record).unwrap() else {

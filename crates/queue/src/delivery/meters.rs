@@ -12,6 +12,7 @@ pub struct Meters {
     retried: Counter,
     failed: Counter,
     pub(super) lost: Counter,
+    pub(super) overflowed: Counter,
     processed: Counter,
     waited: Histogram,
 }
@@ -19,6 +20,8 @@ pub struct Meters {
 impl Meters {
     /// The metrics of custom events. The recorder must be installed before.
     pub fn custom() -> Self {
+        // From the start, so that an alert sees the first increase.
+        metrics::counter!("hearth_queue_overflow_dropped_total").increment(0);
         Self {
             waited: metrics::histogram!("gateway_events_custom_processing_seconds"),
             ..Self::of("custom")
@@ -38,6 +41,7 @@ impl Meters {
             retried: attempts("refused"),
             failed: attempts("failed"),
             lost: attempts("lost"),
+            overflowed: metrics::counter!("hearth_queue_overflow_total"),
             // The Event Gateway counts system events as custom events.
             processed: metrics::counter!("gateway_events_processed_total", "space" => "", "type" => "custom"),
             waited: Histogram::noop(),
@@ -55,7 +59,12 @@ impl Meters {
         if !matches!(leased.delivery.origin, Origin::Subscription(_)) {
             return;
         }
-        if leased.attempts > 0 || matches!(outcome, Outcome::Retry { counts: false, .. }) {
+        if leased.attempts > 0
+            || matches!(
+                outcome,
+                Outcome::Retry { counts: false, .. } | Outcome::Wait { .. }
+            )
+        {
             return;
         }
         self.waited.record(leased.age);
@@ -67,7 +76,7 @@ impl Meters {
     pub(super) fn ended(&self, outcome: &Outcome) -> &Counter {
         match outcome {
             Outcome::Delivered => &self.delivered,
-            Outcome::Retry { .. } => &self.retried,
+            Outcome::Retry { .. } | Outcome::Wait { .. } => &self.retried,
             Outcome::DeadLetter { .. } | Outcome::Failed => &self.failed,
             Outcome::Void => &self.void,
         }

@@ -4,18 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{Component, Effect, ErrorCode, Failure};
-use support::{Backoff, with_jitter};
+use support::Backoff;
 
 use super::Shared;
-use crate::backend::{DeliveryGuarantee, Leased, Outcome};
+use crate::backend::{DeliveryGuarantee, Leased, Outcome, WaitCause, overflow_reason};
 
-/// The longest pause after a delivery failed because the cluster lacked capacity.
-const ROOM_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The longest pause of a function whose endpoint is ejected. A change of its record ends the ejection at once.
+const EJECTED_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// When a failed delivery is retried.
 ///
 /// An at-most-once queue retries only if nothing ran, until the event is older than `until_age`. An at-least-once queue retries
-/// after every failure that may be temporary, up to `attempts_max` attempts.
+/// after every failure that may be temporary, up to `attempts_max` attempts. In both, a delivery that finds no capacity
+/// keeps its place in line and costs no attempt.
 #[derive(Debug, Clone, Copy)]
 pub struct Retry {
     /// The first pause, doubled each time.
@@ -29,78 +30,91 @@ pub struct Retry {
 }
 
 /// Retry settings of a function or subscription, for at-least-once queues. A field that is `None` leaves the value of [`Retry`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RetryOverride {
     /// The number of attempts.
     pub attempts_max: Option<u32>,
     /// Deliveries of events that are older than this are given up.
     pub until_age: Option<Duration>,
+    /// Statuses that are retried besides 408, 429 and 5xx.
+    pub statuses: Vec<u16>,
 }
 
-/// What follows a failed attempt.
-enum Next {
-    /// No further attempt.
-    GiveUp,
-    /// Another attempt after a pause.
-    Retry { after: Duration, counts: bool },
+/// The retry settings of one delivery.
+pub(super) struct Policy {
+    retry: Retry,
+    statuses: Vec<u16>,
 }
 
 impl Shared {
-    /// Why a delivery is given up before this attempt: it is too old, or too many attempts were started that no node finished.
-    pub(super) fn exhausted_reason(&self, leased: &Leased) -> Option<Failure> {
+    /// Why a delivery is given up before this attempt: it overflowed, is too old, or has used its attempts.
+    pub(super) fn exhausted_reason(&self, leased: &Leased, policy: &Policy) -> Option<Failure> {
+        if leased.handling.is_overflow {
+            self.args.meters.overflowed.increment(1);
+            return Some(overflow_reason(&leased.delivery.function_id));
+        }
         if self.args.queue.guarantee() == DeliveryGuarantee::AtMostOnce {
             return None;
         }
-        let retry = self.retry(leased);
-        if age(leased) > retry.until_age {
-            let text = format!("it waited for longer than {:?}", retry.until_age);
-            let (expired, queue) = (ErrorCode::Expired, Component::Queue);
-            return Some(Failure::new(expired, queue, Effect::Refused, text));
-        }
+        let retry = policy.retry;
         if leased.attempts >= retry.attempts_max {
-            let text = format!(
-                "it was started {} times and may be tried {} times: its node died during an attempt, or the limit was lowered",
-                leased.attempts, retry.attempts_max
-            );
-            let (interrupted, queue) = (ErrorCode::Interrupted, Component::Queue);
-            return Some(Failure::new(interrupted, queue, Effect::Interrupted, text));
+            return Some(attempts_exhausted(leased.attempts, retry.attempts_max));
         }
-        None
+        (age(leased) > retry.until_age).then(|| {
+            let text = format!("it waited for longer than {:?}", retry.until_age);
+            Failure::new(ErrorCode::Expired, Component::Queue, Effect::Refused, text)
+        })
     }
 
-    fn retry(&self, leased: &Leased) -> Retry {
-        let overrides = self.args.deliver.retry_override(&leased.delivery);
+    pub(super) fn retry(&self, leased: &Leased) -> Policy {
         let retry = self.args.retry;
-        match self.args.queue.guarantee() {
-            DeliveryGuarantee::AtMostOnce => retry,
-            DeliveryGuarantee::AtLeastOnce => Retry {
+        let overrides = match self.args.queue.guarantee() {
+            DeliveryGuarantee::AtMostOnce => RetryOverride::default(),
+            DeliveryGuarantee::AtLeastOnce => self.args.deliver.retry_override(&leased.delivery),
+        };
+        Policy {
+            retry: Retry {
                 attempts_max: overrides.attempts_max.unwrap_or(retry.attempts_max),
                 until_age: overrides.until_age.unwrap_or(retry.until_age),
                 ..retry
             },
+            statuses: overrides.statuses,
         }
     }
 
     /// What happens to a delivery after a failed attempt.
-    pub(super) fn classify_failure(&self, leased: &Leased, failure: Failure) -> Outcome {
-        let retry = self.retry(leased);
-        let next = match self.args.queue.guarantee() {
-            DeliveryGuarantee::AtMostOnce => retry.after_at_most_once(leased, &failure),
-            DeliveryGuarantee::AtLeastOnce => retry.after_at_least_once(leased, &failure),
-        };
-        let (after, counts) = match next {
-            Next::Retry { after, counts } if age(leased) + after <= retry.until_age => {
-                (after, counts)
-            }
-            _ => return self.give_up(leased, failure),
-        };
+    pub(super) fn classify_failure(
+        &self,
+        leased: &Leased,
+        policy: &Policy,
+        failure: Failure,
+    ) -> Outcome {
+        let is_repeated = self.args.queue.guarantee() == DeliveryGuarantee::AtLeastOnce;
+        let retry = policy.retry;
+        // In an at-least-once queue, its next lease finds it expired.
+        if is_capacity_refusal(&failure) && (is_repeated || age(leased) < retry.until_age) {
+            return wait(&failure);
+        }
+        let may_pass = !is_permanent(failure.code)
+            && if is_repeated {
+                policy.allows_another(leased, &failure)
+            } else {
+                failure.effect == Effect::Refused
+            };
+        let after = retry.pause(leased.attempts).max(requested_pause(&failure));
+        if !may_pass || age(leased) + after > retry.until_age {
+            return self.give_up(leased, failure);
+        }
         let delivery = &leased.delivery;
         tracing::debug!(
             delivery = %delivery.id, space = %delivery.space, function = %delivery.function_id,
             origin = %delivery.origin, code = %failure.code, error = %failure, ?after,
             "delivery failed, retrying"
         );
-        Outcome::Retry { after, counts }
+        Outcome::Retry {
+            after,
+            counts: true,
+        }
     }
 
     /// Gives up a delivery.
@@ -122,42 +136,61 @@ impl Shared {
     }
 }
 
+impl Policy {
+    pub(super) fn attempts_max(&self) -> u32 {
+        self.retry.attempts_max
+    }
+
+    /// Whether an at-least-once queue tries again after a failure that may be temporary.
+    fn allows_another(&self, leased: &Leased, failure: &Failure) -> bool {
+        let status = failure.answered.as_ref().map(|answered| answered.status);
+        let may_pass = match status {
+            Some(408 | 429 | 500..=599) => true,
+            Some(status) => self.statuses.contains(&status),
+            None => failure.code != ErrorCode::MalformedAnswer,
+        };
+        may_pass && !failure.is_last && leased.attempts + 1 < self.retry.attempts_max
+    }
+}
+
 impl Retry {
-    fn after_at_most_once(self, leased: &Leased, failure: &Failure) -> Next {
-        match failure.effect == Effect::Refused && !is_permanent(failure.code) {
-            true => Next::Retry {
-                after: self.pause(leased.attempts).max(requested_pause(failure)),
-                counts: true,
-            },
-            false => Next::GiveUp,
-        }
-    }
-
-    fn after_at_least_once(self, leased: &Leased, failure: &Failure) -> Next {
-        if failure.is_last || is_permanent(failure.code) || is_permanent_answer(failure) {
-            return Next::GiveUp;
-        }
-        if is_capacity_refusal(failure) {
-            // The pause is as long as the delivery has waited, so that pauses grow although the attempts do not count.
-            let pause = age(leased).min(ROOM_PAUSE_MAX).max(self.backoff);
-            return Next::Retry {
-                after: with_jitter(pause).max(requested_pause(failure)),
-                counts: false,
-            };
-        }
-        match leased.attempts + 1 < self.attempts_max {
-            true => Next::Retry {
-                after: self.pause(leased.attempts).max(requested_pause(failure)),
-                counts: true,
-            },
-            false => Next::GiveUp,
-        }
-    }
-
     /// The pause after this many attempts.
     fn pause(self, attempts: u32) -> Duration {
         Backoff::new(self.backoff, self.backoff_max).pause_at(attempts)
     }
+}
+
+/// The failure of a delivery that has used its attempts, although the last one has no known end.
+pub fn attempts_exhausted(attempts: u32, attempts_max: u32) -> Failure {
+    let text = format!(
+        "it was started {attempts} times and may be tried {attempts_max} times: its node died during an attempt or could not store its end, or the limit was lowered"
+    );
+    Failure {
+        is_last: true,
+        ..Failure::new(
+            ErrorCode::Interrupted,
+            Component::Queue,
+            Effect::Interrupted,
+            text,
+        )
+    }
+}
+
+/// The outcome of a delivery that found no capacity.
+fn wait(failure: &Failure) -> Outcome {
+    // The pause in other refusals is a guess for clients.
+    let (at_least, cause) = match failure.code {
+        ErrorCode::Unreachable => (
+            requested_pause(failure).min(EJECTED_PAUSE_MAX),
+            WaitCause::Failing,
+        ),
+        ErrorCode::RateLimited => (requested_pause(failure), WaitCause::Busy),
+        ErrorCode::Overloaded | ErrorCode::EngineUnavailable => {
+            (Duration::ZERO, WaitCause::Unplaced)
+        }
+        _ => (Duration::ZERO, WaitCause::Busy),
+    };
+    Outcome::Wait { at_least, cause }
 }
 
 /// How long a delivery has been due: a requested delay does not count.
@@ -178,7 +211,7 @@ fn requested_pause(failure: &Failure) -> Duration {
 }
 
 /// Whether nothing ran because the cluster lacked capacity or a dependency, which is no fault of the function.
-fn is_capacity_refusal(failure: &Failure) -> bool {
+pub fn is_capacity_refusal(failure: &Failure) -> bool {
     let is_ejected = failure.code == ErrorCode::Unreachable && failure.retry_after_ms.is_some();
     let is_cluster_fault = matches!(
         failure.code,
@@ -204,16 +237,6 @@ fn is_permanent(code: ErrorCode) -> bool {
             | ErrorCode::Vetoed
             | ErrorCode::Internal
     )
-}
-
-/// Whether the function's answer rules out a retry: a status other than 408, 429 and 5xx, or a malformed answer.
-fn is_permanent_answer(failure: &Failure) -> bool {
-    let status = failure.answered.as_ref().map(|answered| answered.status);
-    match status {
-        Some(408 | 429 | 500..=599) => false,
-        Some(_) => true,
-        None => failure.code == ErrorCode::MalformedAnswer,
-    }
 }
 
 #[cfg(test)]
@@ -261,6 +284,7 @@ mod tests {
                 delivery: Arc::new(delivery),
                 attempts: 0,
                 age: seconds(70),
+                handling: crate::Handling::default(),
             };
             assert_eq!(age(&leased), seconds(expected), "{delay:?}");
         }

@@ -32,7 +32,15 @@ impl fmt::Debug for Scripted {
 
 #[async_trait]
 impl Deliver for Scripted {
-    async fn deliver(&self, Leased { delivery, .. }: &Leased) -> Result<Completion, Failure> {
+    async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Completion, Failure> {
+        let delivery = &attempt.leased.delivery;
+        if delivery.function_id.as_str() == "no_slot" {
+            return pending().await;
+        }
+        if delivery.function_id.as_str() == "first_unplaced" && delivery.ordinal == 0 {
+            return Err(failure(ErrorCode::Overloaded, Effect::Refused));
+        }
+        attempt.start().await?;
         let function = delivery.function_id.to_string();
         let call = {
             let mut calls = self.calls.lock();
@@ -170,7 +178,7 @@ async fn hanging_functions_do_not_block_others() {
 async fn refused_delivery_is_retried_until_it_expires() {
     let functions = Scripted::default().with("f", |call| async move {
         match call {
-            1..=2 => Err(failure(ErrorCode::Overloaded, Effect::Refused)),
+            1..=2 => Err(failure(ErrorCode::StartFailed, Effect::Refused)),
             _ => Ok(()),
         }
     });
@@ -216,7 +224,7 @@ async fn interrupted_delivery_is_not_retried() {
 async fn requested_pause_is_respected() {
     let sandbox = Sandbox::start(Scripted::default().with("f", |call| async move {
         match call {
-            1 => Err(failure(ErrorCode::Unreachable, Effect::Refused).retry_after_ms(20_000)),
+            1 => Err(failure(ErrorCode::RateLimited, Effect::Refused).retry_after_ms(20_000)),
             _ => Ok(()),
         }
     }));
@@ -224,6 +232,58 @@ async fn requested_pause_is_respected() {
     sandbox.functions.wait_for_calls("f", 2).await;
     let calls = sandbox.functions.calls("f");
     assert!(calls[1] - calls[0] >= Duration::from_secs(20));
+}
+
+/// The function has one slot, and refuses other calls.
+#[tokio::test(start_paused = true)]
+async fn busy_function_is_not_idle_while_deliveries_wait() {
+    let slot = Arc::new(tokio::sync::Semaphore::new(1));
+    let sandbox = Sandbox::start(Scripted::default().with("f", move |_| {
+        let permit = Arc::clone(&slot).try_acquire_owned();
+        async move {
+            let busy = failure(ErrorCode::FunctionBusy, Effect::Refused).retry_after_ms(1_000);
+            let _permit = permit.map_err(|_| busy)?;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            Ok(())
+        }
+    }));
+    let began = Instant::now();
+    sandbox.emit("f", 100).await;
+    assert_eq!(sandbox.drain(PATIENCE).await, Stats::default());
+    assert!(
+        began.elapsed() < Duration::from_secs(21),
+        "{:?}",
+        began.elapsed()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn delivery_that_no_node_takes_lets_others_pass() {
+    let sandbox = Sandbox::start(Scripted::default());
+    let began = Instant::now();
+    sandbox.emit("first_unplaced", 20).await;
+    sandbox.functions.wait_for_calls("first_unplaced", 19).await;
+    assert!(
+        began.elapsed() < Duration::from_secs(20),
+        "{:?}",
+        began.elapsed()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_keeps_running_attempts_and_returns_those_without_a_slot() {
+    let sandbox = Sandbox::start(Scripted::default().with("runs", |_| pending()));
+    sandbox.emit("no_slot", 2).await;
+    sandbox.emit("runs", 1).await;
+    sandbox.functions.wait_for_calls("runs", 1).await;
+    sandbox.running.pause();
+    sandbox.emit("later", 1).await;
+    // With a paused clock, this ends when all tasks are idle.
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let Stats {
+        waiting, leased, ..
+    } = sandbox.queue.stats();
+    assert_eq!((waiting, leased), (3, 1));
 }
 
 /// A delivery that takes longer than a lease goes on.
@@ -508,7 +568,8 @@ async fn exhausted_delivery_is_not_started() {
         .unwrap();
     for _ in 0..2 {
         // The node dies during the attempt, so the lease is never settled.
-        assert_eq!(queue.lease(permits).await.unwrap().len(), 1);
+        let leased = queue.lease(permits).await.unwrap().remove(0);
+        queue.start(&leased.lease, true).await.unwrap();
         drop(queue);
         queue = directory.open();
     }

@@ -90,7 +90,9 @@ impl History {
 
 #[async_trait]
 impl Deliver for Functions {
-    async fn deliver(&self, Leased { delivery, .. }: &Leased) -> Result<Completion, Failure> {
+    async fn deliver(&self, attempt: &crate::Attempt<'_>) -> Result<Completion, Failure> {
+        attempt.start().await?;
+        let Leased { delivery, .. } = attempt.leased;
         let id = delivery.id;
         self.history.record("call", id);
         fault_point!("loop.called");

@@ -17,7 +17,7 @@ use crate::{PATIENCE, until};
 mod access;
 mod books;
 mod dead;
-mod nodes;
+pub(crate) mod nodes;
 mod outage;
 mod process;
 

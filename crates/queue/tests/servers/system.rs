@@ -4,7 +4,7 @@ use queue::Queue;
 use test_servers::nats::Trio;
 use test_servers::ports::Ports;
 
-use crate::jetstream::{open, options};
+use crate::jetstream::{nodes, open, options};
 use crate::{PATIENCE, until};
 
 /// The firewall for containers blocks the announced servers.
@@ -28,4 +28,17 @@ async fn server_that_joins_after_the_queue_has_connected_is_announced() {
         queue.announced_servers(PATIENCE).await.contains(&late)
     })
     .await;
+}
+
+/// Replicated streams of this version refuse even a replacement at their limit.
+#[tokio::test]
+async fn replicated_stream_at_its_limit_of_records_empties_after_a_restart() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let trio = Trio::start(dir.path(), "127.0.0.1", &ports).await;
+    let options = || {
+        let mut options = options(&trio.servers()[0].url(), "c");
+        (options.settings.replicas, options.settings.len_max) = (3, 20);
+        options
+    };
+    nodes::full_stream_empties_after_a_restart(options).await;
 }

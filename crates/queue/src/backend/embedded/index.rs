@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::Space;
-use protocol::retention::Retained;
 
 use super::record::micros as wall_micros;
 use super::segment::Place;
 use crate::backend::books::{Change, Ledger};
-use crate::backend::fair_queue::LaneKey;
+use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{self, LeaseTable};
 use crate::backend::limits::room_of;
+use crate::backend::retention::DeadLetters;
 use crate::backend::{Counters, Delivery, DeliveryId, Lease, Limits, Stats};
 
 mod dead;
@@ -42,7 +42,7 @@ pub(super) struct Index {
     /// Bytes that are needed of each segment.
     pub(super) needed: BTreeMap<u32, u64>,
     /// The dead letters by space and position.
-    retained: Retained<Space, u64, DeliveryId>,
+    retained: DeadLetters<Space, u64, DeliveryId>,
     /// Bytes of records that are not on disk yet.
     pub(super) arriving_bytes: u64,
     /// The statistics that the gauges show.
@@ -80,7 +80,7 @@ impl Index {
             retention,
             dead: BTreeMap::new(),
             needed: BTreeMap::new(),
-            retained: Retained::default(),
+            retained: DeadLetters::default(),
             arriving_bytes: 0,
             reported: Stats::default(),
         }

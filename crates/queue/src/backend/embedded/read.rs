@@ -43,6 +43,7 @@ impl EmbeddedQueue {
                     delivery,
                     attempts: taken.attempts,
                     age: Duration::from_micros(now.saturating_sub(taken.since)),
+                    handling: taken.handling,
                 }),
                 Err(error) => {
                     self.postpone_unreadable(&taken.lease, &error, now);

@@ -6,7 +6,7 @@ use super::index::{Entry, Index, JournalLocation, Status, Text};
 use super::record::{Death, Put, Record, Row};
 use super::segment::{Place, RECORD_HEAD_BYTES};
 use crate::backend::DeliveryId;
-use crate::backend::fair_queue::LaneKey;
+use crate::backend::lane::{LaneKey, LaneKind};
 use crate::backend::limits::room_of;
 
 /// An index that is built from records, oldest first.
@@ -91,6 +91,7 @@ impl Replay {
         let key = LaneKey {
             space: row.space.clone(),
             function_id: row.function_id.clone(),
+            kind: LaneKind::new(row.end_of.is_some()),
         };
         match self.lanes.get(&key) {
             Some(lane) => lane.clone(),

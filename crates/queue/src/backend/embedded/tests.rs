@@ -104,7 +104,7 @@ async fn second_process_is_refused() {
     );
 }
 
-/// After a kill, leased deliveries wait again with their attempts counted. Everything else is unchanged.
+/// After a kill, leased deliveries wait again, and only those that had started have used an attempt. Everything else is unchanged.
 #[tokio::test]
 async fn a_restart_forgets_nothing() {
     let disk = SimDisk::default();
@@ -134,16 +134,26 @@ async fn a_restart_forgets_nothing() {
         }
     }
     assert_eq!(queue.cancel(sent[5].id).await, Ok(true));
+    let started = conformance::deliveries("started", 1);
+    queue.enqueue(started.clone()).await.unwrap();
+    for leased in queue.lease(MANY).await.unwrap() {
+        if leased.lease.id == started[0].id {
+            queue.start(&leased.lease, true).await.unwrap();
+        }
+    }
     drop(queue);
     let queue = open(&disk.after_kill());
     let stats = queue.stats();
-    assert_eq!((stats.waiting, stats.leased, stats.dead), (4, 0, 1));
+    assert_eq!((stats.waiting, stats.leased, stats.dead), (5, 0, 1));
     let leased_again = queue.lease(MANY).await.unwrap();
     let leased_again: Vec<_> = leased_again
         .iter()
         .map(|leased| (leased.lease.id, leased.attempts))
         .collect();
-    assert_eq!(leased_again, [(sent[3].id, 1), (sent[4].id, 1)]);
+    assert_eq!(
+        leased_again,
+        [(sent[3].id, 1), (started[0].id, 1), (sent[4].id, 0)]
+    );
     for old in &leased {
         assert!(queue.settle(&old.lease, Outcome::Delivered).await.is_err());
     }

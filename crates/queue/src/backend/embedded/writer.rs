@@ -44,6 +44,8 @@ pub(super) struct Shared {
     pub(super) changed: Notify,
     pub(super) clock: Clock,
     pub(super) meters: Meters,
+    /// Why the journal cannot be written, while it cannot.
+    pub(super) write_error: Mutex<Option<String>>,
     /// The bytes of the journal.
     bytes: AtomicU64,
     pending: Mutex<Pending>,
@@ -124,6 +126,7 @@ impl Shared {
             changed: Notify::new(),
             clock,
             meters,
+            write_error: Mutex::default(),
             bytes: AtomicU64::new(journal.bytes()),
             pending: Mutex::default(),
             wake: Condvar::new(),
@@ -493,6 +496,7 @@ impl Writer {
 
     fn record_failure(&mut self, error: &io::Error) {
         self.has_synced = false;
+        *self.shared.write_error.lock() = Some(unavailable(error).to_string());
         if !std::mem::replace(&mut self.fails, true) {
             tracing::error!(
                 %error, not_written = self.again.len(),
@@ -508,6 +512,7 @@ impl Writer {
         if self.fails && has_written && self.again.is_empty() && self.reserve.restore(false).is_ok()
         {
             self.fails = false;
+            *self.shared.write_error.lock() = None;
             tracing::info!("the journal of the queue is writable again");
         }
     }

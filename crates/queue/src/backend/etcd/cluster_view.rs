@@ -55,6 +55,9 @@ pub(super) struct Owner {
     /// It never had a session: a node without free permits handed its deliveries over.
     #[serde(rename = "h", default)]
     pub(super) is_handed: bool,
+    /// It stores the start of a last attempt. Earlier versions do not.
+    #[serde(rename = "s", default)]
+    pub(super) stores_starts: bool,
 }
 
 /// A request to all nodes to cancel a delivery.
@@ -288,6 +291,7 @@ impl Shared {
             node: self.options.node.clone(),
             has_left: true,
             is_handed: false,
+            stores_starts: true,
         };
         let end = Txn::new()
             .when([Compare::version(key.as_str(), CompareOp::Greater, 0)])

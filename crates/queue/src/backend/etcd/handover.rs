@@ -61,6 +61,7 @@ impl Shared {
             node: self.options.node.clone(),
             has_left: true,
             is_handed: true,
+            stores_starts: true,
         };
         let mut changes = Changes::default();
         changes

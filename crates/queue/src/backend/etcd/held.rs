@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::keys::{Keys, SessionId};
 use super::transaction::Op;
-use crate::backend::fair_queue::LaneKey;
+use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{Entry, LeaseTable, Status};
 use crate::backend::limits::room_of;
 use crate::backend::record::{Death, Put, micros as wall_micros};
@@ -35,6 +35,8 @@ pub(super) struct BatchEntry {
 pub(super) struct Batch {
     pub(super) number: u64,
     pub(super) entries: Vec<(DeliveryId, Entry<BatchEntry>)>,
+    /// Whether they come from a node that died.
+    is_suspect: bool,
 }
 
 /// A delivery that is being handed over. It is alone in its batch.
@@ -85,11 +87,12 @@ impl Batch {
         Self {
             number,
             entries: entries.collect(),
+            is_suspect: false,
         }
     }
 
-    /// Deliveries that another node held.
-    pub(super) fn read(number: u64, put: &Put<'_>) -> Self {
+    /// Deliveries that another node held; `is_suspect` if that node died.
+    pub(super) fn read(number: u64, put: &Put<'_>, is_suspect: bool) -> Self {
         let all = (0..).zip(put.deliveries(|_| true).into_iter().zip(&put.deliveries));
         let entries = all.map(|(place, (delivery, row))| {
             let lane = LaneKey::of(&delivery);
@@ -104,6 +107,7 @@ impl Batch {
         Self {
             number,
             entries: entries.collect(),
+            is_suspect,
         }
     }
 }
@@ -177,6 +181,9 @@ impl HeldDeliveries {
                 true => self.lease_table.insert(id, entry, now),
                 false => self.lease_table.insert_over_limit(id, entry, now),
             }
+            if batch.is_suspect {
+                self.lease_table.mark_suspect(id);
+            }
         }
         new
     }
@@ -201,23 +208,29 @@ impl HeldDeliveries {
     }
 
     /// Ends a lease and queues the delivery again for `due`; false when the lease was lost.
-    pub(super) fn again(&mut self, lease: &Lease, due: u64, counts: bool, now: u64) -> bool {
-        if !self.lease_table.requeue(lease, due, now) {
-            return false;
+    pub(super) fn again(&mut self, lease: &Lease, due: u64, now: u64) -> bool {
+        let is_held = self.lease_table.requeue(lease, due, now);
+        if is_held {
+            self.note_progress(lease.id, None);
         }
-        if !counts {
-            self.lease_table.uncount_attempt(lease.id);
+        is_held
+    }
+
+    /// Ends a lease and returns the delivery to its place in line; false when the lease was lost. Nothing is written unless a start
+    /// was taken back.
+    pub(super) fn put_back(&mut self, lease: &Lease, was_started: bool) -> bool {
+        let is_held = self.lease_table.put_back(lease);
+        if is_held && was_started {
+            self.note_progress(lease.id, None);
         }
-        if let Some(entry) = self.lease_table.entries.get(&lease.id) {
-            let progress = Progress {
-                attempts: entry.attempts,
-                due,
-                is_ended: false,
-            };
-            let (batch, place) = (entry.kept.batch, entry.kept.place);
-            self.note(batch, place, Change::Progress(progress));
-        }
-        true
+        is_held
+    }
+
+    /// Has the attempts of a delivery written, and returns the number of the change to wait for.
+    pub(super) fn store_start(&mut self, id: DeliveryId) -> u64 {
+        let awaited = self.await_next();
+        self.note_progress(id, Some(awaited));
+        awaited
     }
 
     /// Ends a lease and makes the delivery a dead letter; false when the lease was lost.
@@ -305,7 +318,7 @@ impl HeldDeliveries {
     /// Ends all leases, as their attempts have ended, so that the deliveries wait again.
     pub(super) fn end_leases(&mut self, now: u64) {
         for lease in self.lease_table.leases() {
-            self.again(&lease, now, true, now);
+            self.again(&lease, now, now);
         }
     }
 
@@ -317,6 +330,11 @@ impl HeldDeliveries {
     /// Whether all changes before this number that callers wait for are written.
     pub(super) fn is_written_before(&self, number: u64) -> bool {
         self.awaited.first().is_none_or(|first| *first >= number)
+    }
+
+    /// Whether the change with this number is written, or was replaced by a later change of its delivery.
+    pub(super) fn is_written(&self, number: u64) -> bool {
+        !self.awaited.contains(&number)
     }
 
     /// The number of dead letters that are not written yet.
@@ -400,13 +418,30 @@ impl HeldDeliveries {
         self.note(kept.batch, kept.place, change);
     }
 
+    fn note_progress(&mut self, id: DeliveryId, awaited: Option<u64>) {
+        let Some(entry) = self.lease_table.entries.get(&id) else {
+            return;
+        };
+        let progress = Progress {
+            attempts: entry.attempts,
+            due: entry.due,
+            is_ended: false,
+        };
+        let (batch, place) = (entry.kept.batch, entry.kept.place);
+        self.note(batch, place, Change::Progress { progress, awaited });
+    }
+
     fn note(&mut self, number: u64, place: u32, change: Change) {
         let Some(open) = self.batches.get_mut(&number) else {
             return;
         };
         let is_new = open.unwritten.is_empty();
-        // A later change of a delivery replaces an earlier one.
-        open.unwritten.retain(|(other, _)| *other != place);
+        // A later change of a delivery replaces an earlier one. A caller that waits for that one has lost its lease.
+        for (_, replaced) in open.unwritten.extract_if(.., |(other, _)| *other == place) {
+            if let Some(awaited) = replaced.awaited() {
+                self.awaited.remove(&awaited);
+            }
+        }
         open.unwritten.push((place, change));
         if is_new {
             self.unwritten.push_back(number);

@@ -57,6 +57,7 @@ impl Shared {
             node: self.options.node.clone(),
             has_left: false,
             is_handed: false,
+            stores_starts: true,
         };
         let changes = Changes {
             guards: Vec::new(),

@@ -223,6 +223,18 @@ impl Shared {
             .await
     }
 
+    /// Waits until the change with this number is written under this session.
+    ///
+    /// # Errors
+    /// As [`Shared::wait_until_written`].
+    pub(super) async fn wait_for_change(
+        &self,
+        (session, number): (SessionId, u64),
+    ) -> Result<(), Error> {
+        let is_written = |state: &State| state.held.is_written(number);
+        self.until_in_session(Some(session), is_written).await
+    }
+
     async fn until(&self, is_done: impl Fn(&State, u64) -> bool) -> Result<(), Error> {
         let (session, number) = {
             let state = self.state.lock();
@@ -231,6 +243,15 @@ impl Shared {
                 state.held.next_change_number(),
             )
         };
+        self.until_in_session(session, |state| is_done(state, number))
+            .await
+    }
+
+    async fn until_in_session(
+        &self,
+        session: Option<SessionId>,
+        is_done: impl Fn(&State) -> bool,
+    ) -> Result<(), Error> {
         let written = async {
             loop {
                 let written = self.written.notified();
@@ -241,7 +262,7 @@ impl Shared {
                     if state.session.map(|current| current.id) != session {
                         return Err(unavailable("the session of this node ended meanwhile"));
                     }
-                    if is_done(&state, number) {
+                    if is_done(&state) {
                         return Ok(());
                     }
                 }

@@ -20,12 +20,14 @@ use crate::backend::record::Record;
 
 /// How long the chosen node may take before any node may take over a batch.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Batches that are read at once: each may have 1 MiB, and an answer 64 MiB.
-const READ_MAX: usize = 32;
-/// Keys that are listed at once.
-const KEYS_MAX: i64 = 1_000;
-/// Batches that are taken over in one round.
-const TAKE_MAX: usize = 512;
+/// Batches that are read at once, and taken over in one transaction: each may have 1 MiB, and an answer 64 MiB.
+const READ_MAX: usize = 60;
+/// Keys that are listed at once. For each page, etcd counts all keys up to the end of the range.
+const KEYS_MAX: i64 = 10_000;
+/// Batches that are listed at once.
+const LISTED_MAX: usize = 200_000;
+/// How long one round takes over batches. In between, the node looks after the rest of the cluster.
+const ROUND_MAX: Duration = Duration::from_secs(1);
 
 /// What one session takes over from others.
 #[derive(Debug)]
@@ -33,6 +35,8 @@ pub(super) struct Takeover {
     session: SessionId,
     /// When sessions were first seen to be gone.
     gone: Since,
+    /// The batches of these sessions that this node is about to take over, the next one last.
+    listed: HashMap<SessionId, Vec<u64>>,
     /// The batches that cannot be read, so that each is logged once.
     unreadable: HashSet<(SessionId, u64)>,
 }
@@ -51,6 +55,7 @@ impl Takeover {
         Self {
             session,
             gone: Since::new(),
+            listed: HashMap::new(),
             unreadable: HashSet::new(),
         }
     }
@@ -59,6 +64,7 @@ impl Takeover {
     pub(super) async fn run_once(&mut self, shared: &Shared, view: &View) {
         self.gone
             .retain(|id, _| view.owners.contains_key(id) && !view.has(*id));
+        self.listed.retain(|id, _| self.gone.contains_key(id));
         for (owner, record) in view.orphans() {
             if let Err(error) = self.take_from(shared, view, owner, record).await {
                 tracing::debug!(%error, node = %record.node, "taking over deliveries of a dead node failed");
@@ -78,21 +84,31 @@ impl Takeover {
         if record.is_handed && !is_overdue && !shared.state.lock().has_permits {
             return Ok(());
         }
-        let (numbers, is_empty) = self
-            .list(shared, owner, |number| {
-                is_overdue || pick_owner(view, owner, record, number) == Some(self.session)
-            })
-            .await?;
-        if is_empty {
-            return shared.forget_owner(owner).await;
+        if !shared.has_room() {
+            return Ok(());
         }
+        let mut numbers = match self.listed.remove(&owner) {
+            Some(numbers) => numbers,
+            None => match self.list(shared, owner).await? {
+                Some(all) => self.choose(
+                    all,
+                    |number| pick_owner(view, owner, record, number),
+                    is_overdue,
+                ),
+                None => return shared.forget_owner(owner).await,
+            },
+        };
+        let until = Instant::now() + ROUND_MAX;
         let mut taken = 0;
-        for numbers in numbers.chunks(READ_MAX) {
-            if !shared.has_room() {
-                break;
-            }
-            let batches = shared.read_batches(owner, numbers).await?;
-            taken += self.take(shared, owner, batches, !record.has_left).await?;
+        while !numbers.is_empty() && shared.has_room() && Instant::now() < until {
+            let mut next = numbers.split_off(numbers.len().saturating_sub(READ_MAX));
+            next.reverse();
+            let batches = shared.read_batches(owner, &next).await?;
+            taken += self.take(shared, owner, batches, record).await?;
+        }
+        if !numbers.is_empty() {
+            self.listed.insert(owner, numbers);
+            shared.refresh.notify_one();
         }
         if taken > 0 {
             shared.meters.taken_over.increment(taken as u64);
@@ -109,13 +125,25 @@ impl Takeover {
         Ok(())
     }
 
-    /// The batches of a session that are this node's share, or some of them, and whether the session has none at all.
-    async fn list(
+    /// The batches to take over, the next one last: this node's share, oldest first. When that is done and the other nodes are overdue,
+    /// theirs, newest first, so that it does not get in the way of a node that is only slow.
+    fn choose(
         &self,
-        shared: &Shared,
-        owner: SessionId,
-        is_ours: impl Fn(u64) -> bool,
-    ) -> Result<(Vec<u64>, bool), Error> {
+        all: Vec<u64>,
+        pick: impl Fn(u64) -> Option<SessionId>,
+        is_overdue: bool,
+    ) -> Vec<u64> {
+        let is_ours = |number: &u64| pick(*number) == Some(self.session);
+        let ours: Vec<_> = all.iter().rev().copied().filter(is_ours).collect();
+        if ours.is_empty() && is_overdue {
+            all
+        } else {
+            ours
+        }
+    }
+
+    /// The readable batches of a session, or the oldest of them; `None` if it has none at all.
+    async fn list(&self, shared: &Shared, owner: SessionId) -> Result<Option<Vec<u64>>, Error> {
         let mut numbers = Vec::new();
         let mut is_empty = true;
         let visit = |key: &[u8]| {
@@ -123,16 +151,16 @@ impl Takeover {
                 return ControlFlow::Continue(());
             };
             is_empty = false;
-            if place.is_none() && is_ours(number) && !self.unreadable.contains(&(owner, number)) {
+            if place.is_none() && !self.unreadable.contains(&(owner, number)) {
                 numbers.push(number);
             }
-            match numbers.len() < TAKE_MAX {
+            match numbers.len() < LISTED_MAX {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(()),
             }
         };
         shared.each_key(shared.keys.held(owner), visit).await?;
-        Ok((numbers, is_empty))
+        Ok((!is_empty).then_some(numbers))
     }
 
     /// Takes over batches of another session, and returns the number of their deliveries.
@@ -141,8 +169,10 @@ impl Takeover {
         shared: &Shared,
         owner: SessionId,
         stored: Vec<StoredBatch>,
-        adds_attempt: bool,
+        record: &Owner,
     ) -> Result<usize, Error> {
+        let has_died = !record.has_left;
+        let unstored_until = (has_died && !record.stores_starts).then(|| shared.clock.now());
         let mut jobs: Vec<Job> = Vec::new();
         for batch in stored {
             let Ok(Record::Put(put)) = Record::read(&batch.value) else {
@@ -159,8 +189,8 @@ impl Takeover {
             drop(state);
             let mut ops = vec![Op::DeleteAll(shared.keys.batch_range(owner, batch.number))];
             let mut batches = Vec::new();
-            if let Some(left) = left_of(&put, &batch.progress, adds_attempt) {
-                batches.push(Batch::read(number, &left));
+            if let Some(left) = left_of(&put, &batch.progress, unstored_until) {
+                batches.push(Batch::read(number, &left, has_died));
                 let key = shared.keys.batch(self.session, number);
                 ops.push(Op::Put(key, Record::Put(left).write()));
             }

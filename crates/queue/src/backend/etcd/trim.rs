@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use config::etcd::Member;
 use etcd_client::{Txn, TxnOp};
-use protocol::{Space, retention};
+use protocol::Space;
 
 use super::dead::PAGE_LEN;
 use super::keys::DeadKey;
@@ -14,10 +14,11 @@ use super::shared::{Shared, of_etcd};
 use super::transaction::OPS_MAX;
 use crate::backend::Error;
 use crate::backend::lease_table::micros;
+use crate::backend::retention::{self, Class};
 
 /// The spaces of dead letters, so that each letter is read once; `None` for one that cannot be read. A key cannot name the space,
 /// as earlier versions could not delete it then.
-pub(super) type DeadSpaces = HashMap<DeadKey, Option<Space>>;
+pub(super) type DeadSpaces = HashMap<DeadKey, Class<Option<Space>>>;
 
 impl Shared {
     /// Drops the dead letters that are too old, and beyond the limits the oldest of the space that has most.
@@ -73,7 +74,10 @@ impl Shared {
         let time = self.members.operation_timeout();
         let listed = self.members.list(&from, &end, PAGE_LEN, time).await;
         for record in &listed.map_err(of_etcd)?.records {
-            let space = self.read(record).map(|stored| stored.letter.delivery.space);
+            let letter = self.read(record).map(|stored| stored.letter);
+            let class =
+                letter.map(|letter| Class::new(Some(letter.delivery.space), &letter.reason));
+            let space = class.unwrap_or_default();
             spaces.extend(self.keys.dead_of(record.key()).map(|dead| (dead, space)));
         }
         Ok(())

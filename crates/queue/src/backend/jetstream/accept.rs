@@ -9,7 +9,7 @@ use super::api::{Failed, Fenced};
 use super::held::{Batch, Place};
 use super::streams::BatchKey;
 use super::{Shared, unavailable};
-use crate::backend::fair_queue::LaneKey;
+use crate::backend::lane::LaneKey;
 use crate::backend::record::{self, Put, Record};
 use crate::backend::{Bound, Change, Delivery, Error};
 
@@ -68,6 +68,7 @@ impl Shared {
         if self.sessions.is_ended() {
             return Err(unavailable("the node is shutting down"));
         }
+        self.check_room(bytes, deadline).await?;
         let Some(first) = deliveries.first() else {
             return Err(unavailable("there is nothing to enqueue"));
         };
@@ -185,14 +186,22 @@ impl Shared {
     /// The error for a record that could not be written.
     pub(super) fn not_put(&self, failed: Failed) -> Error {
         match failed {
-            failed if failed.is_full() => Error::Full(Bound::Storage(format!(
-                "stream {} of {} is full (queue.jetstream.len_max, queue.jetstream.bytes_max): {failed}",
-                self.names.held,
-                self.api.servers()
-            ))),
+            failed if failed.is_full() => {
+                self.reserve.note_full();
+                self.full(&failed)
+            }
             Failed::Unknown(why) => Error::MayBeAccepted(why),
             failed => unavailable(failed),
         }
+    }
+
+    /// The error for a new record that the stream has no room for.
+    pub(super) fn full(&self, why: &dyn std::fmt::Display) -> Error {
+        Error::Full(Bound::Storage(format!(
+            "stream {} of {} is full (queue.jetstream.len_max, queue.jetstream.bytes_max): {why}",
+            self.names.held,
+            self.api.servers()
+        )))
     }
 
     fn busy(&self) -> Error {

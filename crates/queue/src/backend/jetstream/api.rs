@@ -21,6 +21,8 @@ use tokio::time::{Instant, timeout_at};
 pub(super) const OWNER: &str = "Hearth-Owner";
 /// The header that names the deliveries of a record that has several.
 pub(super) const DELIVERIES: &str = "Hearth-Deliveries";
+/// The header by which a holder says that it stores the start of a last attempt. Earlier versions do not.
+pub(super) const STARTS: &str = "Hearth-Starts";
 /// The header with the expected sequence of the subject's last record, 0 for none.
 const EXPECTED: &str = "Nats-Expected-Last-Subject-Sequence";
 
@@ -72,6 +74,7 @@ pub(super) struct Head {
     pub(super) subject: String,
     pub(super) owner: String,
     pub(super) deliveries: Option<String>,
+    pub(super) stores_starts: bool,
 }
 
 /// A client for JetStream.
@@ -357,6 +360,7 @@ impl Api {
                     subject: message.subject.to_string(),
                     owner: header(OWNER).unwrap_or_default(),
                     deliveries: header(DELIVERIES),
+                    stores_starts: header(STARTS).is_some(),
                 });
             }
         }

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 
 use super::streams::BatchKey;
 use crate::backend::books::{Change, Ledger};
-use crate::backend::fair_queue::LaneKey;
+use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{Entry, LeaseTable, Status};
 use crate::backend::limits::room_of;
 use crate::backend::record::{Put, Record, micros as wall_micros};
@@ -195,7 +195,13 @@ impl HeldDeliveries {
     }
 
     /// Queues deliveries that another node held, or this one before, beyond the limits. True as for [`HeldDeliveries::insert`].
-    pub(super) fn insert_read(&mut self, batch: &Arc<Batch>, put: &Put<'_>, now: u64) -> bool {
+    pub(super) fn insert_read(
+        &mut self,
+        batch: &Arc<Batch>,
+        put: &Put<'_>,
+        is_suspect: bool,
+        now: u64,
+    ) -> bool {
         let mut has_duplicates = false;
         let deliveries = put.deliveries(|_| true);
         for (delivery, row) in deliveries.into_iter().zip(&put.deliveries) {
@@ -207,6 +213,9 @@ impl HeldDeliveries {
             let lane = LaneKey::of(&delivery);
             let (id, entry) = entry(batch, delivery, lane, (row.since, row.due, row.attempts));
             self.lease_table.insert_over_limit(id, entry, now);
+            if is_suspect {
+                self.lease_table.mark_suspect(id);
+            }
             self.ledger.note(Change::TakenOver, 1);
         }
         has_duplicates
@@ -223,26 +232,29 @@ impl HeldDeliveries {
         Some(entry.kept.batch)
     }
 
-    /// Ends a lease and queues the delivery again for `due`. Returns its record, unless the lease was lost.
+    /// Counts the attempt of a lease. Returns its record, unless the lease was lost.
+    pub(super) fn start(&mut self, lease: &Lease) -> Option<Arc<Batch>> {
+        self.lease_table.start(lease)?;
+        self.batch_of(lease)
+    }
+
+    /// Ends a lease and queues the delivery again: for `due`, or else at its place in line. Returns its record, unless the lease was lost.
     pub(super) fn again(
         &mut self,
         lease: &Lease,
-        due: u64,
-        counts: bool,
+        due: Option<u64>,
         now: u64,
     ) -> Option<Arc<Batch>> {
-        if !self.lease_table.requeue(lease, due, now) {
-            return None;
-        }
-        self.ledger.note(Change::Retried, 1);
-        if !counts {
-            self.lease_table.uncount_attempt(lease.id);
-        }
+        let is_held = match due {
+            Some(due) => self.lease_table.requeue(lease, due, now),
+            None => self.lease_table.put_back(lease),
+        };
+        self.ledger.note(Change::Retried, usize::from(is_held));
+        self.batch_of(lease).filter(|_| is_held)
+    }
+
+    fn batch_of(&self, lease: &Lease) -> Option<Arc<Batch>> {
         let entry = self.lease_table.entries.get(&lease.id)?;
-        // If the lease does not count, the pause is not written: after a crash the delivery is only retried sooner.
-        if counts {
-            entry.kept.batch.change();
-        }
         Some(Arc::clone(&entry.kept.batch))
     }
 
@@ -334,11 +346,9 @@ impl HeldDeliveries {
             if !Arc::ptr_eq(&entry.kept.batch, batch) {
                 return None;
             }
-            // The node that takes over counts a running attempt.
-            let running = u32::from(entry.status == Status::Leased);
             Some(RemainingDelivery {
                 delivery: Delivery::clone(&entry.kept.delivery),
-                attempts: entry.attempts.saturating_sub(running),
+                attempts: entry.attempts,
                 since: entry.since,
                 due: entry.due,
             })

@@ -13,7 +13,7 @@ use support::Backoff;
 use tokio::time::timeout_at;
 
 use super::Shared;
-use super::api::{DELIVERIES, Failed, Fenced, OWNER};
+use super::api::{DELIVERIES, Failed, Fenced, OWNER, STARTS};
 use super::held::{Batch, Place, StoredRecord, record};
 use crate::backend::Change;
 
@@ -46,16 +46,21 @@ impl Shared {
     /// Writes the changes of a batch. Returns when they are written, when the batch is lost, or after the time limit of an operation:
     /// they are written later then.
     pub(super) async fn persist(self: &Arc<Self>, batch: Arc<Batch>) -> Result<(), Lost> {
+        self.persist_in_time(batch).await.unwrap_or(Ok(()))
+    }
+
+    /// Like [`Shared::persist`], but `None` when the changes are not written yet. The task goes on then, or the node shuts down and its
+    /// deliveries are taken over.
+    pub(super) async fn persist_in_time(
+        self: &Arc<Self>,
+        batch: Arc<Batch>,
+    ) -> Option<Result<(), Lost>> {
         let deadline = self.api.deadline();
         let shared = Arc::clone(self);
         let writing = self
             .tasks
             .spawn(async move { shared.persist_until_done(&batch).await });
-        match timeout_at(deadline, writing).await {
-            Ok(Ok(result)) => result,
-            // The task goes on, or the node shuts down and its deliveries are taken over.
-            Ok(Err(_)) | Err(_) => Ok(()),
-        }
+        timeout_at(deadline, writing).await.ok()?.ok()
     }
 
     /// Like [`Shared::persist`], without a time limit.
@@ -113,15 +118,11 @@ impl Shared {
                 Fenced::Moved => Fenced::Moved,
             })
         } else {
-            let put = self.put(batch, sequence, record(&left).into()).await;
-            match put {
-                // The stream is full, so the change is in memory only, until the next one is written.
-                Err(failed) if failed.is_full() => Ok(Fenced::Done(Place::At(sequence))),
-                put => put.map(|fenced| match fenced {
-                    Fenced::Done(sequence) => Fenced::Done(Place::At(sequence)),
-                    Fenced::Moved => Fenced::Moved,
-                }),
-            }
+            let put = self.replace(batch, sequence, record(&left).into()).await;
+            put.map(|fenced| match fenced {
+                Fenced::Done(sequence) => Fenced::Done(Place::At(sequence)),
+                Fenced::Moved => Fenced::Moved,
+            })
         };
         match result {
             Ok(Fenced::Done(place)) => {
@@ -191,6 +192,7 @@ impl Shared {
 
     pub(super) fn headers(&self, batch: &Batch) -> HeaderMap {
         let mut headers = self.owner_headers();
+        headers.insert(STARTS, "1");
         if !batch.key.is_one {
             headers.insert(DELIVERIES, batch.names());
         }

@@ -63,6 +63,12 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
 }
 
 async fn set_up(shared: &Shared) -> Result<(), OpenError> {
+    let result = try_set_up(shared).await;
+    *shared.setup_error.lock() = result.as_ref().err().map(OpenError::to_string);
+    result
+}
+
+async fn try_set_up(shared: &Shared) -> Result<(), OpenError> {
     shared.api.connected(shared.api.deadline()).await?;
     let (version, replicas) = (shared.api.version(), shared.options.settings.replicas);
     if replicas > 1 && !streams::keeps_replicas(&version) {
@@ -70,6 +76,7 @@ async fn set_up(shared: &Shared) -> Result<(), OpenError> {
     }
     streams::ensure(&shared.api, &shared.names, &shared.options).await?;
     log_durability(shared);
+    shared.check_reserve().await?;
     send_heartbeat(shared).await?;
     // No other session is known to be dead yet, so this takes over only what this node had before.
     let started = Instant::now();
@@ -240,6 +247,9 @@ async fn run_sweeps(shared: Arc<Shared>, mut is_set_up: bool) {
         }
         if is_due {
             is_due = !run_sweep(&shared).await;
+        }
+        if let Err(failed) = shared.check_reserve().await {
+            tracing::debug!(error = %failed, "checking the room in the stream failed");
         }
         match check_dlq(&shared, is_age_due).await {
             Ok(()) => is_age_due = false,

@@ -5,7 +5,7 @@ use protocol::NodeId;
 use serde_json::{Map, Value, json};
 
 use super::api::{Api, Failed};
-use super::{OpenError, Options};
+use super::{OpenError, Options, reserve};
 use crate::backend::DeliveryId;
 
 /// How long the last heartbeat of a node is kept.
@@ -117,11 +117,14 @@ impl Names {
 /// # Errors
 /// [`OpenError::Stream`] names the stream and the field; [`OpenError::Away`] and [`OpenError::Refused`] are answers of JetStream.
 pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Result<(), OpenError> {
-    for (stream, wanted) in configs(names, options) {
+    for (stream, mut wanted) in configs(names, options) {
         let existing = api.stream(&stream).await?;
         let exists = existing.is_some();
         if let Some(existing) = existing {
             let current = &existing["config"];
+            if stream == names.held {
+                keep_records(&existing, &mut wanted);
+            }
             match compare(&stream, current, &wanted)? {
                 false => continue,
                 true => tracing::info!(stream, "updating a stream to the settings of this node"),
@@ -142,6 +145,18 @@ pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Resul
         check_configured(names, &stream, &wanted, configured)?;
     }
     Ok(())
+}
+
+/// Leaves the limits of a stream while its reserve is open, and sets none below what it contains: NATS would drop its oldest records.
+fn keep_records(existing: &Value, wanted: &mut Map<String, Value>) {
+    for (limit, used) in [("max_msgs", "messages"), ("max_bytes", "bytes")] {
+        let current = &existing["config"][limit];
+        let is_too_low =
+            wanted.get(limit).and_then(Value::as_u64) < existing["state"][used].as_u64();
+        if is_too_low || reserve::is_open(existing) {
+            wanted.insert(limit.to_owned(), current.clone());
+        }
+    }
 }
 
 /// Whether servers of this version replicate a stream as ADR 0029 needs it: they check the expected sequence of a subject in the order

@@ -1,6 +1,6 @@
 //! A sweep reads all records in NATS: it takes over those without a living holder, and drops those that another node took over.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,9 +18,11 @@ use crate::backend::DeliveryId;
 use crate::backend::record::{Put, Record, Row};
 
 /// Records that are taken over concurrently.
-const AT_ONCE: usize = 16;
+const AT_ONCE: usize = 64;
 /// Records that one sweep takes over. Another sweep follows then.
-const CLAIMS_MAX: usize = 10_000;
+const CLAIMS_MAX: usize = 100_000;
+/// From this many records on, one list of all dead letters costs less than a request for each delivery.
+const LIST_DEAD_FROM: usize = 1_000;
 
 /// A record that is to be taken over.
 #[derive(Debug)]
@@ -35,8 +37,8 @@ struct Claim {
 enum ClaimAction {
     /// It ended here, and a server that was killed restored it: delete it.
     Ended,
-    /// Queue its deliveries here. `counts`: they may have run.
-    Waits { counts: bool },
+    /// Queue its deliveries here. `has_died`: they may have run.
+    Waits { has_died: bool },
 }
 
 impl Shared {
@@ -68,8 +70,8 @@ impl Shared {
                 _ if has_ended => ClaimAction::Ended,
                 SessionState::Alive => return,
                 // The answer to its write was lost, or this node no longer remembers that it ended.
-                SessionState::Own | SessionState::Ended => ClaimAction::Waits { counts: false },
-                SessionState::Dead => ClaimAction::Waits { counts: true },
+                SessionState::Own | SessionState::Ended => ClaimAction::Waits { has_died: false },
+                SessionState::Dead => ClaimAction::Waits { has_died: true },
             };
             match claims.len() < CLAIMS_MAX {
                 true => claims.push(Claim { key, head, action }),
@@ -150,12 +152,13 @@ impl Shared {
         }
         // Nodes that sweep at the same time start with different records.
         claims.shuffle(&mut rand::rng());
+        let dead = self.dead_subjects(claims.len()).await?;
         let claimed = stream::iter(0..claims.len()).map(|index| {
-            let claim = &claims[index];
+            let (claim, dead) = (&claims[index], dead.as_ref());
             async move {
                 let has_room = self.held.lock().has_room();
                 match has_room {
-                    true => self.claim(claim).await,
+                    true => self.claim(claim, dead).await,
                     false => Ok(None),
                 }
             }
@@ -183,12 +186,32 @@ impl Shared {
         failed.map_or(Ok(is_all), Err)
     }
 
+    /// The subjects of all dead letters, if so many records are taken over that this pays off. The writer of a later letter finds that it
+    /// has lost the record, and deletes the letter.
+    async fn dead_subjects(&self, claims: usize) -> Result<Option<HashSet<String>>, Failed> {
+        if claims < LIST_DEAD_FROM {
+            return Ok(None);
+        }
+        let mut subjects = HashSet::new();
+        let visit = |head: Head| {
+            subjects.insert(head.subject);
+        };
+        self.api
+            .heads(&self.names.dead, &self.names.dlq_subjects(), visit)
+            .await?;
+        Ok(Some(subjects))
+    }
+
     /// Replaces a record of another node by one of this node, and returns how many deliveries are added here; `None` when the record is
     /// not there.
-    async fn claim(&self, claim: &Claim) -> Result<Option<usize>, Failed> {
+    async fn claim(
+        &self,
+        claim: &Claim,
+        dead: Option<&HashSet<String>>,
+    ) -> Result<Option<usize>, Failed> {
         let Claim { key, head, action } = claim;
         let held = &self.names.held;
-        let ClaimAction::Waits { counts } = action else {
+        let ClaimAction::Waits { has_died } = *action else {
             self.api.delete(held, head.sequence).await?;
             return Ok(Some(0));
         };
@@ -203,7 +226,9 @@ impl Shared {
             );
             return Ok(Some(0));
         };
-        let rows = self.rows_left(&put, u32::from(*counts)).await?;
+        let rows = self
+            .rows_left(&put, has_died && !head.stores_starts, dead)
+            .await?;
         if rows.is_empty() {
             self.api.delete(held, head.sequence).await?;
             return Ok(Some(0));
@@ -215,7 +240,9 @@ impl Shared {
         let mut kept = batch.kept.lock().await;
         let body = Record::Put(put).write();
         fault_point!("jetstream.takeover.before_put");
-        let result = self.put(&batch, head.sequence, body.clone().into()).await?;
+        let result = self
+            .replace(&batch, head.sequence, body.clone().into())
+            .await?;
         let (Fenced::Done(sequence), Ok(Record::Put(put))) = (result, Record::read(&body)) else {
             return Ok(None);
         };
@@ -224,7 +251,7 @@ impl Shared {
         let has_duplicates = {
             let mut held = self.held.lock();
             held.batches.insert(*key, Arc::clone(&batch));
-            let has_duplicates = held.insert_read(&batch, &put, self.clock.now());
+            let has_duplicates = held.insert_read(&batch, &put, has_died, self.clock.now());
             self.meters.update(&mut held);
             has_duplicates
         };
@@ -247,15 +274,26 @@ impl Shared {
         }
     }
 
-    /// The deliveries of a record that are not dead letters yet: its holder may have died before it could remove them.
-    async fn rows_left(&self, put: &Put<'_>, running: u32) -> Result<Vec<Row>, Failed> {
+    /// The deliveries of a record that are not dead letters yet: its holder may have died before it could remove them. Those that are due
+    /// are charged an attempt if the holder may have started them without storing that.
+    async fn rows_left(
+        &self,
+        put: &Put<'_>,
+        is_unstored: bool,
+        dead: Option<&HashSet<String>>,
+    ) -> Result<Vec<Row>, Failed> {
+        let now = self.clock.now();
         let mut rows = Vec::with_capacity(put.deliveries.len());
         for row in &put.deliveries {
-            if self.reclaim_dlq_entry(row.id.0).await? {
+            let may_be_dead =
+                dead.is_none_or(|dead| dead.contains(&self.names.dlq_subject(row.id.0)));
+            if may_be_dead && self.reclaim_dlq_entry(row.id.0).await? {
                 continue;
             }
             rows.push(Row {
-                attempts: row.attempts.saturating_add(running),
+                attempts: row
+                    .attempts
+                    .saturating_add(u32::from(is_unstored && row.due <= now)),
                 ..row.clone()
             });
         }

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::SystemTime;
 
-use protocol::{Space, retention};
+use protocol::Space;
 use serde_json::Value;
 
 use super::api::{Failed, Fenced, Head, Stored};
 use super::{Shared, dead};
+use crate::backend::retention::{self, Class};
 
 /// What NATS stores besides the body, the subject and the owner of a letter, in bytes.
 const HEAD_BYTES: u64 = 102;
@@ -25,7 +26,7 @@ pub(super) struct DlqUsage {
 #[derive(Debug, Default)]
 pub(super) struct DlqIndex {
     /// By sequence, the space and the size. A letter that cannot be read has no space.
-    letters: BTreeMap<u64, (Option<Space>, u64)>,
+    letters: BTreeMap<u64, (Class<Option<Space>>, u64)>,
     /// The stream's creation time: another stream has other letters at the same sequences.
     created: Value,
     /// No letter up to this sequence is missing.
@@ -103,10 +104,11 @@ impl Shared {
             let Some(letter) = next.filter(|letter| letter.sequence <= usage.last_sequence) else {
                 break;
             };
-            let space = dead::read(&letter).map(|letter| letter.delivery.space);
+            let class =
+                dead::read(&letter).map(|read| Class::new(Some(read.delivery.space), &read.reason));
             index
                 .letters
-                .insert(letter.sequence, (space, bytes(&letter)));
+                .insert(letter.sequence, (class.unwrap_or_default(), bytes(&letter)));
             index.read_until = letter.sequence;
         }
         if index.letters.len() != usage.count() {

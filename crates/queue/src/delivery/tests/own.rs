@@ -6,29 +6,45 @@ use crate::delivery::RetryOverride;
 /// Fails each attempt, and overrides the retry settings by function. Its hook settles `noted` as failed, so that it is no dead letter.
 #[derive(Debug, Default)]
 struct Failing {
+    /// It knows the settings of functions only after its first [`Deliver::ready`].
+    is_ready: std::sync::atomic::AtomicBool,
     calls: Mutex<Vec<String>>,
     failed: Mutex<Vec<(String, ErrorCode, bool)>>,
 }
 
 #[async_trait]
 impl Deliver for Failing {
+    async fn ready(&self) -> Result<(), Failure> {
+        self.is_ready.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     fn retry_override(&self, delivery: &Delivery) -> RetryOverride {
+        assert!(self.is_ready.load(Ordering::Relaxed));
         match delivery.function_id.as_str() {
-            "once" | "noted" => RetryOverride {
+            "once" | "noted" | "unrecorded" => RetryOverride {
                 attempts_max: Some(1),
-                until_age: None,
+                ..RetryOverride::default()
             },
             "fresh" => RetryOverride {
-                attempts_max: None,
                 until_age: Some(Duration::ZERO),
+                ..RetryOverride::default()
+            },
+            "patient" => RetryOverride {
+                statuses: vec![404],
+                ..RetryOverride::default()
             },
             _ => RetryOverride::default(),
         }
     }
 
-    async fn deliver(&self, Leased { delivery, .. }: &Leased) -> Result<Completion, Failure> {
-        let function = delivery.function_id.to_string();
-        self.calls.lock().push(function);
+    async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Completion, Failure> {
+        attempt.start().await?;
+        let function = attempt.leased.delivery.function_id.as_str();
+        self.calls.lock().push(function.to_owned());
+        if function == "patient" {
+            return Err(answered(404));
+        }
         Err(failure(ErrorCode::FunctionFailed, Effect::Finished))
     }
 
@@ -40,6 +56,11 @@ impl Deliver for Failing {
         self.failed.lock().push(attempt);
         match delivery.function_id.as_str() {
             "noted" => Outcome::Failed,
+            // The end of its only attempt cannot be recorded.
+            "unrecorded" if failure.code == ErrorCode::FunctionFailed => Outcome::Retry {
+                after: Duration::ZERO,
+                counts: false,
+            },
             _ => outcome,
         }
     }
@@ -63,12 +84,12 @@ async fn function_retry_settings_replace_the_defaults() {
         },
         meters: Meters::custom(),
     });
-    for function in ["noted", "once", "fresh", "thrice"] {
+    for function in ["noted", "once", "fresh", "thrice", "patient", "unrecorded"] {
         let deliveries = conformance::deliveries(function, 1);
         queue.enqueue(deliveries).await.unwrap();
     }
     // All except `noted`.
-    let dead = directory.dead(&queue, 3).await;
+    let dead = directory.dead(&queue, 5).await;
     let ended = |function: &str| {
         let calls = failing.calls.lock();
         let calls = calls.iter().filter(|called| *called == function).count();
@@ -81,6 +102,8 @@ async fn function_retry_settings_replace_the_defaults() {
     assert_eq!(ended("fresh"), (0, Some(ErrorCode::Expired)));
     assert_eq!(ended("thrice"), (3, Some(ErrorCode::FunctionFailed)));
     assert_eq!(ended("noted"), (1, None));
+    assert_eq!(ended("patient"), (3, Some(ErrorCode::FunctionFailed)));
+    assert_eq!(ended("unrecorded"), (1, Some(ErrorCode::Interrupted)));
     let failed = failing.failed.lock().clone();
     let failures_of = |function: &str| -> Vec<_> {
         let matching = failed.iter().filter(|(name, ..)| name == function);

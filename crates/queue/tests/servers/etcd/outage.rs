@@ -148,7 +148,7 @@ async fn a_node_that_is_cut_off_gives_up_what_it_has() {
     let refused = cut.enqueue(one()).await.unwrap_err();
     assert_eq!(refused.effect(), Effect::Refused, "{refused}");
     let taken = lease_all(&other, &ids).await;
-    assert!(taken.iter().all(|leased| leased.attempts == 1));
+    assert!(taken.iter().all(|leased| leased.attempts == 0));
     link.heal();
     until("it accepts again", async || {
         cut.enqueue(one()).await.is_ok()

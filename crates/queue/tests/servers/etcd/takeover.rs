@@ -34,6 +34,8 @@ async fn a_restarted_node_delivers_what_it_held() {
         .unwrap();
     let mut left = ids.clone();
     left.remove(&leased[0].lease.id);
+    let started = leased[1].lease;
+    before.start(&started, true).await.unwrap();
     // By now etcd has the end of this delivery, but not that of the next one.
     before.list_dlq(0, 1).await.unwrap();
     enqueue(&before, 1).await;
@@ -47,10 +49,38 @@ async fn a_restarted_node_delivers_what_it_held() {
     .await;
     assert!(ids_of(&received).is_superset(&left));
     assert!(!ids_of(&received).contains(&leased[0].lease.id));
-    assert!(
-        received.iter().all(|leased| leased.attempts == 1),
-        "it may have run"
-    );
+    for leased in received {
+        assert_eq!(leased.attempts, u32::from(leased.lease.id == started.id));
+        assert!(leased.handling.is_suspect);
+    }
+}
+
+/// An earlier version stores no start, so each of its deliveries that was due may have run.
+#[tokio::test]
+async fn due_deliveries_of_a_dead_earlier_version_use_an_attempt() {
+    let etcd = Etcd::temporary().await;
+    let cluster = Cluster::on(&etcd);
+    let before = cluster.node("n1").await;
+    let mut sent = conformance::deliveries("f", 2);
+    sent[1].not_before = Some(std::time::SystemTime::now() + Duration::from_secs(8));
+    before.enqueue(sent.clone()).await.unwrap();
+    let mut client = plain_client(etcd.url()).await;
+    let all = etcd_client::GetOptions::new().with_prefix();
+    let owners = client
+        .get("hearth/test/queue/owner/", Some(all))
+        .await
+        .unwrap();
+    // {"n": "n1"}
+    client
+        .put(owners.kvs()[0].key(), *b"\x81\xa1n\xa2n1", None)
+        .await
+        .unwrap();
+    drop(before);
+    let after = cluster.node("n1").await;
+    let ids = sent.iter().map(|delivery| delivery.id).collect();
+    for leased in lease_all(&after, &ids).await {
+        assert_eq!(leased.attempts, u32::from(leased.lease.id == sent[0].id));
+    }
 }
 
 /// When a node dies right after it queued a slot of a schedule, another one queues it again.
@@ -101,7 +131,7 @@ async fn work_of_a_dead_node_is_taken_over() {
     assert!(second.stats().waiting > 50 && third.stats().waiting > 50);
     let all = finish(&[&second, &third], &ids).await;
     assert_eq!(all.len(), 300);
-    assert!(all.iter().all(|leased| leased.attempts == 1));
+    assert!(all.iter().all(|leased| leased.attempts == 0));
 }
 
 #[tokio::test]
@@ -172,7 +202,7 @@ async fn a_node_whose_session_ended_settles_nothing() {
         assert_eq!(settled, Err(Error::LeaseLost(leased.lease)));
     }
     let again = finish(&[&silent, &other], &ids).await;
-    assert!(again.iter().all(|leased| leased.attempts == 1));
+    assert!(again.iter().all(|leased| leased.attempts == 0));
     until("it accepts again", async || {
         silent
             .enqueue(conformance::deliveries("f", 1))
@@ -192,6 +222,7 @@ async fn a_node_that_ends_in_order_leaves_what_waits() {
     let mut ids = enqueue(&leaves, 10).await;
     let mut leased = leaves.lease(MANY).await.unwrap();
     let (cut, tried) = (leased.pop().unwrap(), leased.pop().unwrap());
+    leaves.start(&cut.lease, false).await.unwrap();
     let again = Outcome::Retry {
         after: Duration::ZERO,
         counts: true,
@@ -213,6 +244,7 @@ async fn a_node_that_ends_in_order_leaves_what_waits() {
     for leased in all {
         let ran = [cut.lease.id, tried.lease.id].contains(&leased.lease.id);
         assert_eq!(leased.attempts, u32::from(ran));
+        assert!(!leased.handling.is_suspect);
     }
     let mut client = plain_client(etcd.url()).await;
     until("nothing of it is left in etcd", async || {
@@ -284,6 +316,7 @@ async fn ended_deliveries_of_a_batch_are_not_repeated() {
         after: Duration::ZERO,
         counts: false,
     };
+    dies.start(&leased[160].lease, true).await.unwrap();
     dies.settle(&leased[160].lease, again).await.unwrap();
     // These are written after the changes above.
     enqueue(&dies, 3).await;
@@ -312,7 +345,7 @@ async fn ended_deliveries_of_a_batch_are_not_repeated() {
     for leased in received {
         let is_other = leased.delivery.ordinal != 160;
         assert!(
-            is_other || leased.attempts == 1,
+            is_other || leased.attempts == 0,
             "the one attempt did not count"
         );
     }

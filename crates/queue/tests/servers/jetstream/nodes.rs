@@ -60,12 +60,14 @@ async fn a_node_that_was_cut_off_settles_nothing() {
         .position(|leased| leased.delivery.function_id.to_string() == "three");
     let ended = before.remove(ended.unwrap());
     cut.settle(&ended.lease, Outcome::Delivered).await.unwrap();
+    let started = before[0].lease;
+    cut.start(&started, true).await.unwrap();
     link.cut();
     let taken = lease_at_least(&other, 4).await;
-    assert!(
-        taken.iter().all(|leased| leased.attempts == 1),
-        "each may have run"
-    );
+    for leased in &taken {
+        assert_eq!(leased.attempts, u32::from(leased.lease.id == started.id));
+        assert!(leased.handling.is_suspect);
+    }
     assert!(taken.iter().all(|leased| leased.lease.id != ended.lease.id));
     until("it begins nothing more", async || {
         cut.lease(MANY).await.unwrap().is_empty()
@@ -137,8 +139,50 @@ async fn a_restarted_node_has_what_it_had() {
     assert_eq!(after.stats().waiting, 2);
     let leased = after.lease(MANY).await.unwrap();
     let attempts: Vec<_> = leased.iter().map(|leased| leased.attempts).collect();
-    // The first one had an attempt before, and each of them may have been running when the node went away.
-    assert_eq!(attempts, [2, 1]);
+    assert_eq!(attempts, [1, 0]);
+}
+
+/// Debian's server would drop its oldest record for a new one of these sizes.
+#[tokio::test]
+async fn stream_at_its_limit_of_bytes_empties_after_a_restart() {
+    let nats = Nats::temporary().await;
+    full_stream_empties_after_a_restart(|| {
+        let mut options = options(&nats.url(), "c");
+        options.settings.bytes_max = "16KiB".parse().unwrap();
+        options
+    })
+    .await;
+}
+
+/// Takeovers and stored starts replace records, which a full stream may refuse.
+pub(crate) async fn full_stream_empties_after_a_restart(options: impl Fn() -> Options) {
+    let one = || conformance::deliveries("f", 1);
+    let before = open(options()).await;
+    until("it accepts", async || before.enqueue(one()).await.is_ok()).await;
+    let mut accepted = 1;
+    while before.enqueue(one()).await.is_ok() {
+        accepted += 1;
+    }
+    drop(before);
+    let after = open(options()).await;
+    let leased = lease_at_least(&after, accepted).await;
+    for leased in &leased {
+        after.start(&leased.lease, true).await.unwrap();
+    }
+    let refused = after.enqueue(one()).await;
+    assert!(matches!(refused, Err(Error::Full(_))), "{refused:?}");
+    assert_eq!(after.problem(), None);
+    for leased in &leased {
+        after
+            .settle(&leased.lease, Outcome::Delivered)
+            .await
+            .unwrap();
+    }
+    let mut again = 0_usize;
+    while after.enqueue(one()).await.is_ok() {
+        again += 1;
+    }
+    assert!(again.abs_diff(accepted) <= 1, "{again} after {accepted}");
 }
 
 /// A delivery that is cancelled, dead, redriven or purged on one node is so on all.

@@ -64,7 +64,7 @@ impl Drop for Other {
 
 async fn taken_over(survivor: &JetStreamQueue) -> Vec<Leased> {
     let taken = lease_at_least(survivor, 4).await;
-    assert!(taken.iter().all(|leased| leased.attempts == 1), "{taken:?}");
+    assert!(taken.iter().all(|leased| leased.attempts == 0), "{taken:?}");
     taken
 }
 

@@ -8,6 +8,8 @@ use protocol::{Failure, Space};
 use super::{Index, JournalLocation, Status, release};
 use crate::backend::embedded::record::Death;
 use crate::backend::embedded::segment::Place;
+use crate::backend::lane::LaneKind;
+use crate::backend::retention::Class;
 use crate::backend::{Bound, DeliveryId, Lease};
 
 /// A dead letter.
@@ -15,7 +17,7 @@ use crate::backend::{Bound, DeliveryId, Lease};
 pub(in super::super) struct Dead {
     pub(in super::super) id: DeliveryId,
     pub(in super::super) at: u64,
-    space: Space,
+    class: Class<Space>,
     pub(in super::super) text: Text,
 }
 
@@ -69,15 +71,19 @@ impl Index {
         };
         entry.status = Status::Dead(death.position);
         entry.due = 0;
+        if entry.lane.kind == LaneKind::Overflow {
+            // A redrive calls the function.
+            entry.lane.kind = LaneKind::Calls;
+        }
         let bytes =
             u64::from(entry.room) + (death.answer.len() + death.reason.message.len()) as u64;
         let dead = Dead {
             id,
             at: death.at,
-            space: entry.lane.space.clone(),
+            class: Class::new(entry.lane.space.clone(), &death.reason),
             text,
         };
-        self.retained.insert(&dead.space, death.position, id, bytes);
+        self.retained.insert(&dead.class, death.position, id, bytes);
         self.need_text(&dead.text);
         self.dead.insert(death.position, dead);
     }
@@ -157,7 +163,7 @@ impl Index {
 
     pub(super) fn forget_dead(&mut self, position: u64) {
         if let Some(dead) = self.dead.remove(&position) {
-            self.retained.remove(&dead.space, position);
+            self.retained.remove(&dead.class, position);
             self.release_text(&dead.text);
         }
     }

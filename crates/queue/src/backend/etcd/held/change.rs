@@ -24,9 +24,17 @@ pub(in super::super) struct Progress {
 
 #[derive(Debug)]
 pub(super) enum Change {
-    Progress(Progress),
-    Ended { awaited: Option<u64> },
-    Died { letter: DlqRecord, awaited: u64 },
+    Progress {
+        progress: Progress,
+        awaited: Option<u64>,
+    },
+    Ended {
+        awaited: Option<u64>,
+    },
+    Died {
+        letter: DlqRecord,
+        awaited: u64,
+    },
 }
 
 /// A dead letter that is to be written.
@@ -136,7 +144,7 @@ impl Change {
             (!place.is_over).then(|| Op::Put(key(), progress.write()))
         };
         match self {
-            Self::Progress(progress) => put(*progress).into_iter().collect(),
+            Self::Progress { progress, .. } => put(*progress).into_iter().collect(),
             Self::Ended { .. } => put(Progress::ENDED).into_iter().collect(),
             Self::Died { letter, .. } => {
                 let key = place.keys.dead(letter.key);
@@ -153,8 +161,7 @@ impl Change {
 
     pub(super) fn awaited(&self) -> Option<u64> {
         match self {
-            Self::Progress(_) => None,
-            Self::Ended { awaited } => *awaited,
+            Self::Progress { awaited, .. } | Self::Ended { awaited } => *awaited,
             Self::Died { awaited, .. } => Some(*awaited),
         }
     }
@@ -176,18 +183,21 @@ impl Progress {
     }
 }
 
-/// What is left of a batch of another node, for the one that takes it over; `None` when all of it ended.
+/// What is left of a batch of another node, for the one that takes it over; `None` when all of it ended. Deliveries that were
+/// due by `unstored_until` are charged an attempt: their node may have started them without storing that.
 pub(in super::super) fn left_of<'a>(
     put: &Put<'a>,
     progress: &HashMap<u32, Progress>,
-    adds_attempt: bool,
+    unstored_until: Option<u64>,
 ) -> Option<Put<'a>> {
     let rows = (0..).zip(&put.deliveries).filter_map(|(place, row)| {
         let last = progress.get(&place);
         let is_ended = last.is_some_and(|last| last.is_ended);
+        let (attempts, due) =
+            last.map_or((row.attempts, row.due), |last| (last.attempts, last.due));
         (!is_ended).then(|| Row {
-            attempts: last.map_or(row.attempts, |last| last.attempts) + u32::from(adds_attempt),
-            due: last.map_or(row.due, |last| last.due),
+            attempts: attempts + u32::from(unstored_until.is_some_and(|until| due <= until)),
+            due,
             ..row.clone()
         })
     });

@@ -88,7 +88,12 @@ impl Run {
                     );
                 }
                 2 => assert!(self.held.cancel(lease.id).is_some()),
-                counts => assert!(self.held.again(&lease, self.now, counts == 3, self.now)),
+                3 => {
+                    self.held.lease_table.start(&lease).unwrap();
+                    self.held.store_start(lease.id);
+                    assert!(self.held.again(&lease, self.now, self.now));
+                }
+                _ => assert!(self.held.put_back(&lease, false)),
             }
         }
         if self.random.random_ratio(1, 4) {
@@ -166,7 +171,7 @@ impl Run {
             let Ok(Record::Put(put)) = Record::read(value) else {
                 panic!("that is a batch");
             };
-            let put = left_of(&put, progress, false).unwrap();
+            let put = left_of(&put, progress, None).unwrap();
             left.extend(put.deliveries.iter().map(|row| (row.id.0, row.attempts)));
         }
         left
@@ -249,6 +254,6 @@ impl Run {
             let (_, place) = self.keys.held_by(key.as_bytes())?;
             Some((place?, Progress::read(value)?))
         });
-        left_of(&put, &progress.collect(), false).map_or(0, |put| put.deliveries.len())
+        left_of(&put, &progress.collect(), None).map_or(0, |put| put.deliveries.len())
     }
 }

@@ -1,0 +1,183 @@
+//! The payloads of failed executions, which are kept so that they can be run again.
+//!
+//! `payloads/<space>/<id>` describes one, and `payload-parts/<space>/<id>/<number>` has it as it was queued, in parts that fit a
+//! request to etcd. The description is written first and removed last, so it leads to all parts.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::store::{Error as StoreError, Transaction, Write};
+use futures_util::future::try_join_all;
+use protocol::destination::Content;
+use protocol::execution::Status;
+use protocol::time::duration_ms;
+use protocol::{Execution, ExecutionId, Space, retention};
+use serde::{Deserialize, Serialize};
+
+use super::submit::Submitted;
+use super::{Error, Executions, PAGE, now_ms};
+use crate::content;
+
+const PAYLOADS: &str = "payloads/";
+const PARTS: &str = "payload-parts/";
+
+/// The size of a part.
+const PART_BYTES: usize = 512 << 10;
+
+/// The description of a payload.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Description {
+    space: Space,
+    id: ExecutionId,
+    bytes: u64,
+    parts: usize,
+    kept_at_ms: u64,
+}
+
+impl Executions {
+    /// The whole payload of an execution that failed or expired, while it is kept.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn payload(&self, execution: &Execution) -> Result<Option<Content>, Error> {
+        let submitted = self.read_payload(execution).await?;
+        Ok(submitted.map(|kept| content::payload(&kept.payload, &kept.content_type, usize::MAX)))
+    }
+
+    pub(super) async fn read_payload(
+        &self,
+        execution: &Execution,
+    ) -> Result<Option<Submitted>, StoreError> {
+        if !matches!(execution.status, Status::Failed | Status::Expired) {
+            return Ok(None);
+        }
+        let entry = self.store.get(&key(&execution.space, execution.id)).await?;
+        let Some(kept) =
+            entry.and_then(|entry| serde_json::from_slice::<Description>(&entry.value).ok())
+        else {
+            return Ok(None);
+        };
+        let mut queued = Vec::new();
+        for key in kept.part_keys() {
+            let Some(part) = self.store.get(&key).await? else {
+                return Ok(None);
+            };
+            queued.extend_from_slice(&part.value);
+        }
+        Ok(rmp_serde::from_slice(&queued).ok())
+    }
+
+    /// Keeps the queued invocation of an execution that is about to fail, unless it has ended already.
+    pub(super) async fn keep_payload(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        claim: u32,
+        queued: &Bytes,
+    ) -> Result<(), Error> {
+        let (bytes, bytes_max) = (
+            queued.len() as u64,
+            self.settings.payloads_bytes_max.as_u64(),
+        );
+        let record = self.change(space, id, Duration::ZERO, |_| None).await?;
+        if bytes > bytes_max || !record.is_some_and(|(record, _)| record.is_open_for(claim)) {
+            return Ok(());
+        }
+        let kept = Description {
+            space: space.clone(),
+            id,
+            bytes,
+            parts: queued.len().div_ceil(PART_BYTES),
+            kept_at_ms: now_ms(),
+        };
+        let description = serde_json::to_vec(&kept).expect("a description can be serialized");
+        let mut writes = vec![Write::Put(key(space, id), description.into())];
+        for (key, part) in kept.part_keys().zip(queued.chunks(PART_BYTES)) {
+            writes.push(Write::Put(key, queued.slice_ref(part)));
+            self.commits
+                .commit(unconditional(std::mem::take(&mut writes)))
+                .await?;
+        }
+        // Many large payloads must not fill the store before the next sweep.
+        if self.untrimmed_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > bytes_max / 4 {
+            self.trim_payloads(now_ms()).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the payloads that are too old or beyond the limits, and returns the executions of the others.
+    pub(super) async fn trim_payloads(&self, now: u64) -> Result<HashSet<ExecutionId>, StoreError> {
+        self.untrimmed_bytes.store(0, Ordering::Relaxed);
+        let mut all = self.list_payloads().await?;
+        all.sort_unstable_by_key(|kept| (kept.kept_at_ms, kept.id));
+        let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
+        let (old, young) = all.split_at(all.partition_point(|kept| kept.kept_at_ms < oldest_ms));
+        let sized = young.iter().map(|kept| (&kept.space, kept, kept.bytes));
+        let (len_max, bytes_max) = (
+            self.settings.payloads_len_max,
+            self.settings.payloads_bytes_max.as_u64(),
+        );
+        let mut dropped = retention::excess(sized, len_max, bytes_max);
+        metrics::counter!("hearth_execution_payloads_dropped_total")
+            .increment(dropped.len() as u64);
+        dropped.extend(old);
+        for batch in dropped.chunks(PAGE) {
+            try_join_all(batch.iter().map(|kept| self.remove_payload(kept))).await?;
+        }
+        let mut left: HashSet<_> = young.iter().map(|kept| kept.id).collect();
+        for kept in dropped {
+            left.remove(&kept.id);
+        }
+        Ok(left)
+    }
+
+    async fn remove_payload(&self, kept: &Description) -> Result<(), StoreError> {
+        let keys = kept.part_keys().chain([key(&kept.space, kept.id)]);
+        let writes: Vec<_> = keys.map(Write::Delete).collect();
+        for writes in writes.chunks(PAGE / 2) {
+            self.commits.commit(unconditional(writes.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    async fn list_payloads(&self) -> Result<Vec<Description>, StoreError> {
+        let (mut all, mut after) = (Vec::new(), None::<String>);
+        loop {
+            let entries = self
+                .store
+                .list_page(PAYLOADS, after.as_deref(), PAGE)
+                .await?;
+            all.extend(
+                entries
+                    .iter()
+                    .filter_map(|entry| serde_json::from_slice::<Description>(&entry.value).ok()),
+            );
+            match entries.last() {
+                Some(last) if entries.len() == PAGE => after = Some(last.key.clone()),
+                _ => return Ok(all),
+            }
+        }
+    }
+}
+
+impl Description {
+    fn part_keys(&self) -> impl Iterator<Item = String> + use<> {
+        let (space, id) = (self.space.clone(), self.id);
+        (0..self.parts).map(move |number| format!("{PARTS}{space}/{id}/{number}"))
+    }
+}
+
+fn key(space: &Space, id: ExecutionId) -> String {
+    format!("{PAYLOADS}{space}/{id}")
+}
+
+fn unconditional(writes: Vec<Write>) -> Transaction {
+    let preconditions = Vec::new();
+    Transaction {
+        preconditions,
+        writes,
+    }
+}

@@ -1,0 +1,61 @@
+//! The records that this node wrote or read last. A change begins with such a copy instead of a read; its precondition finds out
+//! whether the copy is outdated.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use protocol::ExecutionId;
+
+use super::{Record, VersionedRecord};
+
+/// The records of one generation. Two generations are kept.
+const GENERATION_LEN: usize = 5_000;
+
+/// The copy of one record. It is locked during a change, so that this node's changes of a record do not conflict.
+pub(super) type Slot = Arc<tokio::sync::Mutex<Option<VersionedRecord>>>;
+
+/// The current generation of copies, and the previous one.
+#[derive(Debug, Default)]
+pub(super) struct RecentRecords(Mutex<[HashMap<ExecutionId, Slot>; 2]>);
+
+impl RecentRecords {
+    /// The slot of a record, which is empty if the record is not known.
+    pub(super) fn slot(&self, id: ExecutionId) -> Slot {
+        let mut generations = self.0.lock();
+        let [current, previous] = &mut *generations;
+        if let Some(slot) = current.get(&id) {
+            return Arc::clone(slot);
+        }
+        let slot = previous.remove(&id).unwrap_or_default();
+        if current.len() >= GENERATION_LEN {
+            *previous = std::mem::take(current);
+        }
+        current.insert(id, Arc::clone(&slot));
+        slot
+    }
+
+    /// Looks at the copy of a record, if there is one, after any change that is under way.
+    pub(super) async fn inspect<T>(
+        &self,
+        id: ExecutionId,
+        look: impl FnOnce(&Record) -> T,
+    ) -> Option<T> {
+        let slot = self.slot(id);
+        let known = slot.lock().await;
+        known.as_ref().map(|known| look(&known.record))
+    }
+
+    /// Keeps a copy of a record that was just written.
+    pub(super) async fn keep(&self, written: VersionedRecord) {
+        let slot = self.slot(written.record.execution.id);
+        *slot.lock().await = Some(written);
+    }
+
+    /// Drops the copy of a record that has changed.
+    pub(super) fn forget(&self, id: ExecutionId) {
+        for generation in &mut *self.0.lock() {
+            generation.remove(&id);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The limit on attempts, and the payloads of executions that have failed.
+
+use super::super::submit::Submitted;
+use super::*;
+
+async fn prepare(cluster: &Cluster, node: usize, id: ExecutionId) -> BeginOutcome {
+    cluster.nodes[node]
+        .prepare(&cluster.space, id, 1, 1)
+        .await
+        .unwrap()
+}
+
+async fn waiting(cluster: &Cluster, node: usize, id: ExecutionId) -> Run {
+    match prepare(cluster, node, id).await {
+        BeginOutcome::Run(run) => run,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Fails an execution whose payload has this many bytes.
+async fn fail_with_payload(cluster: &Cluster, bytes: usize) -> Execution {
+    let (node, id) = (&cluster.nodes[0], cluster.queued(0).await);
+    let submitted = Submitted {
+        claim: 1,
+        payload: vec![b'x'; bytes].into(),
+        content_type: "text/plain".into(),
+        trace: protocol::invocation::TraceContext::default(),
+        qualifier: None,
+    };
+    let queued = rmp_serde::to_vec_named(&submitted).unwrap().into();
+    node.keep_payload(&cluster.space, id, 1, &queued)
+        .await
+        .unwrap();
+    let failed = failure(ErrorCode::FunctionFailed);
+    node.give_up(&cluster.space, id, 1, &failed, false)
+        .await
+        .unwrap();
+    cluster.get(id).await.0
+}
+
+#[tokio::test]
+async fn only_one_node_starts_the_only_attempt() {
+    let cluster = three_nodes();
+    let id = cluster.queued(0).await;
+    let (paused, run) = (
+        waiting(&cluster, 0, id).await,
+        waiting(&cluster, 1, id).await,
+    );
+    let (execution, _) = cluster.get(id).await;
+    assert_eq!(
+        (execution.status, execution.attempts_made),
+        (Status::Queued, 0)
+    );
+    assert!(cluster.nodes[1].start(&run, 1).await.unwrap());
+    assert!(!cluster.nodes[0].start(&paused, 1).await.unwrap());
+    for node in 0..3 {
+        let outcome = prepare(&cluster, node, id).await;
+        assert!(matches!(outcome, BeginOutcome::Exhausted(1)), "{outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn refusal_after_the_start_returns_the_attempt() {
+    let cluster = three_nodes();
+    let id = cluster.queued(0).await;
+    let run = cluster.begin(0, id, 1).await.unwrap();
+    let throttled = Failure::new(
+        ErrorCode::RateLimited,
+        Component::Provider,
+        Effect::Refused,
+        "429",
+    );
+    let noted = cluster.nodes[0].attempt_failed(&run, &throttled, Phases::default());
+    assert!(noted.await.unwrap());
+    assert!(
+        cluster.nodes[1]
+            .start(&waiting(&cluster, 1, id).await, 1)
+            .await
+            .unwrap()
+    );
+}
+
+/// The store wrote the start, but its answer was lost.
+#[tokio::test]
+async fn start_with_unknown_result_is_taken_back() {
+    let cluster = three_nodes();
+    let (id, since) = (cluster.queued(0).await, now_ms());
+    drop(cluster.begin(0, id, 1).await);
+    cluster.nodes[0].running.lock().unstarted.insert(id, since);
+    let run = waiting(&cluster, 0, id).await;
+    assert!(cluster.nodes[0].start(&run, 1).await.unwrap());
+    assert_eq!(cluster.get(id).await.0.attempts_made, 1);
+    assert!(matches!(
+        prepare(&cluster, 0, id).await,
+        BeginOutcome::Exhausted(1)
+    ));
+}
+
+#[tokio::test]
+async fn payloads_are_kept_whole_within_their_limits() {
+    let settings = ExecutionsSettings {
+        keep_len_max: 1,
+        payloads_bytes_max: "3MiB".parse().unwrap(),
+        ..ExecutionsSettings::default()
+    };
+    let cluster = Cluster::new(2, settings);
+    let mut failed = Vec::new();
+    for bytes in [1_500_000, 1_500_000, 1_500_000, 4_000_000] {
+        failed.push(fail_with_payload(&cluster, bytes).await);
+    }
+    let mut kept = Vec::new();
+    for execution in &failed {
+        let payload = cluster.nodes[1].payload(execution).await.unwrap();
+        kept.push(payload.map(|payload| payload.value.get().len()));
+    }
+    assert_eq!(kept.pop(), Some(None));
+    kept.sort_unstable();
+    assert_eq!(kept, [None, Some(1_500_002), Some(1_500_002)]);
+
+    cluster.nodes[1]
+        .sweep(now_ms(), &NullNotifier)
+        .await
+        .unwrap();
+    assert_eq!(
+        cluster.statuses().await.len(),
+        3,
+        "those with a payload stay"
+    );
+    let next_month = now_ms() + 30 * 86_400_000;
+    cluster.nodes[1]
+        .sweep(next_month, &NullNotifier)
+        .await
+        .unwrap();
+    assert!(cluster.statuses().await.is_empty());
+    assert!(
+        cluster
+            .store
+            .list("payload")
+            .await
+            .unwrap()
+            .entries
+            .is_empty()
+    );
+}

@@ -1,0 +1,224 @@
+//! Lets a full stream empty itself.
+//!
+//! A takeover and the start of a last attempt replace a record, and NATS may refuse even a replacement in a full stream. The node then
+//! raises the stream's limits by a reserve, and says so in its description. While the reserve is open, no node accepts events, so
+//! only replacements use it. When the stream has room again, a node restores the limits.
+//!
+//! Servers before 2.11 can accept a record that exceeds the limit of bytes, and then drop the oldest one. With them, nodes leave an eighth
+//! of the bytes free.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout_at};
+
+use super::api::{Failed, Fenced};
+use super::held::Batch;
+use super::{HEAD_BYTES, Shared, streams, unavailable};
+use crate::backend::Error;
+
+/// The description of a stream whose reserve is open.
+const OPEN: &str =
+    "Hearth raised the limits of this full stream, and restores them when it has room";
+/// The records that the reserve has room for: more than all nodes replace at the same time.
+const RESERVE_LEN: u64 = 256;
+/// The bytes of the reserve, in sizes of the record that needs it.
+const RESERVE_RECORDS: u64 = 16;
+
+/// What NATS stores of a record besides its body, in bytes, approximately.
+const RECORD_OVERHEAD: usize = 256;
+
+/// What this node knows of the room in the stream of held deliveries.
+#[derive(Debug, Default)]
+pub(super) struct Reserve {
+    /// Whether the reserve may be open, so that the stream would take a new record that it has no room for.
+    may_be_open: AtomicBool,
+    /// The bytes that may be added before less than an eighth is free.
+    bytes_left: AtomicI64,
+    /// Held while the stream is read or changed. Has when that last began, and whether the reserve was open.
+    checked: tokio::sync::Mutex<Option<(Instant, bool)>>,
+    /// Why the last replacement was refused although the stream was full.
+    refusal: Mutex<Option<String>>,
+}
+
+/// A number of records, and their bytes.
+#[derive(Debug, Clone, Copy)]
+struct Size {
+    len: u64,
+    bytes: u64,
+}
+
+impl Reserve {
+    /// Notes that the stream refused a new record: some node may open the reserve now.
+    pub(super) fn note_full(&self) {
+        self.may_be_open.store(true, Ordering::Relaxed);
+    }
+
+    /// Counts a new record; false if it does not fit the bytes that are left.
+    fn take_bytes(&self, bytes: usize) -> bool {
+        let bytes = i64::try_from(bytes + RECORD_OVERHEAD).unwrap_or(i64::MAX);
+        let take = |left: i64| (left >= bytes).then(|| left - bytes);
+        self.bytes_left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .is_ok()
+    }
+
+    /// Why records cannot be replaced.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.refusal.lock().clone()
+    }
+}
+
+impl Size {
+    fn used(stream: &Value) -> Self {
+        let state = &stream["state"];
+        Self {
+            len: state["messages"].as_u64().unwrap_or_default(),
+            bytes: state["bytes"].as_u64().unwrap_or_default(),
+        }
+    }
+
+    fn allowed(stream: &Value) -> Self {
+        let config = &stream["config"];
+        Self {
+            len: config["max_msgs"].as_u64().unwrap_or_default(),
+            bytes: config["max_bytes"].as_u64().unwrap_or_default(),
+        }
+    }
+}
+
+/// Whether the reserve of this stream is open.
+pub(super) fn is_open(stream: &Value) -> bool {
+    stream["config"]["description"] == OPEN
+}
+
+impl Shared {
+    /// Writes the record of a batch in place of the one with the expected sequence, even if the stream is full.
+    pub(super) async fn replace(
+        &self,
+        batch: &Batch,
+        expected: u64,
+        body: Bytes,
+    ) -> Result<Fenced<u64>, Failed> {
+        let mut result = self.put(batch, expected, body.clone()).await;
+        if result.as_ref().is_err_and(Failed::is_full) {
+            result = match self.open_reserve(body.len()).await {
+                Ok(()) => self.put(batch, expected, body).await,
+                Err(failed) => Err(failed),
+            };
+        }
+        let refusal = result.as_ref().err().filter(|failed| failed.is_full());
+        let stream = &self.names.held;
+        *self.reserve.refusal.lock() = refusal.map(|failed| {
+            format!(
+                "stream {stream} is full, and NATS gives it no room to replace records: {failed}"
+            )
+        });
+        result
+    }
+
+    /// Refuses a new record while the reserve is open, or if the server might drop another one for it.
+    pub(super) async fn check_room(&self, bytes: usize, deadline: Instant) -> Result<(), Error> {
+        let fits = streams::keeps_replicas(&self.api.version()) || self.reserve.take_bytes(bytes);
+        if fits && !self.reserve.may_be_open.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        match timeout_at(deadline, self.check_reserve()).await {
+            Ok(Ok(false)) if fits || self.reserve.take_bytes(bytes) => Ok(()),
+            Ok(Ok(_)) => Err(self.full(&"events are accepted again when an eighth of it is free")),
+            Ok(Err(failed)) => Err(unavailable(failed)),
+            Err(_) => Err(unavailable(
+                "NATS did not report in time whether its stream has room",
+            )),
+        }
+    }
+
+    /// Closes the reserve if the stream has room again, and returns whether it is open. Concurrent callers share one request.
+    pub(super) async fn check_reserve(&self) -> Result<bool, Failed> {
+        let asked_at = Instant::now();
+        let mut checked = self.reserve.checked.lock().await;
+        if let Some((_, is_open)) = checked.filter(|(at, _)| *at > asked_at) {
+            return Ok(is_open);
+        }
+        let began = Instant::now();
+        let stream = self.api.stream(&self.names.held).await?.unwrap_or_default();
+        let (used, limits) = (Size::used(&stream), self.stream_limits());
+        let bytes_left = (limits.bytes - limits.bytes.div_ceil(8)).checked_sub(used.bytes);
+        let has_room = used.len <= limits.len - limits.len.div_ceil(8) && bytes_left.is_some();
+        let bytes_left = i64::try_from(bytes_left.unwrap_or_default()).unwrap_or(i64::MAX);
+        self.reserve.bytes_left.store(bytes_left, Ordering::Relaxed);
+        if is_open(&stream) && has_room {
+            self.set_stream_limits(&stream, limits, "").await?;
+            tracing::info!(
+                stream = self.names.held,
+                "the stream in NATS has room again: events are accepted"
+            );
+        }
+        if has_room {
+            *self.reserve.refusal.lock() = None;
+        }
+        self.reserve.may_be_open.store(!has_room, Ordering::Relaxed);
+        let is_open = is_open(&stream) && !has_room;
+        *checked = Some((began, is_open));
+        Ok(is_open)
+    }
+
+    /// Raises the limits so that a record of this size can be replaced. They stay within twice the settings, plus the reserve.
+    async fn open_reserve(&self, record_bytes: usize) -> Result<(), Failed> {
+        self.reserve.note_full();
+        let _checked = self.reserve.checked.lock().await;
+        let stream = self.api.stream(&self.names.held).await?.unwrap_or_default();
+        let (used, allowed, limits) = (
+            Size::used(&stream),
+            Size::allowed(&stream),
+            self.stream_limits(),
+        );
+        let record_bytes = (record_bytes + HEAD_BYTES) as u64;
+        // Another task or node has opened it meanwhile.
+        if is_open(&stream) && used.len < allowed.len && used.bytes + record_bytes <= allowed.bytes
+        {
+            return Ok(());
+        }
+        let raised = |allowed: u64, used: u64, limit: u64, reserve: u64| {
+            allowed.max(used.min(limit.saturating_mul(2)) + reserve)
+        };
+        let wanted = Size {
+            len: raised(allowed.len, used.len, limits.len, RESERVE_LEN),
+            bytes: raised(
+                allowed.bytes,
+                used.bytes,
+                limits.bytes,
+                RESERVE_RECORDS * record_bytes,
+            ),
+        };
+        self.set_stream_limits(&stream, wanted, OPEN).await?;
+        tracing::warn!(
+            stream = self.names.held,
+            "the stream in NATS is full: events are answered with 503 until an eighth of it is free"
+        );
+        Ok(())
+    }
+
+    fn stream_limits(&self) -> Size {
+        let settings = &self.options.settings;
+        Size {
+            len: settings.len_max as u64,
+            bytes: settings.bytes_max.as_u64(),
+        }
+    }
+
+    async fn set_stream_limits(
+        &self,
+        stream: &Value,
+        limits: Size,
+        description: &str,
+    ) -> Result<(), Failed> {
+        let mut config = stream["config"].clone();
+        config["max_msgs"] = json!(limits.len);
+        config["max_bytes"] = json!(limits.bytes);
+        config["description"] = json!(description);
+        self.api.configure(&self.names.held, true, &config).await
+    }
+}

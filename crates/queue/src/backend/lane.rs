@@ -1,0 +1,200 @@
+//! The deliveries of one function in line, and the rule for when the next one is leased.
+//!
+//! A lane is *congested* from the moment that its function refuses a delivery for lack of capacity until its backlog is gone.
+//! Meanwhile only the first few deliveries are leased and wait for a slot. The others keep their order, hold no permits and
+//! cause no writes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use protocol::{FunctionId, Space};
+use support::Backoff;
+
+use super::lease_table::micros;
+use super::{Delivery, Origin, Outcome, WaitCause};
+
+/// The pauses of a function that keeps refusing the first in line.
+const REFUSAL_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(10), Duration::from_secs(1));
+
+/// Failed attempts in a row from which on a function counts as failing.
+const FAILURES_MIN: u32 = 3;
+
+/// Refusals in a row, which take about ten seconds, after which a delivery that no node takes goes to the end of its lane.
+const STUCK_REFUSALS: u32 = 16;
+
+/// The function that a lane belongs to, and what the lane is for.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct LaneKey {
+    pub(super) space: Space,
+    pub(super) function_id: FunctionId,
+    pub(super) kind: LaneKind,
+}
+
+/// What a lane is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum LaneKind {
+    /// Events and invocations.
+    Calls,
+    /// Completion notices, which must not wait behind the backlog of the function that they are about.
+    Notices,
+    /// Deliveries that become dead letters without an attempt.
+    Overflow,
+}
+
+/// The number and the size of waiting deliveries.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    pub(super) len: usize,
+    pub(super) bytes: usize,
+}
+
+/// The deliveries of a function that are due, oldest first, and the state of those that are not.
+#[derive(Debug)]
+pub(super) struct Lane<T> {
+    pub(super) items: VecDeque<T>,
+    pub(super) leased: usize,
+    /// The leases whose attempts have started.
+    pub(super) started: usize,
+    /// All waiting deliveries, including those that wait for another attempt.
+    pub(super) held: Usage,
+    is_congested: bool,
+    /// Whether the delivery that was refused last must not return to the front.
+    pub(super) is_first_stuck: bool,
+    /// Nothing is leased before this time; 0 for no pause.
+    paused_until: u64,
+    /// How often in a row the first in line was refused.
+    refusals: u32,
+    /// Failed attempts in a row.
+    failures: u32,
+}
+
+/// What a lane needs to know about one of its leases.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LeaseState {
+    pub(super) leased_at: u64,
+    pub(super) may_wait: bool,
+    pub(super) is_started: bool,
+}
+
+impl LaneKey {
+    pub(super) fn of(delivery: &Delivery) -> Self {
+        Self {
+            space: delivery.space.clone(),
+            function_id: delivery.function_id.clone(),
+            kind: LaneKind::new(matches!(delivery.origin, Origin::End(_))),
+        }
+    }
+
+    /// Another lane of the same function.
+    pub(super) fn with_kind(&self, kind: LaneKind) -> Self {
+        Self {
+            kind,
+            ..self.clone()
+        }
+    }
+}
+
+impl LaneKind {
+    pub(super) fn new(is_notice: bool) -> Self {
+        if is_notice {
+            Self::Notices
+        } else {
+            Self::Calls
+        }
+    }
+}
+
+impl Usage {
+    pub(super) fn add(&mut self, bytes: usize) {
+        self.len += 1;
+        self.bytes += bytes;
+    }
+
+    pub(super) fn remove(&mut self, bytes: usize) {
+        self.len -= 1;
+        self.bytes -= bytes;
+    }
+
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            len: self.len + other.len,
+            bytes: self.bytes + other.bytes,
+        }
+    }
+}
+
+impl<T> Lane<T> {
+    /// Whether the next delivery may be leased now. The more run, the more may wait for a slot, so that a function that scales up
+    /// gets its demand back step by step.
+    pub(super) fn is_open(&mut self, now: u64) -> bool {
+        if self.paused_until > now {
+            return false;
+        }
+        self.paused_until = 0;
+        !self.is_congested || self.leased - self.started <= self.started / 2
+    }
+
+    /// Whether the next delivery is among the first in line.
+    pub(super) fn may_next_wait(&self) -> bool {
+        self.is_congested || self.leased == self.started
+    }
+
+    /// When its pause ends, if it has one.
+    pub(super) fn paused_until(&self) -> Option<u64> {
+        (self.paused_until > 0).then_some(self.paused_until)
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.failures >= FAILURES_MIN
+    }
+
+    /// Notes how a lease ends.
+    pub(super) fn record(&mut self, lease: LeaseState, outcome: &Outcome, now: u64) {
+        if let Outcome::Wait { at_least, cause } = *outcome {
+            self.is_congested = true;
+            self.is_first_stuck = cause == WaitCause::Unplaced
+                && self.started == 0
+                && self.refusals >= STUCK_REFUSALS;
+            if cause == WaitCause::Failing {
+                self.failures = self.failures.max(FAILURES_MIN);
+            }
+            let mut until = now + micros(at_least);
+            if lease.may_wait {
+                // From the start of the lease: one that waited for a slot all that time is replaced at once.
+                let pause = REFUSAL_BACKOFF.pause_at(self.refusals);
+                until = until.max(lease.leased_at + micros(pause));
+                self.refusals = self.refusals.saturating_add(1);
+            }
+            self.paused_until = self.paused_until.max(until);
+            return;
+        }
+        match outcome {
+            Outcome::Delivered => self.failures = 0,
+            Outcome::Retry { counts: true, .. } => self.failures = self.failures.saturating_add(1),
+            _ => {}
+        }
+        if lease.is_started {
+            // A slot is free now.
+            (self.paused_until, self.refusals) = (0, 0);
+        }
+        if self.items.is_empty() && self.leased - self.started <= usize::from(!lease.is_started) {
+            self.is_congested = false;
+        }
+    }
+}
+
+impl<T> Default for Lane<T> {
+    fn default() -> Self {
+        Self {
+            items: VecDeque::new(),
+            leased: 0,
+            started: 0,
+            held: Usage::default(),
+            is_congested: false,
+            is_first_stuck: false,
+            paused_until: 0,
+            refusals: 0,
+            failures: 0,
+        }
+    }
+}

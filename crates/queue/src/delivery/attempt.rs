@@ -1,0 +1,96 @@
+//! One attempt of a leased delivery, which counts from the moment that its function is called.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use protocol::{Component, Effect, ErrorCode, Failure};
+use tokio::sync::watch;
+
+use crate::backend::{DeliveryGuarantee, Leased, Origin, Queue};
+
+/// An attempt that waits for a slot of its function, or has started.
+#[derive(Debug)]
+pub struct Attempt<'a> {
+    /// The delivery and its lease.
+    pub leased: &'a Leased,
+    /// The attempts that the delivery has in all; `None` if its queue repeats nothing that may have run.
+    pub attempts_max: Option<u32>,
+    queue: &'a dyn Queue,
+    /// Whether this node starts no attempts.
+    paused: watch::Receiver<bool>,
+    is_started: AtomicBool,
+}
+
+impl<'a> Attempt<'a> {
+    /// An attempt that has not started. It does not start while `paused` is true.
+    pub fn new(
+        queue: &'a dyn Queue,
+        leased: &'a Leased,
+        attempts_max: u32,
+        paused: watch::Receiver<bool>,
+    ) -> Self {
+        let is_repeated = queue.guarantee() == DeliveryGuarantee::AtLeastOnce;
+        Self {
+            leased,
+            attempts_max: is_repeated.then_some(attempts_max),
+            queue,
+            paused,
+            is_started: AtomicBool::new(false),
+        }
+    }
+
+    /// Counts the attempt. Call it when the function has a slot for the delivery, and before the function can see it.
+    ///
+    /// # Errors
+    /// The function must not be called then. The failure costs no attempt.
+    pub async fn start(&self) -> Result<(), Failure> {
+        if *self.paused.borrow() {
+            return Err(draining());
+        }
+        self.is_started.store(true, Ordering::Release);
+        let started = self
+            .queue
+            .start(&self.leased.lease, self.must_store())
+            .await;
+        started.map_err(|error| {
+            let (code, queue) = (ErrorCode::StoreUnavailable, Component::Queue);
+            Failure::new(code, queue, Effect::Refused, error.to_string())
+        })
+    }
+
+    /// Whether [`Attempt::start`] writes to the queue's storage. A last attempt is stored so that no crash leads to one more. Each
+    /// attempt after a crash is stored so that an event which kills its nodes runs out of attempts. An execution has its attempts in
+    /// its own record.
+    pub fn must_store(&self) -> bool {
+        let Leased {
+            delivery,
+            attempts,
+            handling,
+            ..
+        } = self.leased;
+        let is_needed = |max| handling.is_suspect || attempts + 1 >= max;
+        !matches!(delivery.origin, Origin::Execution(_)) && self.attempts_max.is_some_and(is_needed)
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.is_started.load(Ordering::Acquire)
+    }
+
+    /// Resolves when the node pauses its deliveries before this attempt has started.
+    pub(super) async fn interrupted(&self) -> Failure {
+        let is_paused = self.paused.clone().wait_for(|paused| *paused).await.is_ok();
+        if !is_paused || self.is_started() {
+            std::future::pending::<()>().await;
+        }
+        draining()
+    }
+}
+
+fn draining() -> Failure {
+    let message = "the node is draining, and starts no jobs";
+    Failure::new(
+        ErrorCode::Draining,
+        Component::Queue,
+        Effect::Refused,
+        message,
+    )
+}

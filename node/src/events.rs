@@ -142,6 +142,11 @@ fn retry(settings: &QueueSettings, guarantee: DeliveryGuarantee) -> Retry {
 }
 
 impl Events {
+    /// Starts no more deliveries of custom events and executions until the drain.
+    pub(crate) fn pause(&self) {
+        self.custom.pause();
+    }
+
     /// Stops the delivery, at the latest at the deadline. Running deliveries finish. Queued ones stay on disk, or in etcd for the
     /// other nodes; those in memory are delivered until the deadline, and then lost. Must run after the last emit; only system
     /// events about these last deliveries follow.

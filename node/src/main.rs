@@ -89,6 +89,9 @@ async fn run(arguments: Arguments) -> ExitCode {
 /// How long a starting node may continue after a signal to stop.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long systemd is asked to wait while jobs run: until the next report, and for the drain that follows.
+const STOP_EXTENSION_MICROS: u32 = 60_000_000;
+
 /// The socket of a container engine that runs as a service.
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
@@ -124,9 +127,21 @@ async fn run_node(settings: Settings) -> ExitCode {
         () = handle.failed() => true,
     };
     notify_systemd(NotifyState::Stopping);
+    if !has_failed {
+        let report = |jobs: &str| {
+            notify_systemd(NotifyState::ExtendTimeoutUsec(STOP_EXTENSION_MICROS));
+            notify_systemd(NotifyState::Status(&format!(
+                "waiting for running jobs: {jobs}"
+            )));
+        };
+        tokio::select! {
+            () = handle.finish_jobs(report) => {}
+            () = signals.next() => tracing::info!("second signal, no longer waiting for running jobs"),
+        }
+    }
     tokio::select! {
         () = handle.stop() => {}
-        // A second signal stops the process at once.
+        // Another signal stops the process at once.
         () = signals.next() => return ExitCode::FAILURE,
     }
     telemetry.shutdown().await;

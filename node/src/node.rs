@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 use crate::events::Events;
 use crate::wire;
 
+mod jobs;
 mod start;
 
 /// The end of the drain time that is reserved for stopping instances: queued events are given up before.
@@ -155,7 +156,7 @@ impl NodeHandle {
     /// other nodes, stops accepting connections, finishes requests in flight, delivers queued events, and stops the instances and
     /// actors. Work that is unfinished after `node.drain_timeout` is cancelled.
     pub async fn stop(self) {
-        let deadline = Instant::now() + self.settings.node.drain_timeout;
+        let deadline = Instant::now() + self.settings.node.drain_timeout();
         tracing::info!(node = %self.settings.node.name, "draining");
         self.running.handle.begin_drain();
         // From now on the other nodes fire the schedules and poll the event sources.
@@ -167,7 +168,7 @@ impl NodeHandle {
         );
         self.edge_shutdown.cancel();
         // Queued events are still delivered meanwhile. Their delivery is drained only when no request can emit more.
-        let events_until = deadline - EVENTS_MARGIN.min(self.settings.node.drain_timeout / 4);
+        let events_until = deadline - EVENTS_MARGIN.min(self.settings.node.drain_timeout() / 4);
         let client_work = async {
             let batches = self.event_sources.stop(events_until);
             let (is_drained, ()) = tokio::join!(self.edge.finish(deadline), batches);

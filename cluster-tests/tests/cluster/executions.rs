@@ -13,7 +13,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 /// How long an execution may take on a busy machine.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Registers a function that records each run in a file, runs `then`, and returns its payload.
 async fn register(sandbox: &Sandbox, id: &str, then: &str) -> PathBuf {
@@ -24,7 +24,7 @@ async fn register(sandbox: &Sandbox, id: &str, then: &str) -> PathBuf {
     runs
 }
 
-fn runs(path: &Path) -> Vec<String> {
+pub(crate) fn runs(path: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
@@ -38,18 +38,18 @@ async fn try_submit(node: &Node, key: Option<&str>, body: &Value) -> Result<Answ
 }
 
 /// Submits an invocation, and returns the execution's id.
-async fn submit(node: &Node, key: Option<&str>, body: &Value) -> String {
+pub(crate) async fn submit(node: &Node, key: Option<&str>, body: &Value) -> String {
     let answer = try_submit(node, key, body).await.unwrap();
     assert_eq!(answer.status, 202, "{answer:?}");
     answer.json()["execution"].as_str().unwrap().to_owned()
 }
 
-fn path(id: &str) -> String {
+pub(crate) fn path(id: &str) -> String {
     format!("/v1/spaces/default/executions/{id}")
 }
 
 /// Waits until a node reports this status of an execution.
-async fn reaches(node: &Node, id: &str, status: &str) -> Value {
+pub(crate) async fn reaches(node: &Node, id: &str, status: &str) -> Value {
     let what = format!("execution {id} is {status}");
     eventually(&what, WAIT_MAX, || async {
         let answer = node.try_config(Method::GET, &path(id), None).await;

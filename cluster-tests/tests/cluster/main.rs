@@ -18,6 +18,7 @@ mod emit;
 mod events;
 mod executions;
 mod hostile;
+mod jobs;
 mod limits;
 mod many_records;
 mod membership;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Error;
-use super::error::{above_zero, is_host, is_name, require};
+use super::error::{CheckAboveZero, above_zero, is_host, is_name, require};
 use super::field::section;
 
 section! {
@@ -20,9 +20,9 @@ section! {
         /// Time limit for the start of an instance. It is added to the deadline of each request.
         #[serde(with = "humantime_serde")]
         pub start_timeout: Duration = Duration::from_secs(30),
-        /// Time that a draining node waits for requests and deliveries in flight.
+        /// Time that a draining node waits for requests and deliveries in flight. Without it, the node first lets running jobs finish, for up to 15 minutes, and then waits 30 s.
         #[serde(with = "humantime_serde")]
-        pub drain_timeout: Duration = Duration::from_secs(30),
+        pub drain_timeout: Option<Duration> = None,
         /// Time for which a draining node still accepts requests, so that peers and load balancers can learn that it is draining.
         #[serde(with = "humantime_serde")]
         pub drain_delay: Duration = Duration::from_secs(1),
@@ -32,8 +32,14 @@ section! {
 }
 
 impl NodeSettings {
+    /// The time that a draining node waits for requests and deliveries in flight.
+    pub fn drain_timeout(&self) -> Duration {
+        self.drain_timeout.unwrap_or(Duration::from_secs(30))
+    }
+
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("node", self: start_timeout, drain_timeout);
+        above_zero!("node", self: start_timeout);
+        self.drain_timeout().check("node.drain_timeout")?;
         let name = "a name of letters, digits, '.', '-' and '_', 64 at most, that begins with a letter or digit";
         require(
             is_name(&self.name, 64),

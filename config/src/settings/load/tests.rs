@@ -211,7 +211,7 @@ fn a_flag_beats_the_environment_which_beats_the_file() {
     assert_eq!(
         (
             node.name.as_str(),
-            node.drain_timeout.as_secs(),
+            node.drain_timeout().as_secs(),
             node.start_timeout.as_secs()
         ),
         ("flag", 3, 2)

@@ -1,0 +1,80 @@
+//! The first step of a drain: running jobs finish, while the node still serves requests and accepts events.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use protocol::{FunctionId, Space};
+use tokio::time::Instant;
+
+use super::NodeHandle;
+
+/// The longest time that a drain waits for jobs.
+const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
+/// How often it looks whether they have ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often it says what it waits for.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The most functions that a report names.
+const NAMED_MAX: usize = 10;
+
+impl NodeHandle {
+    /// Starts no more jobs, and waits for those that run, unless `node.drain_timeout` is set. Passes what it waits for to `report`,
+    /// at once and then every ten seconds. [`NodeHandle::stop`] must follow.
+    ///
+    /// # Cancel safety
+    /// Dropping the future ends the wait.
+    pub async fn finish_jobs(&self, mut report: impl FnMut(&str)) {
+        if self.settings.node.drain_timeout.is_some() {
+            return;
+        }
+        let invoker = &self.running.control.invoker;
+        self.events.pause();
+        invoker.refuse_forwarded_jobs();
+        self.event_sources.begin_drain();
+        let begun = Instant::now();
+        let mut report_at = begun + POLL_INTERVAL;
+        loop {
+            let (jobs, has_batches) = (invoker.running_jobs(), self.event_sources.has_batches());
+            if jobs.is_empty() && !has_batches {
+                return;
+            }
+            let waiting_for = || describe(&jobs, has_batches);
+            if begun.elapsed() >= WAIT_MAX {
+                tracing::warn!(
+                    jobs = waiting_for(),
+                    "jobs still run after 15 minutes, draining without them"
+                );
+                return;
+            }
+            if Instant::now() >= report_at {
+                report_at += REPORT_INTERVAL;
+                tracing::info!(
+                    jobs = waiting_for(),
+                    "waiting for running jobs before the drain; a second signal ends the wait"
+                );
+                report(&waiting_for());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The number of jobs of each function, as `2 of default/mail, 1 of shop/report`.
+fn describe(jobs: &[(Space, FunctionId)], has_batches: bool) -> String {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for (space, function_id) in jobs {
+        *counts.entry(format!("{space}/{function_id}")).or_default() += 1;
+    }
+    let named = counts.iter().take(NAMED_MAX);
+    let mut parts: Vec<_> = named
+        .map(|(name, count)| format!("{count} of {name}"))
+        .collect();
+    if counts.len() > NAMED_MAX {
+        parts.push(format!(
+            "those of {} more functions",
+            counts.len() - NAMED_MAX
+        ));
+    }
+    parts.extend(has_batches.then(|| "SQS batches".to_owned()));
+    parts.join(", ")
+}

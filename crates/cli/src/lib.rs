@@ -8,6 +8,7 @@ mod alias;
 mod api;
 mod backup;
 mod build;
+mod bulk;
 mod cluster;
 mod command;
 mod command_groups;

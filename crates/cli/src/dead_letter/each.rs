@@ -1,18 +1,12 @@
 //! Redrives or purges dead letters, several at once. It stops when all are done, one fails, or the user presses Ctrl-C.
 
-use std::pin::pin;
-use std::time::Duration;
-
-use futures_util::StreamExt;
-use futures_util::stream::FuturesOrdered;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use protocol::Space;
 use reqwest::{Method, StatusCode};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep_until};
 
-use super::{ChosenArgs, PAGE_LEN, pages, require_space};
+use super::{ChosenArgs, pages, require_space};
 use crate::api::{Api, Call};
+use crate::bulk::{self, Tally};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -24,30 +18,11 @@ flight. The command always prints how many dead letters it has processed.
 Exit codes:
   0 success, 1 refused, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
 
-/// Requests in flight. Each waits for the node's disk, etcd or NATS, which handle several requests together.
-const AT_ONCE: usize = 8;
-
-/// How long to wait for the requests in flight after Ctrl-C or a failure.
-const STOP_TIME: Duration = Duration::from_secs(5);
-
 /// The operation on each dead letter.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Action {
     Redrive,
     Purge,
-}
-
-/// The progress of the operation.
-#[derive(Default)]
-pub(super) struct Tally {
-    done: usize,
-    /// Dead letters that expired, or that somebody else redrove or purged, after they were listed.
-    gone: usize,
-    /// Requests without a response at the end.
-    open: usize,
-    /// The first failure, after which no request is sent.
-    failure: Option<Failure>,
-    is_stopped: bool,
 }
 
 /// Redrives or purges the dead letters that the arguments name.
@@ -62,17 +37,8 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let ids = chosen(&api, args, args.spaces.only(options)?).await?;
-    let bar = bar(what, ids.len(), console.is_watched);
-    // Installed before the first request: an earlier Ctrl-C would end the process without a message.
-    let interrupts = signal(SignalKind::interrupt());
-    let stop = async {
-        match interrupts {
-            Ok(mut interrupts) => drop(interrupts.recv().await),
-            // Without a handler, Ctrl-C ends the process as usual.
-            Err(_) => std::future::pending().await,
-        }
-    };
-    let tally = process_all(&api, what, &ids, args.all, &bar, stop).await;
+    let bar = bulk::progress_bar(what.name(), ids.len(), console.is_watched);
+    let tally = process_all(&api, what, &ids, args.all, &bar, bulk::ctrl_c()).await;
     bar.finish_and_clear();
     print_summary(what, ids.len(), tally, console)
 }
@@ -97,7 +63,8 @@ async fn chosen(
     Ok(ids)
 }
 
-/// Sends a request for each ID, in order, until `stop` resolves.
+/// Sends a request for each ID, in order, until `stop` resolves. An outcome is false for a dead letter that expired, or that
+/// somebody else redrove or purged, after it was listed.
 pub(super) async fn process_all(
     api: &Api,
     what: Action,
@@ -105,60 +72,26 @@ pub(super) async fn process_all(
     may_be_gone: bool,
     bar: &ProgressBar,
     stop: impl Future<Output = ()>,
-) -> Tally {
-    let mut tally = Tally::default();
-    let mut stop = pin!(stop);
-    let mut over = None;
-    let mut waiting = ids.iter();
-    let mut asked = FuturesOrdered::new();
-    loop {
-        while asked.len() < AT_ONCE && over.is_none() {
-            let Some(id) = waiting.next() else { break };
-            asked.push_back(what.call(api, id, may_be_gone));
-        }
-        if asked.is_empty() {
-            return tally;
-        }
-        tokio::select! {
-            biased;
-            Some(ended) = asked.next() => {
-                bar.inc(1);
-                match ended {
-                    Ok(true) => tally.done += 1,
-                    Ok(false) => tally.gone += 1,
-                    Err(failure) => {
-                        tally.failure.get_or_insert(failure);
-                        over.get_or_insert_with(|| Instant::now() + STOP_TIME);
-                    }
-                }
-            }
-            () = &mut stop, if !tally.is_stopped => {
-                tally.is_stopped = true;
-                over.get_or_insert_with(|| Instant::now() + STOP_TIME);
-            }
-            () = sleep_until(over.unwrap_or_else(Instant::now)), if over.is_some() => {
-                tally.open = asked.len();
-                return tally;
-            }
-        }
-    }
+) -> Tally<bool> {
+    bulk::send_all(ids, move |id| what.call(api, id, may_be_gone), bar, stop).await
 }
 
 /// Prints the number of processed dead letters, and returns why some are left.
 pub(super) fn print_summary(
     what: Action,
     count: usize,
-    tally: Tally,
+    tally: Tally<bool>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (done, name) = (tally.done, what.name());
+    let done = tally.outcomes.iter().filter(|is_done| **is_done).count();
+    let (gone, name) = (tally.outcomes.len() - done, what.name());
     console.text(&format!("{name}: {done}"))?;
-    if tally.gone > 0 {
-        writeln!(console.err, "no longer there: {}", tally.gone)?;
+    if gone > 0 {
+        writeln!(console.err, "no longer there: {gone}")?;
     }
     let failure = match (tally.failure, tally.is_stopped) {
         (Some(failure), _) => failure,
-        (None, true) if done + tally.gone < count => {
+        (None, true) if done + gone < count => {
             let message = format!("stopped by Ctrl-C: {name} {done} of {count}");
             Failure::new(Exit::Interrupted, message)
         }
@@ -198,16 +131,4 @@ impl Action {
         answer.accept()?;
         Ok(true)
     }
-}
-
-/// A progress bar for more than one page, if standard error is a terminal.
-fn bar(what: Action, count: usize, is_watched: bool) -> ProgressBar {
-    if !is_watched || count <= PAGE_LEN {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("{msg}: {pos} of {len} [{bar:40}] {eta} left");
-    let style = style.expect("the template has only known keys");
-    ProgressBar::with_draw_target(Some(count as u64), ProgressDrawTarget::stderr())
-        .with_style(style.progress_chars("=> "))
-        .with_message(what.name())
 }

@@ -1,0 +1,108 @@
+//! Sends a request for each of many IDs, several at once. It stops when all are done, one fails, or the user presses Ctrl-C.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep_until};
+
+use crate::failure::Failure;
+
+/// Requests in flight. Each waits for the node's disk, etcd or NATS, which handle several requests together.
+const AT_ONCE: usize = 8;
+
+/// How long to wait for the requests in flight after Ctrl-C or a failure.
+const STOP_TIME: Duration = Duration::from_secs(5);
+
+/// Up to this many requests end too soon for a progress bar.
+const QUIET_COUNT_MAX: usize = 500;
+
+/// What became of the requests.
+pub(crate) struct Tally<T> {
+    /// The results of the requests that did not fail, in the order of the IDs.
+    pub(crate) outcomes: Vec<T>,
+    /// Requests without a response at the end.
+    pub(crate) open: usize,
+    /// The first failure, after which no request is sent.
+    pub(crate) failure: Option<Failure>,
+    pub(crate) is_stopped: bool,
+}
+
+/// Sends a request for each ID, in order, until `stop` resolves.
+pub(crate) async fn send_all<'a, Id, T, Request>(
+    ids: &'a [Id],
+    request: impl Fn(&'a Id) -> Request,
+    bar: &ProgressBar,
+    stop: impl Future<Output = ()>,
+) -> Tally<T>
+where
+    Request: Future<Output = Result<T, Failure>>,
+{
+    let mut tally = Tally {
+        outcomes: Vec::new(),
+        open: 0,
+        failure: None,
+        is_stopped: false,
+    };
+    let mut stop = pin!(stop);
+    let mut over = None;
+    let mut waiting = ids.iter();
+    let mut asked = FuturesOrdered::new();
+    loop {
+        while asked.len() < AT_ONCE && over.is_none() {
+            let Some(id) = waiting.next() else { break };
+            asked.push_back(request(id));
+        }
+        if asked.is_empty() {
+            return tally;
+        }
+        tokio::select! {
+            biased;
+            Some(ended) = asked.next() => {
+                bar.inc(1);
+                match ended {
+                    Ok(outcome) => tally.outcomes.push(outcome),
+                    Err(failure) => {
+                        tally.failure.get_or_insert(failure);
+                        over.get_or_insert_with(|| Instant::now() + STOP_TIME);
+                    }
+                }
+            }
+            () = &mut stop, if !tally.is_stopped => {
+                tally.is_stopped = true;
+                over.get_or_insert_with(|| Instant::now() + STOP_TIME);
+            }
+            () = sleep_until(over.unwrap_or_else(Instant::now)), if over.is_some() => {
+                tally.open = asked.len();
+                return tally;
+            }
+        }
+    }
+}
+
+/// Resolves at Ctrl-C. This call installs the handler: an earlier Ctrl-C ends the process without a message.
+pub(crate) fn ctrl_c() -> impl Future<Output = ()> {
+    let interrupts = signal(SignalKind::interrupt());
+    async move {
+        match interrupts {
+            Ok(mut interrupts) => drop(interrupts.recv().await),
+            // Without a handler, Ctrl-C ends the process as usual.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// A progress bar for many requests, if standard error is a terminal.
+pub(crate) fn progress_bar(label: &'static str, count: usize, is_watched: bool) -> ProgressBar {
+    if !is_watched || count <= QUIET_COUNT_MAX {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("{msg}: {pos} of {len} [{bar:40}] {eta} left");
+    let style = style.expect("the template has only known keys");
+    ProgressBar::with_draw_target(Some(count as u64), ProgressDrawTarget::stderr())
+        .with_style(style.progress_chars("=> "))
+        .with_message(label)
+}

@@ -17,6 +17,10 @@ use crate::function::invoke;
 use crate::options::{self, Options};
 use crate::table::table;
 
+mod retry;
+
+use retry::RetryArgs;
+
 /// The pauses between the requests of `wait`.
 const WAIT_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
 
@@ -29,7 +33,7 @@ pub enum ExecutionCommand {
     /// List executions, newest first
     List(ListArgs),
 
-    /// Print an execution, its attempts and its result as JSON
+    /// Print an execution as JSON: its attempts, its result and, after a failure, its payload
     Get(ExecutionArgs),
 
     /// Wait for the end of an execution and print its result; exit code 1 if it did not succeed
@@ -37,6 +41,10 @@ pub enum ExecutionCommand {
 
     /// Cancel an execution that is waiting or running
     Cancel(ExecutionArgs),
+
+    /// Run failed or expired executions again, each as a new execution with the same payload
+    #[command(after_help = retry::AFTER_HELP)]
+    Retry(RetryArgs),
 }
 
 /// Arguments that name one execution.
@@ -103,6 +111,7 @@ pub(crate) async fn run(
             Ok(console.json(&answer.text())?)
         }
         ExecutionCommand::Wait(args) => wait(&api, options, args, console).await,
+        ExecutionCommand::Retry(args) => retry::run(&api, options, args, console).await,
         ExecutionCommand::Cancel(args) => {
             let answer = one(&api, options, Method::DELETE, args.id).await?;
             match options.json {

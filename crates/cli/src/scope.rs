@@ -33,7 +33,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "alias set", "alias list", "alias show", "alias delete",
         "subscription create", "subscription list", "subscription get", "subscription delete",
         "event-type create", "event-type list", "event-type get", "event-type delete",
-        "execution list", "execution get", "execution wait", "execution cancel",
+        "execution list", "execution get", "execution wait", "execution cancel", "execution retry",
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
         "secret set", "secret list", "secret delete", "key create", "admin join", "admin leave", "space get", "space set",
     ]),

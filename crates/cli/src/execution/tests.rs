@@ -78,6 +78,17 @@ fn executions_are_listed_page_by_page_up_to_the_limit() {
 }
 
 #[test]
+fn get_prints_the_payload_and_the_retries() {
+    let more = format!(
+        r#","retryOf":"{ID}","retriedAs":"{ID}","payload":{{"bytes":20,"value":12345678901234567890}}"#
+    );
+    let body = execution("failed", &more);
+    let server = Server::new(&[("200 OK", &[], &body)]);
+    let outcome = server.run(&format!("execution get {ID}"));
+    check_ok(&outcome, &format!("{body}\n"));
+}
+
+#[test]
 fn an_execution_is_cancelled_by_its_id() {
     let cancelled = execution("cancelled", "");
     let server = Server::new(&[("200 OK", &[], &cancelled)]);

@@ -21,7 +21,7 @@ fn line(command: &str) -> String {
         "alias show" | "alias delete" | "rollback" => "f live",
         "subscription get" | "subscription delete" => "a.b,f,%2F",
         "subscription create" => "a.b f",
-        "execution get" | "execution wait" | "execution cancel" => {
+        "execution get" | "execution wait" | "execution cancel" | "execution retry" => {
             "01a2b3c4-d5e6-7f80-8182-838485868788"
         }
         "schedule create" => "s --every 1m --function f",

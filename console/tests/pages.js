@@ -5,7 +5,19 @@
 import assert from 'node:assert/strict';
 import axe from 'axe-core';
 import { button, finish, link, openConsole, see, signIn, submitDialog, visit } from './support/browser.js';
-import { SPACE, addUser, api, invoke, keepBusy, nodes, openShop, record, settle } from './support/cluster.js';
+import {
+  SPACE,
+  addUser,
+  api,
+  invoke,
+  keepBusy,
+  nodes,
+  openShop,
+  record,
+  settle,
+  submit,
+  waitForExecution,
+} from './support/cluster.js';
 import { eventually, step } from './support/wait.js';
 
 const { SCREENSHOTS } = process.env;
@@ -18,7 +30,7 @@ const ada = await addUser('ada@example.com', 'admin');
 await api('PUT', `${SPACE}/members/${ada.id}`);
 await api('PUT', `${SPACE}/secrets/db-password`, { value: 'hunter2' });
 await api('POST', `${SPACE}/schedules`, { scheduleId: 'nightly', cron: '0 3 * * *', functionId: 'catalog' });
-await api('POST', `${nodes[0].functions}/invoke`, { function_name: 'send-receipt', async: true, delay_seconds: 3600 });
+const delayed = await submit('send-receipt', { delay_seconds: 3600 });
 const [letter] = (await api('GET', `${SPACE}/dead-letters`)).deadLetters;
 keepBusy(200);
 const page = await openConsole(nodes[0].config);
@@ -75,6 +87,8 @@ await step('axe-core finds no violation', async () => {
   for (const [path, text] of Object.entries({
     queues: 'send-receipt',
     'dead-letters': 'By reason',
+    executions: delayed,
+    [`executions/${delayed}`]: 'Earliest start',
     schedules: 'nightly',
     secrets: 'db-password',
     members: ada.email,
@@ -98,7 +112,7 @@ await step('axe-core finds no violation', async () => {
 
 await step('markup, direction marks and long lines stay text', async () => {
   const echo = record('echo', { DATABASE: 'db-old', ECHO: FOREIGN, DELAY_MS: '50' });
-  await api('POST', `${SPACE}/functions`, { ...echo, metadata: { [FOREIGN]: FOREIGN } });
+  await api('POST', `${SPACE}/functions`, { ...echo, delivery: { attempts: 1 }, metadata: { [FOREIGN]: FOREIGN } });
   await api('POST', `${SPACE}/functions/echo/versions`, { description: FOREIGN });
   await api('POST', `${SPACE}/subscriptions`, { event: 'echo', functionId: 'echo', delivery: { attempts: 1 } });
   await settle();
@@ -107,6 +121,8 @@ await step('markup, direction marks and long lines stay text', async () => {
   const headers = { 'content-type': 'application/cloudevents+json' };
   await api('POST', nodes[0].events, { specversion: '1.0', id: FOREIGN, source: '/', type: 'echo', data }, { headers });
   const id = await eventually(async () => (await api('GET', `${SPACE}/dead-letters?function=echo`)).deadLetters[0].id);
+  const failed = await submit('echo', { payload: data });
+  await waitForExecution(failed, 'failed');
   await visit(page, 'keys');
   await submitDialog(page, 'New key', { Name: '<img src=x>\u202e' });
 
@@ -123,6 +139,7 @@ await step('markup, direction marks and long lines stay text', async () => {
     'functions/echo/settings',
     'dead-letters',
     `dead-letters/${id}`,
+    `executions/${failed}`,
     `events/${encodeURIComponent(FOREIGN)}`,
   ];
   let slowestMs = 0;

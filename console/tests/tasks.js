@@ -2,7 +2,20 @@
 
 import assert from 'node:assert/strict';
 import { button, finish, link, openConsole, see, signIn, submitDialog, visit } from './support/browser.js';
-import { PASSWORD, SPACE, addUser, api, invoke, keepBusy, nodes, openShop } from './support/cluster.js';
+import {
+  PASSWORD,
+  SPACE,
+  addUser,
+  api,
+  invoke,
+  keepBusy,
+  nodes,
+  openShop,
+  record,
+  settle,
+  submit,
+  waitForExecution,
+} from './support/cluster.js';
 import { eventually, step } from './support/wait.js';
 
 await openShop();
@@ -100,6 +113,52 @@ await step('create a schedule, a subscription, a limit, a key, a user and a memb
     await submitDialog(page, opener, fields);
     await see(page.getByRole('main'), shown);
   }
+});
+
+await step('a member cancels an execution, retries a failed one, and pages through them', async () => {
+  const refund = (DATABASE) => ({ ...record('refund', { DELAY_MS: '200', DATABASE }), delivery: { attempts: 1 } });
+  await api('POST', `${SPACE}/functions`, refund('db-old'));
+  await settle();
+  const failed = await submit('refund');
+  const delayed = await submit('send-receipt', { delay_seconds: 3600 });
+  await waitForExecution(failed, 'failed');
+  const member = await openConsole(survivors[0].functions);
+  await signIn(member, 'bob@example.com');
+  const select = (name, value) => member.getByRole('combobox', { name }).selectOption(value);
+
+  await link(member, 'Executions').click();
+  await link(member, failed).waitFor();
+  await select('Function', 'send-receipt');
+  await link(member, failed).waitFor({ state: 'detached' });
+  await link(member, delayed).click();
+  await submitDialog(member, 'Cancel execution');
+  await see(member, /^cancelled$/);
+  await waitForExecution(delayed, 'cancelled');
+
+  await link(member, 'Executions').click();
+  await link(member, delayed).waitFor();
+  await select('Status', 'failed');
+  await link(member, delayed).waitFor({ state: 'detached' });
+  await link(member, failed).click();
+  await see(member, 'database unavailable');
+  await see(member, '"order": 1042');
+  await see(member.getByRole('log'), 'cannot connect to db-old');
+  await api('PUT', `${SPACE}/functions/refund`, refund('db-main'));
+  await settle();
+  await submitDialog(member, 'Retry');
+  await see(member, /^succeeded$/);
+  await see(member, '"order": 1042');
+  const { retriedAs } = await waitForExecution(failed, 'failed');
+  await link(member, failed).click();
+  await link(member, retriedAs).waitFor();
+  assert.equal(await button(member, 'Retry').count(), 0);
+
+  await Promise.all(Array.from({ length: 50 }, () => submit('refund', { delay_seconds: 3600 })));
+  await link(member, 'Executions').click();
+  await link(member, 'Older').click();
+  await link(member, failed).waitFor();
+  assert.equal(await member.getByRole('table', { name: 'Executions' }).locator('tbody tr').count(), 3);
+  await member.close();
 });
 
 await step('a member sees the space and no nodes; the session is only in memory, and can be revoked', async () => {

@@ -2,9 +2,9 @@ import { html } from '../lib/html.js';
 
 const TONES = Object.entries({
   good: ['live', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded'],
-  info: ['frozen', 'queued', 'started', 'admin'],
+  info: ['frozen', 'queued', 'started', 'running', 'admin'],
   warn: ['reconnecting', 'draining', 'silent', 'retrying', 'warning'],
-  bad: ['dead', 'failing', 'failed', 'critical'],
+  bad: ['dead', 'failing', 'failed', 'expired', 'critical'],
 });
 
 /**

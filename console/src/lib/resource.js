@@ -5,9 +5,10 @@ import { sendChecked } from './api.js';
  * Reads a path of the API, and again after each `intervalMs` while the page is visible.
  * @param {string} path
  * @param {number} [intervalMs]
+ * @param {(data: any) => boolean} [isFinal] ends the repetition; it must be the same function in each render
  * @returns {Resource<any>}
  */
-export function useResource(path, intervalMs) {
+export function useResource(path, intervalMs, isFinal) {
   const [state, setState] = useState({ path });
   const [round, setRound] = useState(0);
   useEffect(() => {
@@ -18,14 +19,14 @@ export function useResource(path, intervalMs) {
       const result = await read(path);
       if (!isCurrent) return;
       setState((last) => ({ ...(last.path === path && last), path, ...result }));
-      if (intervalMs) schedule();
+      if (intervalMs && !(result.data && isFinal?.(result.data))) schedule();
     }
     load();
     return () => {
       isCurrent = false;
       clearTimeout(timer);
     };
-  }, [path, intervalMs, round]);
+  }, [path, intervalMs, isFinal, round]);
   return { ...(state.path === path && state), reload: () => setRound((last) => last + 1) };
 }
 

@@ -3,6 +3,8 @@ import { DeadLetterPage } from '../pages/dead-letters/DeadLetterPage.js';
 import { DeadLettersPage } from '../pages/dead-letters/DeadLettersPage.js';
 import { EventPage } from '../pages/events/EventPage.js';
 import { EventsPage } from '../pages/events/EventsPage.js';
+import { ExecutionPage } from '../pages/executions/ExecutionPage.js';
+import { ExecutionsPage } from '../pages/executions/ExecutionsPage.js';
 import { FunctionPage } from '../pages/function/FunctionPage.js';
 import { FunctionsPage } from '../pages/functions/FunctionsPage.js';
 import { KeysPage } from '../pages/keys/KeysPage.js';
@@ -28,6 +30,7 @@ export const PAGES = [
   },
   { group: 'space', name: 'functions', title: 'Functions', view: FunctionsPage, detail: { view: FunctionPage } },
   { group: 'space', name: 'events', title: 'Events', view: EventsPage, detail: { view: EventPage } },
+  { group: 'space', name: 'executions', title: 'Executions', view: ExecutionsPage, detail: { view: ExecutionPage } },
   { group: 'space', name: 'schedules', title: 'Schedules', view: SchedulesPage },
   { group: 'space', name: 'secrets', title: 'Secrets', view: SecretsPage },
   { group: 'space', name: 'members', title: 'Members', view: MembersPage },

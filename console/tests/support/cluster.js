@@ -33,6 +33,20 @@ export async function invoke(node, name, payload = { order: 1042 }) {
   return response;
 }
 
+/** Invokes a function asynchronously, and returns the ID of the execution. */
+export async function submit(name, fields) {
+  const body = { function_name: name, payload: { order: 1042 }, async: true, ...fields };
+  return (await api('POST', `${nodes[0].functions}/invoke`, body)).execution;
+}
+
+/** Waits until an execution has a status, and returns it. */
+export const waitForExecution = (id, status) =>
+  eventually(async () => {
+    const execution = await api('GET', `${SPACE}/executions/${id}`);
+    assert.equal(execution.status, status);
+    return execution;
+  });
+
 export const emit = (node, event, data = { order: 1042 }) => api('POST', node.events, data, { headers: { event } });
 
 export function record(functionId, env) {

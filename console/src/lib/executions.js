@@ -1,0 +1,10 @@
+// What the status of an execution allows.
+
+/** @param {Api['Execution']} execution */
+export const hasEnded = ({ status }) => !['accepted', 'queued', 'running'].includes(status);
+
+/**
+ * Whether it ended in a way that a retry can mend.
+ * @param {Api['Execution']} execution
+ */
+export const hasFailed = ({ status }) => status === 'failed' || status === 'expired';

@@ -1,0 +1,30 @@
+import { Card } from '../../components/Card.js';
+import { Table } from '../../components/Table.js';
+import { Time } from '../../components/Time.js';
+import { formatDuration } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+
+/** @type {Column<Api['Attempt']>[]} */
+const COLUMNS = [
+  { title: 'Started', cell: (row) => html`<${Time} at=${row.startedAtMs} />` },
+  { title: 'Node', cell: (row) => row.node },
+  { title: 'Version', cell: (row) => row.version ?? '–' },
+  { title: 'Error', kind: 'wide', cell: (row) => row.error?.message ?? '–' },
+  {
+    title: 'Duration',
+    kind: 'number',
+    cell: (row) => formatDuration(row.endedAtMs && row.endedAtMs - row.startedAtMs),
+  },
+];
+
+/** @param {{ execution: Api['Execution'] }} props */
+export function AttemptTable({ execution: { attempts, attemptsMade } }) {
+  const isCut = attempts.length > 0 && attemptsMade > attempts.length;
+  return html`
+    <${Card} title=${isCut ? `The last ${attempts.length} of ${attemptsMade} attempts` : 'Attempts'}>
+      <${Table} label="Attempts" columns=${COLUMNS} rows=${attempts} keys=${['startedAtMs', 'node']}>
+        <p class="muted">No attempt has started.</p>
+      <//>
+    <//>
+  `;
+}

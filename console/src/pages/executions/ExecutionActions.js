@@ -1,0 +1,42 @@
+import { DialogButton } from '../../components/DialogButton.js';
+import { request } from '../../lib/api.js';
+import { hasEnded, hasFailed } from '../../lib/executions.js';
+import { html } from '../../lib/html.js';
+import { pageUrl, spacePath } from '../../lib/paths.js';
+
+/**
+ * Cancels an execution that has not ended, or retries one that has failed.
+ * @param {{ execution: Api['ExecutionDetail'], onChanged: () => void }} props
+ */
+export function ExecutionActions({ execution, onChanged }) {
+  const { space, id } = execution;
+  const path = spacePath(space, 'executions', id);
+
+  async function cancel() {
+    await request('DELETE', path);
+    onChanged();
+    return 'The execution is cancelled.';
+  }
+
+  async function retry() {
+    /** @type {Api['Accepted']} */
+    const accepted = await request('POST', `${path}/retry`);
+    location.assign(pageUrl(space, ['executions', accepted.execution]));
+    return 'Queued again, as a new execution.';
+  }
+
+  // The keys keep an open dialog from turning into the other one when the execution fails meanwhile.
+  if (!hasEnded(execution)) {
+    return html`
+      <${DialogButton} key="cancel" label="Cancel execution" tone="danger" onSubmit=${cancel}>
+        <p>It ends now, whether it waits or runs, and cannot be retried.</p>
+      <//>
+    `;
+  }
+  if (!hasFailed(execution) || !execution.payload || execution.retriedAs) return null;
+  return html`
+    <${DialogButton} key="retry" label="Retry" title="Retry this execution" tone="primary" onSubmit=${retry}>
+      <p>The function gets the same payload again, in a new execution. Fix the cause first.</p>
+    <//>
+  `;
+}

@@ -1,0 +1,60 @@
+import { Badge } from '../../components/Badge.js';
+import { Card } from '../../components/Card.js';
+import { Facts } from '../../components/Facts.js';
+import { FunctionLink } from '../../components/FunctionLink.js';
+import { Page } from '../../components/Page.js';
+import { Payload } from '../../components/Payload.js';
+import { Pending } from '../../components/Pending.js';
+import { Time } from '../../components/Time.js';
+import { hasEnded, hasFailed } from '../../lib/executions.js';
+import { html } from '../../lib/html.js';
+import { spacePath } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+import { Logs } from '../function/Logs.js';
+import { AttemptTable } from './AttemptTable.js';
+import { ContentCard } from './ContentCard.js';
+import { ExecutionActions } from './ExecutionActions.js';
+import { ExecutionLink } from './ExecutionLink.js';
+
+const INTERVAL_MS = 2000;
+
+/** @param {Route} route */
+export function ExecutionPage({ space, id }) {
+  /** @type {Resource<Api['ExecutionDetail']>} */
+  const resource = useResource(spacePath(space, 'executions', id), INTERVAL_MS, hasEnded);
+  const { data: execution, reload } = resource;
+  const actions = execution && html`<${ExecutionActions} execution=${execution} onChanged=${reload} />`;
+  return html`
+    <${Page} title="Execution" about=${id} actions=${actions}>
+      <${Pending} resource=${resource} />
+      ${execution && html`<${Details} execution=${execution} />`}
+    <//>
+  `;
+}
+
+/** @param {{ execution: Api['ExecutionDetail'] }} props */
+function Details({ execution }) {
+  const { space, id, functionId, error, payload, result, retryOf, retriedAs } = execution;
+  const facts = {
+    Status: html`<span aria-live="polite"><${Badge} state=${execution.status} /></span>`,
+    Function: html`<${FunctionLink} space=${space} functionId=${functionId} />`,
+    Reason: error?.code,
+    Message: error?.message,
+    Attempts: execution.attemptsMade,
+    Accepted: html`<${Time} at=${execution.acceptedAtMs} />`,
+    'Earliest start': execution.notBeforeMs && html`<${Time} at=${execution.notBeforeMs} />`,
+    Ended: execution.endedAtMs && html`<${Time} at=${execution.endedAtMs} />`,
+    'Retry of': retryOf && html`<${ExecutionLink} space=${space} id=${retryOf} />`,
+    'Retried as': retriedAs && html`<${ExecutionLink} space=${space} id=${retriedAs} />`,
+  };
+  const isPayloadMissing = hasFailed(execution) && !payload && !retriedAs;
+  return html`
+    <${Card}><${Facts} facts=${facts} /><//>
+    ${isPayloadMissing && html`<p class="notice warn">Its payload is not kept, so it cannot be retried.</p>`}
+    ${payload && html`<${ContentCard} title="Payload" content=${payload} />`}
+    ${result && html`<${ContentCard} title="Result" content=${result} />`}
+    ${!result && error?.answer && html`<${Card} title="Last answer"><${Payload} text=${error.answer} /><//>`}
+    <${AttemptTable} execution=${execution} />
+    <${Logs} path=${spacePath(space, 'functions', functionId)} invocation=${id} />
+  `;
+}

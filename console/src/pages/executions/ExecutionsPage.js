@@ -1,0 +1,66 @@
+import { Badge } from '../../components/Badge.js';
+import { Card } from '../../components/Card.js';
+import { Empty } from '../../components/Empty.js';
+import { FunctionLink } from '../../components/FunctionLink.js';
+import { Page } from '../../components/Page.js';
+import { Pending } from '../../components/Pending.js';
+import { Table } from '../../components/Table.js';
+import { Time } from '../../components/Time.js';
+import { html } from '../../lib/html.js';
+import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+import { ExecutionFilter } from './ExecutionFilter.js';
+import { ExecutionLink } from './ExecutionLink.js';
+
+const PAGE_LEN = 50;
+
+/** @type {Column<Api['Execution']>[]} */
+const COLUMNS = [
+  { title: 'Execution', kind: 'wide', cell: (row) => html`<${ExecutionLink} space=${row.space} id=${row.id} />` },
+  { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} />` },
+  {
+    title: 'Status',
+    cell: (row) =>
+      html`<span><${Badge} state=${row.status} /> ${row.retriedAs && html`<${Badge} state="retried" />`}</span>`,
+  },
+  { title: 'Error', cell: (row) => row.error?.code ?? '–' },
+  { title: 'Attempts', kind: 'number', cell: (row) => row.attemptsMade },
+  { title: 'Accepted', kind: 'number', cell: (row) => html`<${Time} at=${row.acceptedAtMs} />` },
+];
+
+/** @param {Route} route */
+export function ExecutionsPage({ space, query }) {
+  const { after } = query;
+  const filter = { function: query.function, status: query.status };
+  /** @type {Resource<Api['Executions']>} */
+  const list = useResource(withQuery(spacePath(space, 'executions'), { ...filter, after, limit: PAGE_LEN }));
+  const next = list.data?.next;
+  // A request searches a limited number of records, so an empty page may not be the last.
+  const empty = next
+    ? html`<${Empty} title="No match among these executions">Older ones may match.<//>`
+    : filter.function || filter.status || after
+      ? html`<${Empty} title="No execution matches">Finished executions are kept for a limited time.<//>`
+      : html`
+          <${Empty} title="No executions yet" command="hearth invoke hello --async">
+            An asynchronous invocation appears here, with its status and result:
+          <//>
+        `;
+  return html`
+    <${Page} title="Executions" about="Space ${space}" actions=${html`<button onClick=${list.reload}>Refresh</button>`}>
+      <${Card}>
+        <${ExecutionFilter} space=${space} filter=${filter} />
+        <${Pending} resource=${list} />
+        <${Table} label="Executions" columns=${COLUMNS} rows=${list.data?.executions} keys=${['id']}>${empty}<//>
+        ${
+          (after || next) &&
+          html`
+          <nav class="row" aria-label="Pages">
+            ${after && html`<a href=${pageUrl(space, ['executions'], filter)}>Newest</a>`}
+            ${next && html`<a href=${pageUrl(space, ['executions'], { ...filter, after: next })}>Older</a>`}
+          </nav>
+        `
+        }
+      <//>
+    <//>
+  `;
+}

@@ -116,6 +116,10 @@ impl Announce for RecordedState {
     fn secrets(&self) -> Vec<String> {
         Vec::new()
     }
+
+    fn delivery_problem(&self) -> Option<String> {
+        None
+    }
 }
 
 /// A node with a fake provider, a store in memory and scripted peers.

@@ -208,7 +208,10 @@ impl View {
 }
 
 fn node(member: &Member, state: &str, names: &BTreeMap<InstanceKey, String>) -> api::ClusterNode {
+    let problem = member.state.delivery_problem.as_ref();
     api::ClusterNode {
+        // The last report of a dead node is out of date.
+        delivery_problem: problem.filter(|_| member.is_alive).cloned(),
         name: member.state.name.clone(),
         id: member.id.to_string(),
         generation: member.generation.0,
@@ -238,6 +241,7 @@ fn loaded(state: &cluster::LocalState) -> api::ClusterNode {
         memory_used_mb: state.load.memory_used_mb,
         memory_max_mb: state.load.memory_max_mb,
         secrets: state.secrets.clone(),
+        delivery_problem: state.delivery_problem.clone(),
         hints: Vec::new(),
     }
 }

@@ -201,6 +201,7 @@ pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) ->
         is_draining: false,
         has_engine: false,
         allows_processes: false,
+        delivery_problem: None,
         secrets: Vec::new(),
         load: cluster::membership::Load::default(),
         hints: Vec::new(),

@@ -389,6 +389,9 @@ pub struct ClusterNode {
     /// The ids of the cluster secrets that decrypt its gossip; the first one encrypts it.
     #[serde(default)]
     pub secrets: Vec<String>,
+    /// Why it cannot deliver queued events and invocations now; absent if it can, is dead, or is of an earlier version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivery_problem: Option<String>,
     /// What it reports about its most recent instance keys.
     pub hints: Vec<ClusterHint>,
 }

@@ -18,6 +18,9 @@ pub trait Announce: Send + Sync + fmt::Debug + 'static {
 
     /// The ids of this node's cluster secrets; it seals with the first.
     fn secrets(&self) -> Vec<String>;
+
+    /// Why this node cannot deliver queued events and invocations now.
+    fn delivery_problem(&self) -> Option<String>;
 }
 
 impl Announce for Membership {
@@ -27,6 +30,10 @@ impl Announce for Membership {
 
     fn secrets(&self) -> Vec<String> {
         Membership::secrets(self)
+    }
+
+    fn delivery_problem(&self) -> Option<String> {
+        Membership::delivery_problem(self)
     }
 }
 
@@ -71,6 +78,7 @@ impl Announcer {
             is_draining: self.is_draining.load(Ordering::Acquire),
             has_engine: self.launchers.can_run(Kind::Container),
             allows_processes: self.launchers.can_run(Kind::Process),
+            delivery_problem: self.announce.delivery_problem(),
             secrets: self.announce.secrets(),
             load: Load {
                 in_flight: self.in_flight.count(),

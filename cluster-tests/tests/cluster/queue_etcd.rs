@@ -124,6 +124,33 @@ async fn accepted_events_survive_kill_of_etcd() {
     scene.checks(&nodes).await;
 }
 
+/// Gossip needs no etcd, so each node also learns that its peers cannot deliver.
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_report_that_they_cannot_deliver_without_etcd() {
+    let mut scene = scene().await;
+    let node = scene.sandbox.node(0);
+    scene.sandbox.etcd().kill9();
+    until("all nodes report a problem", PATIENCE, || async {
+        stalled_nodes(&node).await == Some(3)
+    })
+    .await;
+    assert!(node.metric("hearth_queue_stalled", "").await >= 1.0);
+    scene.sandbox.etcd_mut().restart().await;
+    until("no node reports a problem", PATIENCE, || async {
+        stalled_nodes(&node).await == Some(0) && node.metric("hearth_queue_stalled", "").await < 1.0
+    })
+    .await;
+}
+
+/// How many nodes cannot deliver, as this one sees it.
+async fn stalled_nodes(node: &Node) -> Option<usize> {
+    let members = node.cluster().await.ok()?.nodes;
+    let stalled = members
+        .iter()
+        .filter(|member| member.delivery_problem.is_some());
+    Some(stalled.count())
+}
+
 /// A drained node releases its queued deliveries, so that others need not wait until its session expires.
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_events_of_drained_node_are_delivered_by_others() {

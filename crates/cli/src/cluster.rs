@@ -55,6 +55,11 @@ pub(crate) async fn run(
     let cluster: Cluster = answer.json()?;
     console.text(&summary(&cluster))?;
     console.text(&nodes(&cluster))?;
+    for node in &cluster.nodes {
+        if let Some(problem) = &node.delivery_problem {
+            console.text(&format!("node {} cannot deliver: {problem}", node.name))?;
+        }
+    }
     if args.verbose {
         console.text(&format!("\n{}", hints(&cluster)))?;
     }

@@ -11,6 +11,7 @@ use chitchat::{
 };
 use config::Keyring;
 use config::settings::ClusterSettings;
+use parking_lot::Mutex;
 use protocol::{Generation, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -84,6 +85,8 @@ pub struct LocalState {
     pub has_engine: bool,
     /// Whether `process` functions may run there.
     pub allows_processes: bool,
+    /// Why it cannot deliver queued events and invocations now; `None` if it can, or is of a version that does not say.
+    pub delivery_problem: Option<String>,
     /// The ids of the cluster secrets it opens messages with; it seals with the first.
     pub secrets: Vec<String>,
     /// Its load.
@@ -168,6 +171,7 @@ pub struct Membership {
     advertise: SocketAddr,
     keyring: watch::Receiver<Keyring>,
     cluster_id: String,
+    delivery_problem: Mutex<Option<String>>,
 }
 
 impl Membership {
@@ -247,12 +251,23 @@ impl Membership {
             advertise,
             keyring,
             cluster_id: settings.id.clone(),
+            delivery_problem: Mutex::default(),
         })
     }
 
     /// The ids of this node's cluster secrets; it seals with the first.
     pub fn secrets(&self) -> Vec<String> {
         self.keyring.borrow().ids(&self.cluster_id)
+    }
+
+    /// Why this node cannot deliver, as it was last set.
+    pub fn delivery_problem(&self) -> Option<String> {
+        self.delivery_problem.lock().clone()
+    }
+
+    /// Sets why this node cannot deliver, for those who [publish](Self::publish) its state. It is cut to one short line.
+    pub fn set_delivery_problem(&self, problem: Option<&str>) {
+        *self.delivery_problem.lock() = problem.map(keys::short_line);
     }
 
     /// Watches the other nodes.

@@ -96,6 +96,7 @@ impl Monitor {
                 in_flight: member.in_flight,
                 memory_used_mb: member.memory_used_mb,
                 memory_max_mb: member.memory_max_mb,
+                delivery_problem: member.delivery_problem,
                 ..NodeActivity::default()
             };
             if let Some((_, report)) = report {

@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
+use std::time::Duration;
 
 use accounts::Accounts;
 use actors::Control;
@@ -17,6 +18,7 @@ use events::{Destinations, EventSources, Executions, Scheduler, scheduler, sourc
 use gateway::{Access, Edge, InnerListener, Listeners};
 use monitor::Monitor;
 use providers_local::Callers;
+use queue::Queue;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -29,6 +31,9 @@ use crate::{open_files, wire};
 
 /// The most bytes of a peer's message besides its payload.
 const HEAD_BYTES: usize = 128 * 1024;
+
+/// How often the queue is asked whether it can deliver.
+const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The bound ports of a node.
 struct Ports {
@@ -119,6 +124,8 @@ impl Startup<'_> {
         let (running, accounts, destinations) = actors.await?;
         let peer_server = self.serve_peers(ports.peer.calls, &membership, &running)?;
         let control = &running.control;
+        let queue = Arc::clone(queues.custom());
+        self.spawn(report_delivery_problems(queue, Arc::clone(&membership)));
         let events = self.start_events(queues, control, &plugins, destinations);
         let scheduler = self.start_scheduler(control, &membership, &events);
         let sqs: Arc<dyn sources::SqsApi> = Arc::new(wire::Sqs(self.aws.clone()));
@@ -372,6 +379,18 @@ impl Startup<'_> {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.stop.clone().run_until_cancelled_owned(task);
         self.tracker.spawn(task);
+    }
+}
+
+/// Reports to the cluster and in the metrics whether the queue can deliver, until the future is dropped. The router reads the copy,
+/// so it never waits for a lock of the queue.
+async fn report_delivery_problems(queue: Arc<dyn Queue>, membership: Arc<Membership>) {
+    let stalled = metrics::gauge!("hearth_queue_stalled");
+    loop {
+        let problem = queue.problem();
+        stalled.set(f64::from(u8::from(problem.is_some())));
+        membership.set_delivery_problem(problem.as_deref());
+        tokio::time::sleep(QUEUE_CHECK_INTERVAL).await;
     }
 }
 

@@ -30,6 +30,7 @@ export function NodeCard({ node, functions }) {
       <${Bar} share=${node.memoryUsedMb / node.memoryMaxMb} />
     </div>
     ${hasLostStore(node) && html`<p class="notice warn">No answer from the config store for ${formatDuration(staleMs)}.</p>`}
+    ${node.deliveryProblem && html`<p class="notice bad">It cannot deliver: ${plain(node.deliveryProblem, 400)}</p>`}
     ${items.length ? html`<ul class="list">${items}</ul>` : html`<p class="muted">No function runs here.</p>`}
   `;
   return html`

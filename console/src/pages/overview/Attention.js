@@ -46,6 +46,9 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
     } else if (node.memoryUsedMb > node.memoryMaxMb * MEMORY_SHARE_MAX) {
       yield { level: 'warning', text: `Node ${node.name} has little memory left for instances`, url };
     }
+    if (node.deliveryProblem) {
+      yield { level: 'critical', text: `Node ${node.name} cannot deliver`, detail: plain(node.deliveryProblem), url };
+    }
   }
   for (const entry of functions) {
     const name = entry.space === space ? entry.functionId : `${entry.space}/${entry.functionId}`;

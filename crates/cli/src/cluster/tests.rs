@@ -52,6 +52,15 @@ fn unreachable_store_is_reported() {
 }
 
 #[test]
+fn node_that_cannot_deliver_is_reported() {
+    let problem = r#""hints":[],"deliveryProblem":"no session with etcd""#;
+    let body = BODY.replace(r#""hints":[]"#, problem);
+    let outcome = Server::new(&[("200 OK", &[], &body)]).run("cluster");
+    let end = "0.1.0\nnode node-two cannot deliver: no session with etcd\n";
+    assert!(outcome.out.ends_with(end), "{outcome:?}");
+}
+
+#[test]
 fn json_is_the_answer_as_it_came() {
     let outcome = Server::new(&[("200 OK", &[], BODY)]).run("cluster --json");
     assert_eq!(outcome.out, format!("{BODY}\n"));

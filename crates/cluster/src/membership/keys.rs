@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `about` | JSON: name, version, protocol version, features, certificate fingerprint; constant while the node runs |
 //! | `addresses` | JSON: addresses of its APIs |
-//! | `status` | JSON: draining, engine, processes, ids of the cluster's secrets |
+//! | `status` | JSON: draining, engine, processes, ids of the cluster's secrets, why it cannot deliver |
 //! | `load` | JSON: its load |
 //! | `hint:<instance key>` | `<free slots>/<instances>` |
 //! | `frozen:<instance key>` | frozen instances, if any; apart from the hint, which earlier versions could not read with it |
@@ -40,6 +40,8 @@ const NAME_BYTES_MAX: usize = 128;
 const SECRET_ID_BYTES_MAX: usize = 64;
 /// The longest digest that is sent or accepted.
 const DIGEST_BYTES_MAX: usize = 256;
+/// The length at which the text of a problem is cut.
+const PROBLEM_BYTES_MAX: usize = 400;
 
 #[derive(Serialize, Deserialize)]
 struct About {
@@ -65,6 +67,8 @@ struct Status {
     engine: bool,
     processes: bool,
     secrets: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivery_problem: Option<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -115,6 +119,7 @@ pub(super) fn write(
                 engine: state.has_engine,
                 processes: state.allows_processes,
                 secrets: state.secrets.clone(),
+                delivery_problem: state.delivery_problem.clone(),
             }),
         ),
         (
@@ -190,6 +195,7 @@ pub(super) fn read<'a>(
         is_draining: status.draining,
         has_engine: status.engine,
         allows_processes: status.processes,
+        delivery_problem: status.delivery_problem.as_deref().map(short_line),
         secrets: status.secrets,
         load: Load {
             in_flight: load.in_flight,
@@ -202,6 +208,11 @@ pub(super) fn read<'a>(
         images,
     };
     Some((state, fingerprint))
+}
+
+/// The beginning of a text, with spaces for control characters, so that it fits gossip and is safe to print.
+pub(super) fn short_line(text: &str) -> String {
+    text[..text.floor_char_boundary(PROBLEM_BYTES_MAX)].replace(char::is_control, " ")
 }
 
 fn read_hint(instance_key: &str, value: &str) -> Option<Hint> {

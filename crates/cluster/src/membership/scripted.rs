@@ -22,6 +22,7 @@ pub fn local_state(name: &str) -> LocalState {
         is_draining: false,
         has_engine: false,
         allows_processes: true,
+        delivery_problem: None,
         secrets: Vec::new(),
         load: Load {
             instances_max: 100,

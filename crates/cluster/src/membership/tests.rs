@@ -135,6 +135,7 @@ fn state(name: &str) -> LocalState {
         is_draining: false,
         has_engine: false,
         allows_processes: true,
+        delivery_problem: None,
         secrets: Keyring::with(&[SECRET]).ids("hearth"),
         load: Load::default(),
         hints: vec![],

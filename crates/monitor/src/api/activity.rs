@@ -110,6 +110,9 @@ pub struct NodeActivity {
     pub memory_max_mb: u64,
     /// Seconds since the store last answered it.
     pub store_staleness_seconds: f64,
+    /// Why it cannot deliver queued events and invocations now; absent if it can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delivery_problem: Option<String>,
     /// The calls that entered the cluster there.
     pub rates: CallRates,
     /// Those of them that it forwarded, by the name of the peer.

@@ -18,6 +18,7 @@ fn state() -> LocalState {
         is_draining: true,
         has_engine: true,
         allows_processes: false,
+        delivery_problem: None,
         secrets: vec!["0123456789abcdef".into()],
         load: Load {
             in_flight: 3,
@@ -56,6 +57,20 @@ fn node_that_names_no_features_has_none() {
     about.as_object_mut().unwrap().remove("features").unwrap();
     entries.insert(ABOUT.to_owned(), about.to_string());
     assert!(reread(&entries).unwrap().0.features.is_empty());
+}
+
+#[test]
+fn delivery_problem_is_read_as_one_short_line() {
+    let reread_problem = |problem: &str| {
+        let mut state = state();
+        state.delivery_problem = Some(problem.to_owned());
+        let entries = write(&state, Fingerprint([7; 32]), ALL);
+        reread(&entries).unwrap().0.delivery_problem.unwrap()
+    };
+    assert_eq!(reread_problem("no session"), "no session");
+    assert_eq!(reread_problem("a\nb\u{1b}[2J"), "a b [2J");
+    let long = reread_problem(&"€".repeat(PROBLEM_BYTES_MAX));
+    assert_eq!(long, "€".repeat(PROBLEM_BYTES_MAX / 3));
 }
 
 #[test]
@@ -142,6 +157,7 @@ fn unknown_fields_are_ignored_and_missing_ones_default() {
     entries.remove("load");
     let (read, _) = reread(&entries).unwrap();
     assert!(read.is_draining && !read.has_engine);
+    assert_eq!(read.delivery_problem, None);
     assert_eq!(read.load, Load::default());
 }
 

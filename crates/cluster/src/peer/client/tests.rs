@@ -172,6 +172,7 @@ fn member(peer: &Peer, is_alive: bool) -> Arc<Members> {
         is_draining: false,
         has_engine: false,
         allows_processes: false,
+        delivery_problem: None,
         secrets: Vec::new(),
         load: crate::membership::Load::default(),
         hints: vec![],

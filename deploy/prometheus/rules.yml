@@ -60,6 +60,28 @@ groups:
           summary: "The queue of {{ $labels.instance }} refuses events"
           runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#events-do-not-arrive"
 
+      - alert: HearthNodeCannotDeliver
+        expr: hearth_queue_stalled == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.instance }} cannot deliver queued work"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-node-cannot-deliver"
+
+      - alert: HearthSubscriberOverflows
+        expr: sum by (job) (increase(hearth_queue_overflow_total[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A subscriber is failing and full, so its new events become dead letters"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-subscriber-overflows"
+
+      - alert: HearthOverflowDropped
+        expr: sum by (job) (increase(hearth_queue_overflow_dropped_total[15m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Events for a failing subscriber were lost"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-subscriber-overflows"
+
       - alert: HearthDeadLetters
         expr: sum by (job) (increase(hearth_queue_deliveries_total{change="dead_lettered"}[15m])) > 0
         labels: { severity: warning }

@@ -64,6 +64,7 @@ impl Monitor {
                 waiting: backlog.waiting,
                 running: backlog.leased,
                 oldest_at_ms: unix_ms(backlog.oldest),
+                failing: backlog.is_failing,
             });
         }
         NodeReport {
@@ -182,6 +183,29 @@ fn merge_function(key: &FunctionKey, reports: &[(&str, &FunctionReport)]) -> Fun
                 waiting: left.waiting + right.waiting,
                 running: left.running + right.running,
                 oldest_at_ms: left.oldest_at_ms.min(right.oldest_at_ms),
+                failing: left.failing || right.failing,
             }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(queue: &str) -> FunctionReport {
+        serde_json::from_str(&format!(r#"{{"queue":{queue}}}"#)).unwrap()
+    }
+
+    #[test]
+    fn queue_is_failing_if_any_node_says_so() {
+        let key: FunctionKey = ("default".parse().unwrap(), "f".parse().unwrap());
+        let is_failing = |reports: &[(&str, &FunctionReport)]| {
+            merge_function(&key, reports).queue.unwrap().failing
+        };
+        // Earlier versions do not send the field.
+        let earlier = report(r#"{"waiting":1,"running":0,"oldestAtMs":1}"#);
+        let failing = report(r#"{"waiting":1,"running":0,"oldestAtMs":1,"failing":true}"#);
+        assert!(!is_failing(&[("n1", &earlier)]));
+        assert!(is_failing(&[("n1", &earlier), ("n2", &failing)]));
     }
 }

@@ -22,7 +22,7 @@ export function QueuesPage({ space }) {
   /** @type {Column<Api['FunctionActivity'] & Api['QueueDepth']>[]} */
   const columns = [
     { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} withSpace=${isAdmin()} />` },
-    { title: 'State', cell: (row) => html`<${Badge} state=${functionState(row)} />` },
+    { title: 'State', cell: (row) => html`<${Badge} state=${row.failing ? 'failing' : functionState(row)} />` },
     { title: 'Waiting', kind: 'number', cell: (row) => formatCount(row.waiting) },
     { title: 'Running', kind: 'number', cell: (row) => formatCount(row.running) },
     { title: 'Oldest entry', kind: 'number', cell: (row) => html`<${Time} at=${row.oldestAtMs} />` },

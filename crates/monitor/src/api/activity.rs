@@ -88,6 +88,9 @@ pub struct QueueDepth {
     pub running: usize,
     /// When the oldest was accepted or redriven, in milliseconds since 1970.
     pub oldest_at_ms: u64,
+    /// Whether its deliveries keep failing, on any node.
+    #[serde(default)]
+    pub failing: bool,
 }
 
 /// What a node is doing.

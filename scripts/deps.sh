@@ -135,6 +135,8 @@ for group in "${groups[@]}"; do
       need crun has crun
       need wrk has wrk
       need openssl has openssl
+      # What BullMQ keeps its jobs in.
+      need redis-server has redis-server
       ;;
     lint)
       need shellcheck has shellcheck

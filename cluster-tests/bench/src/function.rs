@@ -33,7 +33,7 @@ pub(super) fn program() -> anyhow::Result<String> {
 /// The function as a separate process, which stops when this is dropped.
 #[derive(Debug)]
 pub(super) struct Upstream {
-    _process: Process,
+    process: Process,
     address: SocketAddr,
 }
 
@@ -49,14 +49,16 @@ impl Upstream {
             TcpStream::connect(address).await.is_ok()
         })
         .await;
-        Ok(Self {
-            _process: process,
-            address,
-        })
+        Ok(Self { process, address })
     }
 
     pub(super) fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The processor time that it has used so far.
+    pub(super) fn processor_time(&self) -> Duration {
+        super::processor_time::of_process(self.process.id().unsigned_abs())
     }
 }
 

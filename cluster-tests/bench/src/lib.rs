@@ -4,6 +4,7 @@
 
 mod alias;
 mod aws;
+mod backlogs;
 mod cell;
 mod checks;
 mod cold;
@@ -15,6 +16,7 @@ mod footprint;
 mod frozen;
 mod function;
 mod http;
+mod jobs;
 mod lambda;
 mod load;
 mod loss;
@@ -35,6 +37,7 @@ mod stream;
 mod tls;
 mod variants;
 mod warm;
+mod webhook;
 mod zip;
 
 pub use function::serve;
@@ -106,6 +109,14 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&queues::NAMES, async |report| {
         queues::measure(selection, report).await
+    })
+    .await?;
+    run.part(&jobs::NAMES, async |report| {
+        jobs::measure(selection, report).await
+    })
+    .await?;
+    run.part(&backlogs::NAMES, async |report| {
+        backlogs::measure(selection, report).await
     })
     .await?;
     run.part(&registry::NAMES, async |report| {

@@ -1,34 +1,24 @@
 //! The queues: how fast each accepts deliveries compared with its storage, and how soon the delivery of an accepted event starts.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bytes::Bytes;
 use cluster_tests::etcd::Etcd;
 use cluster_tests::nats::Nats;
 use cluster_tests::ports::Ports;
 use cluster_tests::record::Record;
 use cluster_tests::sandbox::{Builder, Sandbox};
-use http::{Request, Response};
-use http_body_util::Empty;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::report::{Report, Row, Target};
 use super::selection::Selection;
+use super::webhook::Webhook;
 use super::{median, progress};
 
 /// A row, the example program of the queue that measures it, the name of the reference in its output, and the target for their
@@ -169,8 +159,14 @@ fn figures(text: &str) -> BTreeMap<String, (f64, &str)> {
 async fn started(name: &str, builder: Builder, report: &mut Report) -> anyhow::Result<()> {
     progress("the time until events reach a function");
     let sandbox = builder.start().await;
-    let (address, mut arrivals, _serving) = webhook().await?;
-    let record = Record::http("hook", &format!("http://{address}/"));
+    let (called, mut arrivals) = mpsc::unbounded_channel();
+    let webhook = Webhook::start(move || {
+        // Fails only after the benchmark has ended.
+        let _ = called.send(Instant::now());
+        std::future::ready(())
+    })
+    .await?;
+    let record = Record::http("hook", &webhook.url);
     sandbox.register(&record).await;
     let subscription = json!({"event": "bench.start", "functionId": "hook"});
     sandbox.subscribe(&subscription).await;
@@ -186,31 +182,6 @@ async fn started(name: &str, builder: Builder, report: &mut Report) -> anyhow::R
     }
     report.row(Row::alone(name, median(times), "ms", Some(5.0), EVENTS));
     Ok(())
-}
-
-/// Starts a webhook that reports when it is called.
-async fn webhook() -> anyhow::Result<(
-    SocketAddr,
-    mpsc::UnboundedReceiver<Instant>,
-    AbortOnDropHandle<()>,
-)> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    let address = listener.local_addr()?;
-    let (called, arrivals) = mpsc::unbounded_channel();
-    let tasks = TaskTracker::new();
-    let serving = tasks.clone().spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let called = called.clone();
-            let service = service_fn(move |_: Request<Incoming>| {
-                // Fails only after the benchmark has ended.
-                let _ = called.send(Instant::now());
-                async { Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())) }
-            });
-            let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
-            tasks.spawn(async move { drop(connection.await) });
-        }
-    });
-    Ok((address, arrivals, AbortOnDropHandle::new(serving)))
 }
 
 #[cfg(test)]

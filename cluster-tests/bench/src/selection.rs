@@ -6,8 +6,8 @@ use anyhow::{bail, ensure};
 
 use super::cell::Comparison;
 use super::{
-    alias, aws, checks, cold, costs, emit, footprint, frozen, lambda, loss, native, queues,
-    registry, scale, tls, variants, zip,
+    alias, aws, backlogs, checks, cold, costs, emit, footprint, frozen, jobs, lambda, loss, native,
+    queues, registry, scale, tls, variants, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -94,6 +94,8 @@ pub fn names() -> Vec<String> {
         .chain(&lambda::NAMES)
         .chain(&tls::NAMES)
         .chain(&queues::NAMES)
+        .chain(&jobs::NAMES)
+        .chain(&backlogs::NAMES)
         .chain(&registry::NAMES)
         .chain(&alias::NAMES)
         .chain(&cold::NAMES)

@@ -1,0 +1,307 @@
+//! Asynchronous invocations beside BullMQ on a Redis that syncs each write: from the first submission to the last stored result.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use cluster_tests::etcd::Etcd;
+use cluster_tests::node::{Node, NodeOptions};
+use cluster_tests::ports::Ports;
+use cluster_tests::process::Process;
+use cluster_tests::record::Record;
+use cluster_tests::sandbox::Sandbox;
+use cluster_tests::wait::until;
+use http::Method;
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::TcpStream;
+use tokio::process::{Child, ChildStdin, ChildStdout};
+use tokio::time::timeout;
+
+use super::function::Upstream;
+use super::report::{Report, Row, Target};
+use super::selection::Selection;
+use super::{median, processor_time, progress};
+
+/// The rows of one store, and the target for the ratio of the rates.
+struct Store {
+    rate: &'static str,
+    processor_time: &'static str,
+    commits: &'static str,
+    is_etcd: bool,
+    ratio_min: f64,
+}
+
+static STORES: [Store; 2] = [EMBEDDED, ETCD];
+
+const EMBEDDED: Store = Store {
+    rate: "jobs_embedded_rps",
+    processor_time: "jobs_embedded_cpu_us",
+    commits: "jobs_embedded_commits",
+    is_etcd: false,
+    ratio_min: 2.0,
+};
+
+const ETCD: Store = Store {
+    rate: "jobs_etcd_rps",
+    processor_time: "jobs_etcd_cpu_us",
+    commits: "jobs_etcd_commits",
+    is_etcd: true,
+    ratio_min: 1.0,
+};
+
+/// The rows of this part.
+pub(super) const NAMES: [&str; 6] = [
+    EMBEDDED.rate,
+    EMBEDDED.processor_time,
+    EMBEDDED.commits,
+    ETCD.rate,
+    ETCD.processor_time,
+    ETCD.commits,
+];
+
+/// The number of producers, and of jobs that run at once.
+const CONCURRENCY: u32 = 64;
+
+/// The jobs of a run for each millisecond of `--seconds`.
+const JOBS_PER_MILLISECOND: u32 = 10;
+
+/// How long the jobs of a run may take.
+const FINISHED_WITHIN: Duration = Duration::from_secs(300);
+
+/// What all runs share.
+struct Workload {
+    jobs: u32,
+    webhook: Upstream,
+}
+
+/// The result of a run.
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    jobs_per_second: f64,
+    /// For each job.
+    processor_us: f64,
+    /// For each job; not counted for BullMQ.
+    commits: f64,
+}
+
+/// The process of `producers.js`, which is killed when this is dropped.
+struct Producers {
+    input: ChildStdin,
+    output: Lines<BufReader<ChildStdout>>,
+    _child: Child,
+}
+
+pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
+    if !selection.wants_any(&NAMES) {
+        return Ok(());
+    }
+    progress("jobs that post to a webhook, beside BullMQ");
+    let (logs, ports) = (tempfile::tempdir()?, Ports::reserve());
+    let workload = Workload {
+        jobs: u32::try_from(selection.length.as_millis())? * JOBS_PER_MILLISECOND,
+        webhook: Upstream::start(logs.path(), &ports).await?,
+    };
+    // The first is BullMQ, which has no store of ours.
+    let mut systems: Vec<(Option<&Store>, Vec<Sample>)> = vec![(None, Vec::new())];
+    for store in &STORES {
+        if selection.wants_any(&[store.rate, store.processor_time, store.commits]) {
+            systems.push((Some(store), Vec::new()));
+        }
+    }
+    let count = systems.len();
+    for round in 0..selection.rounds {
+        for turn in 0..count {
+            let (store, samples) = &mut systems[(round + turn) % count];
+            samples.push(match *store {
+                Some(store) => Box::pin(workload.run_hearth(store)).await?,
+                None => workload.run_bullmq().await?,
+            });
+        }
+    }
+    let reference = Sample::median(&systems[0].1);
+    for (store, samples) in &systems {
+        let Some(store) = store else { continue };
+        for row in store.rows(Sample::median(samples), reference, samples.len()) {
+            if selection.wants(&row.name) {
+                report.row(row);
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Store {
+    fn rows(&self, ours: Sample, bullmq: Sample, runs: usize) -> [Row; 3] {
+        let target = Some(Target::RatioAtLeast(self.ratio_min));
+        let rates = (ours.jobs_per_second, bullmq.jobs_per_second);
+        let times = (ours.processor_us, bullmq.processor_us);
+        [
+            Row::compared(self.rate, rates.0, rates.1, "jobs/s", target, runs),
+            Row::compared(self.processor_time, times.0, times.1, "us", None, runs),
+            Row::alone(self.commits, ours.commits, "commits", None, runs),
+        ]
+    }
+}
+
+impl Sample {
+    fn median(samples: &[Self]) -> Self {
+        Self {
+            jobs_per_second: median(samples.iter().map(|sample| sample.jobs_per_second)),
+            processor_us: median(samples.iter().map(|sample| sample.processor_us)),
+            commits: median(samples.iter().map(|sample| sample.commits)),
+        }
+    }
+}
+
+impl Workload {
+    async fn run_hearth(&self, store: &Store) -> anyhow::Result<Sample> {
+        let (directory, ports) = (data_directory()?, Ports::reserve());
+        let etcd = if store.is_etcd {
+            Some(Etcd::start(directory.path(), "127.0.0.1", ports.take(), ports.take()).await)
+        } else {
+            None
+        };
+        let options = NodeOptions {
+            data_dir: Some(directory.path().join("node")),
+            store_url: etcd.as_ref().map(Etcd::url),
+            ..NodeOptions::default()
+        };
+        // The sandbox starts no etcd of its own. One function gets a quarter of the permits.
+        let builder = Sandbox::builder().embedded().node(options);
+        let permits = (4 * CONCURRENCY).to_string();
+        let sandbox = builder.env("HEARTH_QUEUE__PERMITS", &permits).start().await;
+        let url = format!("http://{}/", self.webhook.address());
+        let record = Record::http("job", &url).concurrency(CONCURRENCY);
+        sandbox.register(&record).await;
+
+        let node = sandbox.node(0);
+        let config = reqwest::Url::parse(&node.config_url("/"))?;
+        let config_port = config.port().context("the config API has a port")?;
+        let functions_port = node.functions_address().port();
+        let mut producers = Producers::start("hearth", &[functions_port, config_port])?;
+        self.warm_up(&mut producers).await?;
+        let before = next_revision(&node, "before", &url).await?;
+        let sample = self.sample(&mut producers).await?;
+        let commits = next_revision(&node, "after", &url).await? - before - 1.0;
+        Ok(Sample {
+            commits: commits / f64::from(self.jobs),
+            ..sample
+        })
+    }
+
+    async fn run_bullmq(&self) -> anyhow::Result<Sample> {
+        let (directory, ports) = (data_directory()?, Ports::reserve());
+        let port = ports.take();
+        let mut redis = Command::new("redis-server");
+        redis
+            .args(["--bind", "127.0.0.1", "--port", &port.to_string()])
+            .args(["--appendonly", "yes", "--appendfsync", "always"])
+            // Snapshots and rewrites of the log would only slow it down.
+            .args(["--save", "", "--auto-aof-rewrite-percentage", "0"])
+            .arg("--dir")
+            .arg(directory.path());
+        let _redis = Process::spawn("redis-server", redis, &directory.path().join("redis.log"));
+        until("Redis listens", Duration::from_secs(10), || async {
+            TcpStream::connect((Ipv4Addr::LOCALHOST, port))
+                .await
+                .is_ok()
+        })
+        .await;
+        let mut worker = script("worker.js");
+        worker
+            .args([port, self.webhook.address().port()].map(|port| port.to_string()))
+            .arg(CONCURRENCY.to_string());
+        let worker = Process::spawn("the worker", worker, &directory.path().join("worker.log"));
+
+        let mut producers = Producers::start("bullmq", &[port])?;
+        let warmed_up = self.warm_up(&mut producers).await;
+        warmed_up.with_context(|| format!("the worker's log: {}", worker.log()))?;
+        self.sample(&mut producers).await
+    }
+
+    /// Opens the connections, and lets Node.js compile its hot code.
+    async fn warm_up(&self, producers: &mut Producers) -> anyhow::Result<()> {
+        producers.run(self.jobs / 2).await?;
+        Ok(())
+    }
+
+    /// Runs the jobs. Only one system has processes meanwhile, so all processor time but the webhook's is its own.
+    async fn sample(&self, producers: &mut Producers) -> anyhow::Result<Sample> {
+        let used = || processor_time::of_servers().saturating_sub(self.webhook.processor_time());
+        let before = used();
+        let seconds = producers.run(self.jobs).await?;
+        let jobs = f64::from(self.jobs);
+        Ok(Sample {
+            jobs_per_second: jobs / seconds,
+            processor_us: used().saturating_sub(before).as_secs_f64() * 1e6 / jobs,
+            commits: 0.0,
+        })
+    }
+}
+
+impl Producers {
+    fn start(system: &str, ports: &[u16]) -> anyhow::Result<Self> {
+        let mut command = tokio::process::Command::from(script("producers.js"));
+        command
+            .arg(CONCURRENCY.to_string())
+            .arg(system)
+            .args(ports.iter().map(ToString::to_string))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true);
+        let mut child = command.spawn().context("start node")?;
+        let output = child.stdout.take().context("stdout is piped")?;
+        Ok(Self {
+            input: child.stdin.take().context("stdin is piped")?,
+            output: BufReader::new(output).lines(),
+            _child: child,
+        })
+    }
+
+    /// Submits jobs, and returns the seconds until their last result was stored.
+    async fn run(&mut self, jobs: u32) -> anyhow::Result<f64> {
+        let request = format!("{jobs}\n");
+        self.input.write_all(request.as_bytes()).await?;
+        let line = timeout(FINISHED_WITHIN, self.output.next_line()).await;
+        let line = line.context("wait for the results of all jobs")??;
+        let line = line.context("the producers failed, and wrote the reason to stderr")?;
+        line.parse()
+            .with_context(|| format!("the producers printed {line:?}"))
+    }
+}
+
+/// The command for a program of `jobs/`, with the libraries that `scripts/bench.sh` installs.
+fn script(name: &str) -> Command {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let libraries = package.join("../../target/bullmq/node_modules");
+    let mut command = Command::new("node");
+    command
+        .env("NODE_PATH", libraries)
+        .arg(package.join("jobs").join(name));
+    command
+}
+
+/// A directory on the disk of the build, since the directory for temporary files may be in memory.
+fn data_directory() -> anyhow::Result<TempDir> {
+    let program = std::env::current_exe()?;
+    let folder = program.parent().context("a program is in a folder")?;
+    Ok(tempfile::tempdir_in(folder)?)
+}
+
+/// Registers a function, and returns the revision of that commit.
+async fn next_revision(node: &Node, id: &str, url: &str) -> anyhow::Result<f64> {
+    let functions = node.config_url("/v1/spaces/default/functions");
+    let record = Record::http(id, url);
+    let request = node.request(Method::POST, &functions).json(record.json());
+    let response = request.send().await?;
+    ensure!(
+        response.status().is_success(),
+        "register {id}: {response:?}"
+    );
+    let tag = response.headers().get("etag");
+    let tag = tag.context("a record has an ETag")?.to_str()?;
+    Ok(tag.trim_matches('"').parse()?)
+}

@@ -4,6 +4,7 @@
 //! records are written, and [`run()`] runs one scenario.
 
 mod faults;
+mod jobs;
 mod ledger;
 mod line;
 mod lost;
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use jobs::Jobs;
 pub use ledger::Ledger;
 pub use line::{CallResult, Cause, EmitResult, Line};
 pub use report::Report;
@@ -34,6 +36,7 @@ pub struct History {
     fates: BTreeMap<(String, String), EventOutcome>,
     troubles: Vec<(u64, u64, Cause)>,
     calls: usize,
+    jobs: Jobs,
 }
 
 /// The outcome of an event at one of its subscribers.
@@ -58,6 +61,12 @@ pub enum Broken {
     Repeated,
     /// At the end the books of a node's queue do not balance.
     Drift,
+    /// A job with one attempt ran more than once.
+    RanTwice,
+    /// An accepted job with one attempt failed without having run, and not as `interrupted`.
+    FailedWithoutRun,
+    /// More jobs ended as `interrupted` without having run than could hold a slot at the faults.
+    TooManyInterrupted,
 }
 
 /// The results of checking a record.
@@ -79,6 +88,12 @@ pub struct Findings {
     pub duplicates: usize,
     /// The repeated successes that a fault explains, by its cause.
     pub causes: BTreeMap<Cause, usize>,
+    /// Accepted jobs with one attempt.
+    pub jobs: usize,
+    /// Jobs that ended as `interrupted` without having run.
+    pub interrupted_without_run: usize,
+    /// The slots that jobs could hold at the faults.
+    pub slots_at_faults: usize,
     /// Violated guarantees, with event and subscriber.
     pub broken: Vec<(Broken, String)>,
 }
@@ -118,6 +133,14 @@ impl History {
                 until_ms,
                 cause,
             } => self.troubles.push((from_ms, until_ms, cause)),
+            Line::Job(id) => {
+                self.jobs.accepted.insert(id);
+            }
+            Line::Ran(id) => *self.jobs.runs.entry(id).or_default() += 1,
+            Line::Failed { id, code } => {
+                self.jobs.failures.insert(id, code);
+            }
+            Line::Slots(slots) => self.jobs.slots_at_faults += slots,
         }
     }
 
@@ -167,6 +190,7 @@ impl History {
                 }
             }
         }
+        self.jobs.evaluate(&self.troubles, &mut findings);
         findings
     }
 
@@ -202,6 +226,9 @@ impl fmt::Display for Broken {
             Self::NeverAccepted => "delivered though never accepted",
             Self::Repeated => "repeated for no reason",
             Self::Drift => "differ between the books and the queue",
+            Self::RanTwice => "ran twice with one attempt",
+            Self::FailedWithoutRun => "failed without having run",
+            Self::TooManyInterrupted => "interrupted without having held a slot",
         })
     }
 }

@@ -22,7 +22,8 @@ const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--seed N] |
 --minutes N    starts four nodes on one etcd, kills them for N minutes under load, and reports.
                Uses containers too if HEARTH_TEST_DOCKER names an engine.
 --scenarios X  emits 10,000 events in each scenario while nodes, stores, links, disks or functions
-               fail, and reports whether each was delivered or is a dead letter. Needs root.
+               fail, and reports whether each was delivered or is a dead letter, and whether a job with
+               one attempt ran twice or failed without having run. Needs root.
 --seed N       repeats the decisions of an earlier run.
 --judge FILE   evaluates the record of an earlier run, and starts nothing.
 

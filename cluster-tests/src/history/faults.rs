@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::jobs::SLOTS;
 use super::scenario::{Backend, Fault};
 use super::writers::Writers;
 use super::{Cause, Ledger, Line, now_ms};
@@ -21,6 +22,9 @@ pub(super) const SESSION: Duration = Duration::from_secs(2);
 
 /// How long a started node may take to be ready on a busy machine.
 const READY: Duration = Duration::from_secs(60);
+
+/// How long a node may take to end after SIGTERM; longer than `node.drain_timeout`.
+const DRAINED: Duration = Duration::from_secs(60);
 
 /// How long a call that a node sent before its kill may take to reach the function.
 const ON_ITS_WAY: Duration = Duration::from_secs(1);
@@ -67,11 +71,22 @@ impl Scene {
         let is_even = round.is_multiple_of(2);
         let nodes = self.sandbox.nodes();
         let place = rng.below(nodes.len());
+        let affected = match fault {
+            // A drain lets running jobs finish.
+            Fault::Nothing | Fault::Drain => 0,
+            Fault::KillOne | Fault::Stop => 1,
+            // A cut between two nodes has two ends.
+            Fault::Cut => 1 + usize::from(is_even),
+            Fault::KillAll | Fault::KillStore | Fault::Replicas | Fault::FullDisk => nodes.len(),
+        };
+        self.ledger
+            .note(&Line::Slots(affected * usize::from(SLOTS)));
         match fault {
             Fault::Nothing => {}
             Fault::KillOne => self.kill(std::slice::from_ref(&nodes[place]), rng).await,
             Fault::KillAll => self.kill(&nodes, rng).await,
             Fault::Stop => self.stop(&nodes[place], rng).await,
+            Fault::Drain => drain(&nodes[place]).await,
             Fault::KillStore => self.kill_store(rng).await,
             Fault::Replicas => self.hurt_replicas(round, rng).await,
             Fault::Cut => self.cut(place, is_even, rng).await,
@@ -196,4 +211,13 @@ impl Scene {
             cause,
         });
     }
+}
+
+/// Notes no trouble in the record, since a drain explains no repeated delivery.
+async fn drain(node: &Node) {
+    node.term();
+    let status = node.exited(DRAINED).await;
+    assert!(status.success(), "{} did not drain: {status}", node.name());
+    node.restart();
+    node.wait_ready(READY).await;
 }

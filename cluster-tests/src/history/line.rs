@@ -46,6 +46,19 @@ pub enum Line {
         /// Its cause.
         cause: Cause,
     },
+    /// A job for the function with one attempt was accepted: an event or an execution, by its id.
+    Job(String),
+    /// That function was called for a job.
+    Ran(String),
+    /// A job of that function was listed as a dead letter, or as an execution that failed or expired.
+    Failed {
+        /// The job.
+        id: String,
+        /// The code of its error.
+        code: String,
+    },
+    /// A fault affected nodes on which that function has this many slots.
+    Slots(usize),
 }
 
 /// The causes of unrecorded successes, which are repeated.
@@ -142,6 +155,10 @@ impl fmt::Display for Line {
                 until_ms,
                 cause,
             } => write!(f, "trouble {from_ms} {until_ms} {cause}"),
+            Self::Job(id) => write!(f, "job {id}"),
+            Self::Ran(id) => write!(f, "ran {id}"),
+            Self::Failed { id, code } => write!(f, "failed {id} {code}"),
+            Self::Slots(slots) => write!(f, "slots {slots}"),
         }
     }
 }
@@ -173,6 +190,13 @@ impl FromStr for Line {
                 until_ms: until_ms.parse()?,
                 cause: parse_word(&CAUSE, cause)?,
             },
+            ["job", id] => Self::Job(id.into()),
+            ["ran", id] => Self::Ran(id.into()),
+            ["failed", id, code] => Self::Failed {
+                id: id.into(),
+                code: code.into(),
+            },
+            ["slots", slots] => Self::Slots(slots.parse()?),
             _ => bail!("invalid line of a record: {line:?}"),
         })
     }
@@ -206,6 +230,10 @@ mod tests {
             "call steady e-1 hung 17",
             "dead steady e-1 0190",
             "trouble 17 18 killed",
+            "job j-1",
+            "ran j-1",
+            "failed j-1 interrupted",
+            "slots 2",
         ] {
             assert_eq!(line.parse::<Line>().unwrap().to_string(), line);
         }

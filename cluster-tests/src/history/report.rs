@@ -102,7 +102,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Writes the violations, the causes of duplicates, and the path of the logs.
+/// Writes the violations, the causes of duplicates, the counts of jobs, and the path of the logs.
 fn write_details(f: &mut fmt::Formatter<'_>, name: &str, outcome: &Outcome) -> fmt::Result {
     for (broken, whom) in outcome.findings.broken.iter().take(DETAILS_MAX) {
         writeln!(f, "{name}: {broken}: {whom}")?;
@@ -114,6 +114,14 @@ fn write_details(f: &mut fmt::Formatter<'_>, name: &str, outcome: &Outcome) -> f
     if !causes.is_empty() {
         let causes = causes.join(", ");
         writeln!(f, "{name}: duplicates by cause: {causes}")?;
+    }
+    let findings = &outcome.findings;
+    if findings.jobs > 0 {
+        writeln!(
+            f,
+            "{name}: {} jobs with one attempt, {} interrupted without having run, {} slots at faults",
+            findings.jobs, findings.interrupted_without_run, findings.slots_at_faults
+        )?;
     }
     match &outcome.kept {
         Some(dir) => writeln!(

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde_json::json;
+use reqwest::Method;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::faults::{SESSION, Scene};
+use super::jobs::SLOTS;
 use super::scenario::{Backend, Fault, Scenario};
 use super::subscriber::{DEADLINE, Mood, Subscriber};
 use super::writers::Writers;
@@ -22,12 +24,15 @@ use crate::node::{Node, NodeOptions};
 use crate::ports::Ports;
 use crate::record::Record;
 use crate::sandbox::Sandbox;
-use crate::wait::outage;
+use crate::wait::{eventually, outage};
 
 const NODES: u8 = 3;
 
 /// How long the nodes may take, after the last delivery, until an audit finds that their books balance.
 const AUDITED: Duration = Duration::from_secs(30);
+
+/// How long a node may take to list executions after an outage of the store.
+const LISTED: Duration = Duration::from_secs(60);
 
 /// The size of the disks that are filled: enough for the queue's reserve, two of its files and the node's other data.
 const DISK_MEBIBYTES: u32 = 64;
@@ -48,6 +53,8 @@ pub struct Size {
     pub rounds: usize,
     /// How long after that all deliveries may take to end.
     pub settled: Duration,
+    /// Whether a function with one attempt gets jobs meanwhile.
+    pub has_jobs: bool,
 }
 
 impl Size {
@@ -58,6 +65,7 @@ impl Size {
         pace: Duration::from_secs(20),
         rounds: 6,
         settled: Duration::from_secs(120),
+        has_jobs: true,
     };
     /// For `make test`.
     pub const SHORT: Self = Self {
@@ -66,6 +74,7 @@ impl Size {
         pace: Duration::from_secs(3),
         rounds: 2,
         settled: Duration::from_secs(60),
+        has_jobs: false,
     };
 }
 
@@ -90,10 +99,17 @@ pub struct Outcome {
 /// When the cluster does not start, or does not recover.
 pub async fn run(scenario: &Scenario, size: Size, seed: u64) -> Outcome {
     let begun = Instant::now();
-    let mut run = Run::start(scenario, seed).await;
+    let mut run = Run::start(scenario, size.has_jobs, seed).await;
     let nodes = run.scene.sandbox.nodes();
     let ledger = Arc::clone(&run.scene.ledger);
-    let writers = Writers::new(nodes, ledger, size.events, size.writers, size.pace);
+    let writers = Writers::new(
+        nodes,
+        ledger,
+        size.events,
+        size.writers,
+        size.pace,
+        size.has_jobs,
+    );
     let mut rng = Rng::new(seed);
     let faults = run
         .scene
@@ -120,11 +136,12 @@ struct Run {
     scene: Scene,
     /// The timeout of sessions and leases.
     timeout: Duration,
+    has_jobs: bool,
     _subscribers: Vec<Subscriber>,
 }
 
 impl Run {
-    async fn start(scenario: &Scenario, seed: u64) -> Self {
+    async fn start(scenario: &Scenario, has_jobs: bool, seed: u64) -> Self {
         let mut builder = Sandbox::builder()
             .env("HEARTH_QUEUE__BACKEND", scenario.backend.setting())
             .env("HEARTH_QUEUE__AUDIT_INTERVAL", "1s")
@@ -171,7 +188,9 @@ impl Run {
         let sandbox = builder.start().await;
         let ledger = Arc::new(Ledger::open(&sandbox.dir().join("history")));
         let mut subscribers = Vec::new();
-        for mood in [Mood::Steady, scenario.mood] {
+        let mut moods = vec![Mood::Steady, scenario.mood];
+        moods.extend(has_jobs.then_some(Mood::Once));
+        for mood in moods {
             let subscriber = Subscriber::start(host.into(), mood, seed, Arc::clone(&ledger)).await;
             subscribe(&sandbox, &subscriber, mood).await;
             subscribers.push(subscriber);
@@ -186,6 +205,7 @@ impl Run {
         Self {
             scene,
             timeout,
+            has_jobs,
             _subscribers: subscribers,
         }
     }
@@ -202,6 +222,9 @@ impl Run {
             let is_late = Instant::now() > give_up;
             if !waits || is_late {
                 let mut end = dead_letters(&nodes, self.scene.backend).await;
+                if self.has_jobs {
+                    end.extend(failed_executions(&nodes[0]).await);
+                }
                 let logs = nodes.iter().map(Node::log);
                 end.extend(logs.flat_map(|log| lost::troubles(&log, self.timeout)));
                 let mut history = self.scene.ledger.read();
@@ -255,16 +278,22 @@ impl Run {
     }
 }
 
-/// Registers the webhook as a function, and subscribes it to all events of the run.
+/// Registers the webhook as a function, and subscribes it to its events.
 async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, mood: Mood) {
     let url = format!("http://{}/", subscriber.address);
     let record = Record::http(mood.name(), &url);
     let record = match mood {
         Mood::Moody => record.timeout_ms(DEADLINE.as_millis().try_into().expect("a few seconds")),
         Mood::Steady | Mood::Picky => record,
+        // The timeout is longer than any pause of a node.
+        Mood::Once => record
+            .concurrency(u32::from(SLOTS))
+            .timeout_ms(30_000)
+            .delivery("attempts", json!(1)),
     };
     sandbox.register(&record).await;
-    let subscription = json!({ "event": "tick", "functionId": mood.name() });
+    let event = if mood == Mood::Once { "job" } else { "tick" };
+    let subscription = json!({ "event": event, "functionId": mood.name() });
     sandbox.subscribe(&subscription).await;
 }
 
@@ -274,15 +303,54 @@ async fn dead_letters(nodes: &[Node], backend: Backend) -> Vec<Line> {
         Backend::Embedded => nodes,
         Backend::Etcd | Backend::JetStream => &nodes[..1],
     };
-    let text = |letter: &serde_json::Value, field: &str| {
-        let text = letter[field].as_str();
-        text.expect("a dead letter names what died").to_owned()
-    };
     let letters = join_all(nodes_to_list.iter().map(Node::dead_letters)).await;
-    let lines = letters.iter().flatten().map(|letter| Line::Dead {
-        subscriber: text(letter, "functionId"),
-        id: text(letter, "eventId"),
-        delivery: text(letter, "id"),
+    let lines = letters.iter().flatten().map(|letter| {
+        let (subscriber, id) = (text(letter, "functionId"), text(letter, "eventId"));
+        if subscriber == Mood::Once.name() {
+            let code = text(letter, "code");
+            return Line::Failed { id, code };
+        }
+        Line::Dead {
+            subscriber,
+            id,
+            delivery: text(letter, "id"),
+        }
     });
     lines.collect()
+}
+
+/// Reads the executions that failed or expired as lines of the record.
+async fn failed_executions(node: &Node) -> Vec<Line> {
+    let first_page = "/v1/spaces/default/executions?limit=1000";
+    let mut path = first_page.to_owned();
+    let mut lines = Vec::new();
+    loop {
+        let page = eventually("executions are listed", LISTED, || async {
+            let page = node.config(Method::GET, &path, None).await;
+            match page.status {
+                200 => Ok(page.json()),
+                _ => Err(format!("{page:?}")),
+            }
+        })
+        .await;
+        for execution in page["executions"].as_array().expect("a page has a list") {
+            if let Some(status @ ("failed" | "expired")) = execution["status"].as_str() {
+                let code = execution["error"]["code"].as_str().unwrap_or(status);
+                lines.push(Line::Failed {
+                    id: text(execution, "id"),
+                    code: code.to_owned(),
+                });
+            }
+        }
+        match page["next"].as_str() {
+            Some(next) => path = format!("{first_page}&after={next}"),
+            None => return lines,
+        }
+    }
+}
+
+fn text(record: &Value, field: &str) -> String {
+    let text = record[field].as_str();
+    text.unwrap_or_else(|| panic!("no {field} in {record}"))
+        .to_owned()
 }

@@ -11,7 +11,7 @@ pub struct Scenario {
     pub backend: Backend,
     /// The fault, which is injected repeatedly.
     pub fault: Fault,
-    /// The behaviour of the second of two functions; the first one accepts all events.
+    /// The behaviour of the second subscriber; the first one accepts all events.
     pub mood: Mood,
 }
 
@@ -37,6 +37,8 @@ pub enum Fault {
     KillAll,
     /// A node is stopped for longer than the timeout of its session and leases, and resumed.
     Stop,
+    /// One node after the other gets SIGTERM, and is restarted when it has ended.
+    Drain,
     /// The store, which may contain the queue, is killed and restarted.
     KillStore,
     /// The NATS server that leads the queue's stream is killed or stopped, or another one is killed, or all three are.
@@ -68,6 +70,12 @@ pub const ALL: &[Scenario] = &[
         Mood::Picky,
     ),
     scenario("embedded-stop", Backend::Embedded, Fault::Stop, Mood::Picky),
+    scenario(
+        "embedded-drain",
+        Backend::Embedded,
+        Fault::Drain,
+        Mood::Picky,
+    ),
     scenario("embedded-cut", Backend::Embedded, Fault::Cut, Mood::Picky),
     scenario(
         "embedded-full-disk",
@@ -79,6 +87,7 @@ pub const ALL: &[Scenario] = &[
     scenario("etcd-kill-one", Backend::Etcd, Fault::KillOne, Mood::Moody),
     scenario("etcd-kill-all", Backend::Etcd, Fault::KillAll, Mood::Picky),
     scenario("etcd-stop", Backend::Etcd, Fault::Stop, Mood::Picky),
+    scenario("etcd-drain", Backend::Etcd, Fault::Drain, Mood::Picky),
     scenario("etcd-cut", Backend::Etcd, Fault::Cut, Mood::Picky),
     scenario(
         "etcd-kill-store",
@@ -108,6 +117,12 @@ pub const ALL: &[Scenario] = &[
         "jetstream-stop",
         Backend::JetStream,
         Fault::Stop,
+        Mood::Picky,
+    ),
+    scenario(
+        "jetstream-drain",
+        Backend::JetStream,
+        Fault::Drain,
         Mood::Picky,
     ),
     scenario("jetstream-cut", Backend::JetStream, Fault::Cut, Mood::Picky),

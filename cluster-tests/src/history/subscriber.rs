@@ -25,6 +25,9 @@ use crate::chaos::Rng;
 /// The timeout of a moody function.
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 
+/// How long a job holds its slot.
+const JOB_LENGTH: Duration = Duration::from_millis(100);
+
 /// The maximum body size, larger than any event of a run.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -37,6 +40,8 @@ pub enum Mood {
     Picky,
     /// It fails 30% of its calls, hangs in 2%, and responds after its deadline in 2%.
     Moody,
+    /// It has one attempt, and gets jobs instead of the events of the others. Each succeeds after a pause.
+    Once,
 }
 
 /// A webhook that serves until it is dropped.
@@ -63,6 +68,7 @@ impl Mood {
             Self::Steady => "steady",
             Self::Picky => "picky",
             Self::Moody => "moody",
+            Self::Once => "once",
         }
     }
 
@@ -74,7 +80,7 @@ impl Mood {
             Rng::new(seed ^ hasher.finish()).below(100)
         };
         match self {
-            Self::Steady => CallResult::Took,
+            Self::Steady | Self::Once => CallResult::Took,
             // The same for all calls: otherwise an event could be delivered and, after a kill, become a dead letter.
             Self::Picky => match draw(&|hasher| id.hash(hasher)) {
                 0..10 => CallResult::Refused,
@@ -99,7 +105,9 @@ impl Subscriber {
         let listener = TcpListener::bind(SocketAddr::new(host, 0)).await;
         let listener = listener.expect("the test's address has a free port");
         let address = listener.local_addr().expect("a listener has an address");
-        ledger.note(&Line::Subscriber(mood.name().into()));
+        if mood != Mood::Once {
+            ledger.note(&Line::Subscriber(mood.name().into()));
+        }
         let served = Arc::new(Served {
             mood,
             seed,
@@ -133,6 +141,7 @@ async fn serve(listener: TcpListener, served: Arc<Served>) {
 
 impl Served {
     async fn answer(&self, request: Request<Incoming>) -> Response<Empty<Bytes>> {
+        let invocation = request.headers().get("x-hearth-invocation").cloned();
         let body = Limited::new(request.into_body(), BODY_BYTES_MAX);
         // The node was killed while sending, so this is no call.
         #[expect(clippy::disallowed_methods, reason = "it is under a limit")]
@@ -141,6 +150,15 @@ impl Served {
         };
         let envelope: Value =
             serde_json::from_slice(&body.to_bytes()).expect("an envelope is JSON");
+        if self.mood == Mood::Once {
+            // The payload of an execution has no id; its invocation has that of the execution.
+            let invocation = invocation.as_ref().and_then(|id| id.to_str().ok());
+            let id = envelope["id"].as_str().or(invocation);
+            self.ledger
+                .note(&Line::Ran(id.expect("a job has an id").to_owned()));
+            tokio::time::sleep(JOB_LENGTH).await;
+            return answered(StatusCode::OK);
+        }
         let id = envelope["id"].as_str().expect("an envelope has an id");
         let did = self.mood.does(self.seed, id, self.count(id));
         // Before the response, so that the record has it even if the node is killed meanwhile.

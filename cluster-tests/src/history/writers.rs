@@ -1,4 +1,4 @@
-//! Clients that emit events with unique ids, and record the results.
+//! Clients that emit events with unique ids, submit jobs, and record the results.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use reqwest::Method;
+use serde_json::json;
 use tokio::time::{Instant, timeout};
 
+use super::subscriber::Mood;
 use super::{EmitResult, Ledger, Line};
 use crate::api::{Answer, Lost, send};
 use crate::node::Node;
@@ -22,6 +24,9 @@ const WRITTEN: Duration = Duration::from_secs(240);
 /// The pause of a writer after a result other than 202, or while it must wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// One of this many events is followed by a job. It is odd and no multiple of the number of nodes, so that each node gets both kinds.
+const EVENTS_PER_JOB: usize = 7;
+
 /// The writers, and their progress.
 #[derive(Debug)]
 pub(super) struct Writers {
@@ -33,6 +38,8 @@ pub(super) struct Writers {
     pub(super) count: usize,
     /// How long emitting should take.
     pub(super) pace: Duration,
+    /// Whether they also submit jobs.
+    has_jobs: bool,
     /// How many events may be accepted so far.
     allowed: AtomicUsize,
     accepted: AtomicUsize,
@@ -46,6 +53,7 @@ impl Writers {
         events: usize,
         count: usize,
         pace: Duration,
+        has_jobs: bool,
     ) -> Self {
         Self {
             nodes,
@@ -53,6 +61,7 @@ impl Writers {
             events,
             count,
             pace,
+            has_jobs,
             allowed: AtomicUsize::new(0),
             accepted: AtomicUsize::new(0),
             emitted: AtomicUsize::new(0),
@@ -107,11 +116,17 @@ impl Writers {
                 format!("e-{number}"),
                 &self.nodes[number % self.nodes.len()],
             );
-            let result = match timeout(RESPONSE_TIMEOUT, emit(node, &id)).await {
+            let result = match timeout(RESPONSE_TIMEOUT, emit(node, "tick", &id)).await {
                 Ok(answer) => emit_result(&answer),
                 Err(_) => EmitResult::Unknown,
             };
             self.ledger.note(&Line::Emit { id, told: result });
+            if self.has_jobs && number.is_multiple_of(EVENTS_PER_JOB) {
+                let job = timeout(RESPONSE_TIMEOUT, Box::pin(submit_job(node, number))).await;
+                if let Ok(Some(id)) = job {
+                    self.ledger.note(&Line::Job(id));
+                }
+            }
             if result == EmitResult::Accepted {
                 self.accepted.fetch_add(1, Ordering::Relaxed);
                 due = (due + pause).max(Instant::now());
@@ -123,12 +138,29 @@ impl Writers {
     }
 }
 
+/// Submits a job, as an event or as an asynchronous invocation in turn. Returns its id if it was accepted.
+async fn submit_job(node: &Node, number: usize) -> Option<String> {
+    if number.is_multiple_of(2) {
+        let id = format!("j-{number}");
+        let answer = emit(node, "job", &id).await;
+        return (emit_result(&answer) == EmitResult::Accepted).then_some(id);
+    }
+    let body = json!({ "function_name": Mood::Once.name(), "payload": {}, "async": true });
+    let request = node.request(Method::POST, &node.functions_url("/invoke"));
+    let answer = send(request.json(&body)).await.ok()?;
+    match answer.status {
+        202 => answer.json()["execution"].as_str().map(str::to_owned),
+        429 | 500..=599 => None,
+        _ => panic!("an asynchronous invocation was answered with {answer:?}"),
+    }
+}
+
 /// Emits a CloudEvent.
-async fn emit(node: &Node, id: &str) -> Result<Answer, Lost> {
+async fn emit(node: &Node, event_type: &str, id: &str) -> Result<Answer, Lost> {
     let request = node.request(Method::POST, &node.events_url("/"));
     let attributes = [
         ("ce-specversion", "1.0"),
-        ("ce-type", "tick"),
+        ("ce-type", event_type),
         ("ce-source", "history"),
         ("ce-id", id),
         ("content-type", "application/json"),

@@ -147,7 +147,7 @@ await step('a member cancels an execution, retries a failed one, and pages throu
   await settle();
   await submitDialog(member, 'Retry');
   await see(member, /^succeeded$/);
-  await see(member, '"order": 1042');
+  await see(member, '{"order":1042}');
   const { retriedAs } = await waitForExecution(failed, 'failed');
   await link(member, failed).click();
   await link(member, retriedAs).waitFor();

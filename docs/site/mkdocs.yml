@@ -44,6 +44,7 @@ nav:
       - guides/invocations.md
       - guides/executions.md
       - guides/events.md
+      - guides/background-work.md
       - guides/http-requests.md
       - guides/typed-subscriptions.md
       - guides/dead-letters.md

@@ -1,4 +1,4 @@
-//! The commands of README.md and docs/get-started/tour.md run as they stand, one after the other, as a new user types them.
+//! The commands of README.md, the tour and the page on background work run as they stand, one after the other, as a new user types them.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -46,6 +46,11 @@ fn commands_of_readme_run_as_they_stand() {
 #[test]
 fn commands_of_the_tour_run_as_they_stand() {
     check("docs/get-started/tour.md", 12);
+}
+
+#[test]
+fn commands_of_the_page_on_background_work_run_as_they_stand() {
+    check("docs/guides/background-work.md", 4);
 }
 
 /// Runs the shell blocks of a page, and looks for its `text` blocks in the output of their sections.

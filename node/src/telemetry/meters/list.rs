@@ -380,6 +380,24 @@ pub const METERS: &[Meter] = &[
         )
     },
     counter(
+        "hearth_queue_overflow_total",
+        &[],
+        "deliveries that became dead letters without an attempt, because their subscriber was failing and had no room (`delivery.whenFull`)",
+    ),
+    counter(
+        "hearth_queue_overflow_dropped_total",
+        &[],
+        "such dead letters that were dropped to make room for later ones; their subscribers never get these events",
+    ),
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(
+            "hearth_queue_stalled",
+            &[],
+            "1 while this node cannot deliver queued work; `hearth cluster` says why",
+        )
+    },
+    counter(
         "hearth_dead_letters_dropped_total",
         &[],
         "dead letters dropped because there were too many (`queue.dead_len_max`, `queue.dead_bytes_max`) or they were too old",
@@ -417,6 +435,11 @@ pub const METERS: &[Meter] = &[
             &["accepted", "succeeded", "failed", "cancelled", "expired"],
         )],
         "asynchronous invocations that this node accepted, and those that it ended, by status",
+    ),
+    counter(
+        "hearth_execution_payloads_dropped_total",
+        &[],
+        "payloads of failed executions that were dropped because there were too many (`executions.payloads_len_max`, `executions.payloads_bytes_max`)",
     ),
     counter(
         "hearth_idempotency_keys_dropped_total",
@@ -497,8 +520,8 @@ pub const METERS: &[Meter] = &[
     ),
     counter(
         "hearth_schedule_slots_total",
-        &[("outcome", &["fired", "missed"])],
-        "slots of schedules: `fired` by this node, or `missed` because no node could fire them in time, counted by the node that fired the next one",
+        &[("outcome", &["fired", "missed", "skipped"])],
+        "slots of schedules: `fired` by this node, `skipped` because the last run had not ended, or `missed` because no node could fire them in time, counted by the node that fired the next one",
     ),
     counter(
         "hearth_schedule_failures_total",

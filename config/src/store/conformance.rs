@@ -13,8 +13,8 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::{
-    Change, Entry, Error, Listing, Precondition, Revision, Store, Transaction, Watch, WatchEvent,
-    Write,
+    Change, Entry, Error, GroupCommit, Listing, Precondition, Revision, Store, Transaction, Watch,
+    WatchEvent, Write,
 };
 
 /// How long an event may take to arrive.
@@ -38,6 +38,19 @@ where
     reports_each_removal_once(&make().await).await;
     one_of_racing_writers_wins(Arc::new(make().await)).await;
     watches_get_each_commit_of_concurrent_writers_once(Arc::new(make().await)).await;
+    accepts_the_largest_group_commits(Arc::new(make().await)).await;
+}
+
+async fn accepts_the_largest_group_commits(store: Arc<dyn Store>) {
+    let group = GroupCommit::new(store);
+    let commits = (0..300).map(|number| {
+        let key = format!("group/{number}");
+        group.commit(Transaction {
+            writes: vec![put(&key, "1")],
+            preconditions: vec![(key, Precondition::Absent)],
+        })
+    });
+    futures_util::future::try_join_all(commits).await.unwrap();
 }
 
 fn refused(outcome: Result<Revision, Error>, key: &str) {

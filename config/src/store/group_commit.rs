@@ -10,7 +10,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{Error, Revision, Store, Transaction, Write};
 
-/// The writes, and the preconditions, of one commit: etcd accepts 128 of each by default.
+/// The writes and preconditions of one commit. They are nested in a request to etcd, which then accepts 125 together by default.
 const OPERATIONS_MAX: usize = 120;
 /// The bytes that one commit writes, unless a single transaction has more: etcd accepts 1.5 MiB by default.
 const BYTES_MAX: usize = 512 << 10;
@@ -89,7 +89,7 @@ impl GroupCommit {
                 preconditions,
                 writes,
             } = &pending.transaction;
-            operations += writes.len().max(preconditions.len());
+            operations += writes.len() + preconditions.len();
             bytes += writes.iter().map(size).sum::<usize>();
             let is_apart = pending.keys().all(|key| !keys.contains(key));
             if len > 0 && (!is_apart || operations > OPERATIONS_MAX || bytes > BYTES_MAX) {
@@ -206,7 +206,7 @@ mod tests {
         let results =
             join_all((0..200).map(|number| group.commit(create(format!("k/{number}"))))).await;
         let revisions: BTreeSet<_> = results.into_iter().map(Result::unwrap).collect();
-        assert_eq!(revisions.len(), 2);
+        assert_eq!(revisions.len(), 4);
         assert_eq!(store.list("k/").await.unwrap().entries.len(), 200);
     }
 

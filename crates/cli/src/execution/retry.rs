@@ -157,6 +157,14 @@ async fn retry(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Fai
     }
     let accepted: api::Accepted = answer.accept()?.json()?;
     let retried_as = accepted.execution;
+    if accepted
+        .status
+        .is_some_and(|status| RETRYABLE.contains(&status))
+    {
+        let message =
+            format!("it was retried as {retried_as}, which did not succeed: retry that one");
+        return Ok(Outcome::Refused(Refused { id, message }));
+    }
     Ok(Outcome::Retried(Retried { id, retried_as }))
 }
 

@@ -142,3 +142,12 @@ fn unclear_selection_is_refused() {
         assert!(parsed.is_err(), "{arguments}");
     }
 }
+
+#[test]
+fn earlier_retry_that_failed_is_not_reported_as_a_new_run() {
+    let earlier = json!({"execution": id(99), "status": "failed"}).to_string();
+    let server = Server::new(&[("202 Accepted", &[], &earlier)]);
+    let outcome = server.run(&format!("execution retry {}", id(1)));
+    assert_eq!(outcome.out, "retried: 0\n");
+    assert!(outcome.err.contains("retry that one"), "{}", outcome.err);
+}

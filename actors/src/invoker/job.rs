@@ -153,7 +153,7 @@ impl Invoker {
             .get(&ticket.parse::<u64>().ok()?)
             .cloned();
         let is_started = match start {
-            Some(start) => ask(start).await.is_ok(),
+            Some(start) => request_start(start).await.is_ok(),
             None => false,
         };
         Some(is_started.to_string().into())
@@ -170,7 +170,7 @@ impl Invoker {
             | Some(Job::Forwarded {
                 running: Some(_), ..
             }) => Ok(()),
-            Some(Job::Own { start, .. }) => ask(start.clone()).await,
+            Some(Job::Own { start, .. }) => request_start(start.clone()).await,
             Some(Job::Forwarded {
                 from,
                 ticket,
@@ -182,7 +182,7 @@ impl Invoker {
                 );
                 self.check_takes_jobs()?;
                 match ticket {
-                    Some(ticket) => self.ask_sender(from, *ticket).await,
+                    Some(ticket) => self.request_start_from(from, *ticket).await,
                     None => Ok(()),
                 }
             }
@@ -215,7 +215,7 @@ impl Invoker {
         let ticket = if (may_wait || *is_stored) && *peers_may_ask && can_ask() {
             Some(self.jobs.issue_ticket(start.clone()))
         } else {
-            ask(start.clone()).await?;
+            request_start(start.clone()).await?;
             None
         };
         let number = ticket.as_ref().map(|ticket| ticket.number);
@@ -231,7 +231,7 @@ impl Invoker {
         Ok(())
     }
 
-    async fn ask_sender(&self, sender: &NodeId, ticket: u64) -> Result<(), Failure> {
+    async fn request_start_from(&self, sender: &NodeId, ticket: u64) -> Result<(), Failure> {
         let unreachable = |why: String| refusal(ErrorCode::Unreachable, Component::Peer, why);
         let route = self.parts.routes.load().peers.get(sender).cloned();
         let route =
@@ -285,7 +285,7 @@ impl Drop for Registration {
     }
 }
 
-async fn ask(start: StartSender) -> Result<(), Failure> {
+async fn request_start(start: StartSender) -> Result<(), Failure> {
     let (reply, answer) = oneshot::channel();
     start.send(reply).await.map_err(|_| not_started())?;
     answer.await.unwrap_or_else(|_| Err(not_started()))

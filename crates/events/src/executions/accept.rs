@@ -133,7 +133,9 @@ impl Executions {
             match outcome {
                 Ok(Some(claim)) => {
                     let (record, revision) = (claim.record.clone(), claim.revision);
-                    self.recent.keep(VersionedRecord { record, revision }).await;
+                    self.recent
+                        .insert(VersionedRecord { record, revision })
+                        .await;
                     return Ok(Accepted::New(Box::new(claim)));
                 }
                 Ok(None) | Err(StoreError::Precondition { .. }) => {}

@@ -286,7 +286,7 @@ async fn give_up(
     let executions = emitter.executions();
     // First, so that no failed execution lacks its payload because its node died in between.
     let kept = executions
-        .keep_payload(space, id, claim, &delivery.event)
+        .store_payload(space, id, claim, &delivery.event)
         .await;
     kept.map_err(|error| Failure::from(&error))?;
     let given_up = executions.give_up(space, id, claim, failure, has_destination);

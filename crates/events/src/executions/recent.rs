@@ -47,7 +47,7 @@ impl RecentRecords {
     }
 
     /// Keeps a copy of a record that was just written.
-    pub(super) async fn keep(&self, written: VersionedRecord) {
+    pub(super) async fn insert(&self, written: VersionedRecord) {
         let slot = self.slot(written.record.execution.id);
         *slot.lock().await = Some(written);
     }

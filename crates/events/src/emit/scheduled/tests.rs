@@ -159,7 +159,7 @@ fn exclusive(number: u64) -> Slot {
 }
 
 /// Records a slot's run at this time as another node does, without queueing it here.
-async fn run_elsewhere(emitter: &Emitter, slot: &Slot, at_ms: u64) -> Delivery {
+async fn mark_remote_run(emitter: &Emitter, slot: &Slot, at_ms: u64) -> Delivery {
     let run = emitter.deliveries(slot).unwrap().remove(0);
     let begun = overlap::begin_run(emitter, &slot.schedule, &run, at_ms).await;
     assert!(begun.unwrap(), "slot {} is skipped", slot.slot_ms);
@@ -171,7 +171,7 @@ async fn slots_are_skipped_until_the_last_run_has_ended() {
     let (node, queues) = start(&Settings::default());
     register(&node, &[]);
     let emitter = &queues.emitter;
-    let run = run_elsewhere(emitter, &exclusive(0), now_ms()).await;
+    let run = mark_remote_run(emitter, &exclusive(0), now_ms()).await;
     assert_eq!(
         emitter.fire(&exclusive(1)).await.unwrap(),
         SlotOutcome::Skipped
@@ -188,7 +188,7 @@ async fn slots_are_skipped_until_the_last_run_has_ended() {
 async fn slot_of_a_node_that_died_before_it_queued_the_run_is_fired() {
     let (node, queues) = start(&Settings::default());
     register(&node, &[]);
-    run_elsewhere(&queues.emitter, &exclusive(0), now_ms()).await;
+    mark_remote_run(&queues.emitter, &exclusive(0), now_ms()).await;
     assert_eq!(called(&node, &queues, &exclusive(0)).await, ["f"]);
 }
 
@@ -198,8 +198,8 @@ async fn lost_run_is_replaced_and_its_late_end_changes_nothing() {
     register(&node, &[]);
     let emitter = &queues.emitter;
     let two_hours_ago = now_ms() - 7_200_000;
-    let lost = run_elsewhere(emitter, &exclusive(0), two_hours_ago).await;
-    run_elsewhere(emitter, &exclusive(1), now_ms()).await;
+    let lost = mark_remote_run(emitter, &exclusive(0), two_hours_ago).await;
+    mark_remote_run(emitter, &exclusive(1), now_ms()).await;
     overlap::end_run(emitter, &lost).await;
     assert_eq!(
         emitter.fire(&exclusive(2)).await.unwrap(),

@@ -28,7 +28,7 @@ async fn fail_with_payload(cluster: &Cluster, bytes: usize) -> Execution {
         qualifier: None,
     };
     let queued = rmp_serde::to_vec_named(&submitted).unwrap().into();
-    node.keep_payload(&cluster.space, id, 1, &queued)
+    node.store_payload(&cluster.space, id, 1, &queued)
         .await
         .unwrap();
     let failed = failure(ErrorCode::FunctionFailed);

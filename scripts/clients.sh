@@ -18,7 +18,8 @@ npm ci --prefix "$into" --ignore-scripts --loglevel=error
 # The one package that is built here. Node's headers are those beside it, where they are there; else node-gyp fetches them.
 headers=$(dirname "$(dirname "$(readlink -f "$(command -v node)")")")
 [ ! -e "$headers/include/node/node.h" ] || export npm_config_nodedir=$headers
-npm rebuild --prefix "$into" aws-lambda-ric --loglevel=error >"$into/aws-lambda-ric.log" 2>&1 || {
+# It compiles a curl of its own, which answers a few calls and need not be optimised.
+CFLAGS=-O0 npm rebuild --prefix "$into" aws-lambda-ric --loglevel=error >"$into/aws-lambda-ric.log" 2>&1 || {
   tail -n 40 "$into/aws-lambda-ric.log" >&2
   exit 1
 }

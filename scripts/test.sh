@@ -33,13 +33,17 @@ fi
 "${as_root[@]}" unshare --net --mount true 2>/dev/null || refuse 'Root cannot create namespaces here, as in a container without --privileged.'
 
 scripts/deps.sh "${groups[@]}"
-scripts/lint.sh format shell clippy console scripts
+scripts/lint.sh format shell
+
+# Clippy is the compiler of our crates: a pass of its own would add four minutes on two cores. No test runs before it has passed.
+linted=(--config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'")
 
 # All is installed before the engine starts, since its network namespace has no way to a package registry. Much of the
 # installation waits for downloads or uses one core, so the build runs beside it.
-cargo build --workspace --bins --tests &
+cargo build "${linted[@]}" --workspace --bins --tests --examples &
 build=$!
 trap 'kill "$build" 2>/dev/null || true' EXIT
+scripts/lint.sh console scripts
 # nextest reads the manifests of all crates, also of those that only other features need.
 cargo fetch --quiet --locked
 scripts/plugins.sh
@@ -48,4 +52,4 @@ scripts/examples.sh
 wait "$build"
 trap - EXIT
 
-scripts/with-engine.sh cargo nextest run --workspace --profile "$profile" "$@"
+scripts/with-engine.sh cargo nextest run "${linted[@]}" --workspace --profile "$profile" "$@"

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use protocol::Effect;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio_util::task::TaskTracker;
 
 use super::{Error, Revision, Store, Transaction, Write};
 
-/// The writes and preconditions of one commit. They are nested in a request to etcd, which then accepts 125 together by default.
+/// The writes of one commit, and again its preconditions. They are nested in a request to etcd, which then accepts 125 by default.
 const OPERATIONS_MAX: usize = 120;
 /// The bytes that one commit writes, unless a single transaction has more: etcd accepts 1.5 MiB by default.
 const BYTES_MAX: usize = 512 << 10;
@@ -21,6 +21,7 @@ const BYTES_MAX: usize = 512 << 10;
 pub struct GroupCommit {
     store: Arc<dyn Store>,
     state: Arc<Mutex<State>>,
+    committed: Arc<Notify>,
     tasks: TaskTracker,
 }
 
@@ -43,6 +44,7 @@ impl GroupCommit {
         Self {
             store,
             state: Arc::default(),
+            committed: Arc::default(),
             tasks: TaskTracker::new(),
         }
     }
@@ -73,23 +75,38 @@ impl GroupCommit {
         })
     }
 
+    /// Waits for the commit that is under way, as a transaction would. One that may become needless is best made after this.
+    pub async fn wait_for_turn(&self) {
+        let committed = self.committed.notified();
+        if self.state.lock().is_running {
+            committed.await;
+        }
+    }
+
     async fn run(self) {
         while let Some(group) = self.next_group() {
             self.commit_group(group).await;
+            self.committed.notify_waiters();
+            // So that those who waited for their turn join the next group.
+            tokio::task::yield_now().await;
         }
+        self.committed.notify_waiters();
     }
 
     /// Takes the oldest transactions that fit one commit and have no key in common.
     fn next_group(&self) -> Option<Vec<Pending>> {
         let mut state = self.state.lock();
         state.waiting.retain(|pending| !pending.reply.is_closed());
-        let (mut keys, mut operations, mut bytes, mut len) = (HashSet::new(), 0, 0, 0);
+        let (mut keys, mut len) = (HashSet::new(), 0);
+        let (mut writes_len, mut preconditions_len, mut bytes) = (0, 0, 0);
         for pending in &state.waiting {
             let Transaction {
                 preconditions,
                 writes,
             } = &pending.transaction;
-            operations += writes.len() + preconditions.len();
+            writes_len += writes.len();
+            preconditions_len += preconditions.len();
+            let operations = writes_len.max(preconditions_len);
             bytes += writes.iter().map(size).sum::<usize>();
             let is_apart = pending.keys().all(|key| !keys.contains(key));
             if len > 0 && (!is_apart || operations > OPERATIONS_MAX || bytes > BYTES_MAX) {
@@ -187,6 +204,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use bytes::Bytes;
+    use futures_util::FutureExt;
     use futures_util::future::join_all;
 
     use super::*;
@@ -206,8 +224,19 @@ mod tests {
         let results =
             join_all((0..200).map(|number| group.commit(create(format!("k/{number}"))))).await;
         let revisions: BTreeSet<_> = results.into_iter().map(Result::unwrap).collect();
-        assert_eq!(revisions.len(), 4);
+        assert_eq!(revisions.len(), 2);
         assert_eq!(store.list("k/").await.unwrap().entries.len(), 200);
+    }
+
+    #[tokio::test]
+    async fn turn_comes_after_the_commit_that_is_under_way() {
+        let store = Arc::new(MemoryStore::new());
+        let group = GroupCommit::new(store.clone());
+        assert!(group.wait_for_turn().now_or_never().is_some());
+        let mut commit = std::pin::pin!(group.commit(create("a".into())));
+        assert!((&mut commit).now_or_never().is_none());
+        group.wait_for_turn().await;
+        assert!(store.get("a").await.unwrap().is_some());
     }
 
     #[tokio::test]

@@ -8,7 +8,9 @@
 
 use std::sync::Arc;
 
-use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{
+    Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse,
+};
 use protocol::Effect;
 
 use super::Cluster;
@@ -39,12 +41,7 @@ impl Cluster {
         let mut may_have_happened = false;
         let mut attempts = self.members.attempts();
         while let Some(attempt) = attempts.next().await {
-            let call = self.send(
-                Arc::clone(&attempt.member),
-                request.clone(),
-                &number,
-                &transaction,
-            );
+            let call = self.send(Arc::clone(&attempt.member), request.clone(), &transaction);
             match attempt.run(call).await {
                 Ok(Answer::Written(revision)) => {
                     attempts.answered();
@@ -114,18 +111,16 @@ impl Cluster {
             Write::Put(key, value) => TxnOp::put(self.full_key(key), &value[..], None),
             Write::Delete(key) => TxnOp::delete(self.full_key(key), None),
         }));
+        // Innermost, since etcd's limit on operations counts the longest list of each level: these three lists share one.
+        let guarded = Txn::new().when(compares).and_then(writes).or_else(reads);
         let once = Txn::new()
             .when([Compare::value(marker, CompareOp::Equal, number)])
             .and_then([TxnOp::get(marker, None)])
-            .or_else(writes);
-        let guarded = Txn::new()
-            .when(compares)
-            .and_then([TxnOp::txn(once)])
-            .or_else(reads);
+            .or_else([TxnOp::txn(guarded)]);
         // etcd applies its quota only to transactions with a put at their top level. Without a comparison, this one never runs.
         let counted = (!is_deletion(transaction)).then(|| TxnOp::put(marker, "", None));
         Ok(Txn::new()
-            .and_then([TxnOp::txn(guarded)])
+            .and_then([TxnOp::txn(once)])
             .or_else(Vec::from_iter(counted)))
     }
 
@@ -133,37 +128,39 @@ impl Cluster {
         &self,
         member: Arc<Member>,
         request: Txn,
-        number: &[u8],
         transaction: &Transaction,
     ) -> Result<Answer, etcd_client::Error> {
         let response = member.kv().await?.txn(request).await?;
         let revision = self.record_header(response.header());
-        let Some(TxnOpResponse::Txn(response)) = response.op_responses().pop() else {
-            let why = "etcd answered a transaction without its result".to_owned();
-            return Err(etcd_client::Error::InvalidArgs(why));
-        };
-        let answers = response.op_responses();
-        if response.succeeded() {
+        let once = nested(response.op_responses())?;
+        if once.succeeded() {
             // An earlier attempt's revision is the marker's; our own is that of the answer.
-            let earlier = match answers.first() {
-                Some(TxnOpResponse::Txn(once)) if once.succeeded() => {
-                    once.op_responses().first().and_then(first_record)
-                }
-                _ => None,
-            };
+            let marker = once.op_responses().first().and_then(first_record);
             return Ok(Answer::Written(
-                earlier.map_or(revision, |marker| revision_of(&marker)),
+                marker.map_or(revision, |marker| revision_of(&marker)),
             ));
         }
-        let marker = answers.first().and_then(first_record);
-        if let Some(marker) = marker.as_ref().filter(|marker| marker.value() == number) {
-            return Ok(Answer::Written(revision_of(marker)));
+        let guarded = nested(once.op_responses())?;
+        if guarded.succeeded() {
+            return Ok(Answer::Written(revision));
         }
+        let answers = guarded.op_responses();
+        let marker = answers.first().and_then(first_record);
         let key = refused_key(transaction, answers.get(1..).unwrap_or_default());
         Ok(Answer::Refused {
             key,
             marked_at: marker.map_or(0, |marker| marker.mod_revision()),
         })
+    }
+}
+
+/// The result of the transaction that is the only operation of another.
+fn nested(mut answers: Vec<TxnOpResponse>) -> Result<TxnResponse, etcd_client::Error> {
+    match answers.pop() {
+        Some(TxnOpResponse::Txn(response)) => Ok(response),
+        _ => Err(etcd_client::Error::InvalidArgs(
+            "etcd answered a transaction without its result".to_owned(),
+        )),
     }
 }
 

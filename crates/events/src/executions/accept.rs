@@ -161,7 +161,8 @@ impl Executions {
             let status = record.execution.status;
             (status != Status::Accepted && record.claim == number).then_some(status)
         };
-        // Where it has begun on this node meanwhile, its record says all that is needed.
+        // Where it begins on this node meanwhile, that write says all that is needed.
+        self.commits.wait_for_turn().await;
         let mut status = self.recent.inspect(id, status_of).await.flatten();
         if status.is_none() {
             let changed = self.change(&space, id, Duration::ZERO, |record| {

@@ -234,7 +234,7 @@ pub fn check_url(field: &str, url: &str) -> Result<(), String> {
         true => Ok(()),
         false => Err(format!(
             "{field} is \"{}\", expected an absolute URL of http or https of at most {URL_LEN_MAX} bytes",
-            &url[..url.floor_char_boundary(200)]
+            crate::redact_url(url)
         )),
     }
 }

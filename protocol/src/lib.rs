@@ -50,7 +50,7 @@ pub use id::{
 };
 pub use invocation::{Deadline, Hop, Invocation, Phases, Reply};
 pub use nearest::nearest;
-pub use origin::shown_origin;
+pub use origin::{redact_url, shown_origin};
 pub use path::PathTree;
 pub use quota::{RateSpec, SpaceLimits, UserLimits};
 pub use record::Record;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::error::{NOT_SET, redact_url, require};
+use super::error::{NOT_SET, require};
 use super::field::section;
 use super::{Error, Secret};
 
@@ -79,7 +79,7 @@ fn check_endpoint(key: &str, endpoint: Option<&str>) -> Result<(), Error> {
     require(
         is_url,
         key,
-        redact_url(endpoint),
+        protocol::redact_url(endpoint),
         "an http or https URL without a query",
     )
 }

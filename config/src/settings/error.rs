@@ -158,14 +158,6 @@ pub(super) fn is_name(text: &str, len_max: usize) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }
 
-/// The scheme, host and port of a URL that may be invalid. The rest can be a credential, and is shown as `…`.
-pub(super) fn redact_url(text: &str) -> String {
-    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |start| start + 3));
-    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let host = authority.rsplit('@').next().unwrap_or_default();
-    format!("{scheme}{host}{}", if path.is_empty() { "" } else { "…" })
-}
-
 /// Whether the text is `HOST:PORT` with a port above zero.
 pub(super) fn is_host_and_port(text: &str) -> bool {
     text.rsplit_once(':')

@@ -69,7 +69,7 @@ impl EtcdSettings {
             require(
                 is_endpoint(endpoint),
                 "store.etcd.endpoints",
-                format!("{endpoint:?}"),
+                format!("{:?}", protocol::redact_url(endpoint)),
                 url,
             )?;
         }

@@ -1,7 +1,7 @@
 //! `[telemetry]`: export of traces.
 
 use super::Error;
-use super::error::{redact_url, require};
+use super::error::require;
 use super::field::section;
 
 section! {
@@ -30,7 +30,7 @@ impl TelemetrySettings {
         require(
             is_url,
             "telemetry.otlp_endpoint",
-            format!("{:?}", redact_url(url)),
+            format!("{:?}", protocol::redact_url(url)),
             "a URL such as http://127.0.0.1:4318/v1/traces",
         )
     }

@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(accepted.as_deref(), Some(url));
         assert_eq!(callback(r#"{"callback":null}"#).unwrap(), None);
         for (body, expected) in [
-            (r#"{"callback":"/x"}"#, "callback is \\\"/x\\\", expected"),
+            (r#"{"callback":"/x"}"#, "callback is \\\"…\\\", expected"),
             (
                 r#"{"callback":"ftp://h/"}"#,
                 "absolute URL of http or https",

@@ -175,7 +175,8 @@ pub(super) fn check_endpoint(endpoint: Option<&str>) -> Result<(), Invalid> {
     check_url("provider.endpoint", endpoint)?;
     match endpoint.contains(['?', '#']) {
         true => Err(Invalid(format!(
-            "provider.endpoint is \"{endpoint}\", expected a URL without query and fragment"
+            "provider.endpoint is \"{}\", expected a URL without query and fragment",
+            crate::redact_url(endpoint)
         ))),
         false => Ok(()),
     }

@@ -136,7 +136,7 @@ impl OpenWhiskProvider {
 
     pub(super) fn check(&self) -> Result<(), Invalid> {
         if check_url("provider.apiHost", &self.api_url()).is_err() {
-            let host = &self.api_host;
+            let host = crate::redact_url(&self.api_host);
             return Err(Invalid(format!(
                 "provider.apiHost is \"{host}\", expected a host, or a URL of http or https"
             )));
@@ -177,7 +177,8 @@ pub(super) fn check_url(field: &str, url: &str) -> Result<(), Invalid> {
     match url::Url::parse(url) {
         Ok(parsed) if parsed.has_host() && matches!(parsed.scheme(), "http" | "https") => Ok(()),
         _ => Err(Invalid(format!(
-            "{field} is \"{url}\", expected an absolute URL of http or https"
+            "{field} is \"{}\", expected an absolute URL of http or https",
+            crate::redact_url(url)
         ))),
     }
 }

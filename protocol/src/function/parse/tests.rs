@@ -154,12 +154,17 @@ fn invalid_aws_name_is_refused_with_its_field() {
         &format!(r#""queueUrl":"q",{region}"#),
         r#"provider.queueUrl is "q", expected an absolute URL"#,
     );
-    for endpoint in ["h:1", "ftp://h", "http://h/?a", "http://h/#a"] {
+    for (endpoint, shown) in [
+        ("h:1", "h:1"),
+        ("ftp://h", "ftp://h"),
+        ("http://h/?a", "http://h…"),
+        ("http://h/#a", "http://h…"),
+    ] {
         let fields = format!(r#""arn":"f",{region},"endpoint":"{endpoint}""#);
         check(
             "awslambda",
             &fields,
-            &format!("provider.endpoint is \"{endpoint}\", expected"),
+            &format!("provider.endpoint is \"{shown}\", expected"),
         );
     }
 }
@@ -491,11 +496,11 @@ fn a_destination_is_one_of_three() {
         ),
         (
             r#""onSuccess":{"url":"/x"}"#,
-            r#"delivery.onSuccess.url is "/x", expected an absolute URL"#,
+            r#"delivery.onSuccess.url is "…", expected an absolute URL"#,
         ),
         (
             r#""onSuccess":{"url":"ftp://h/x"}"#,
-            r#"delivery.onSuccess.url is "ftp://h/x""#,
+            r#"delivery.onSuccess.url is "ftp://h…""#,
         ),
         (long.as_str(), "of at most 2048 bytes"),
     ] {

@@ -5,6 +5,7 @@
 
 use metrics::Label;
 
+mod labels;
 mod list;
 
 pub use list::METERS;

@@ -1,58 +1,10 @@
 //! The list of all metrics.
 
+use super::labels::{
+    ACTORS, CHANGES, CLIENT_LISTENERS, DENIED, DROPPED, FREEZER_OPERATIONS, GOSSIPED, LISTENERS,
+    LOGINS, OF_FUNCTION, OF_SPACE_AND_TYPE, RECORDS, STATUSES,
+};
 use super::{Kind, Meter, counter};
-
-/// `inner` is the listener for the instances of the node's functions.
-const LISTENERS: &[&str] = &["functions", "events", "config", "inner"];
-const CLIENT_LISTENERS: &[&str] = &["functions", "events", "config"];
-/// Statuses that alerts use; the series of others appear with their first response.
-const STATUSES: &[&str] = &["200", "429", "500", "502", "503", "504"];
-const FREEZER_OPERATIONS: &[&str] = &["freeze", "thaw", "reclaim"];
-const DROPPED: &[&str] = &[
-    "short",
-    "version",
-    "key",
-    "malformed",
-    "replay",
-    "stale",
-    "incomplete",
-    "own",
-    "stray",
-];
-/// The kinds of records in the store.
-const RECORDS: &[&str] = &[
-    "functions",
-    "subscriptions",
-    "eventtypes",
-    "eventsources",
-    "cors",
-    "schedules",
-    "secrets",
-    "versions",
-    "aliases",
-];
-const GOSSIPED: &[&str] = &["about", "addresses", "status", "load", "hint", "image"];
-const CHANGES: &[&str] = &[
-    "accepted",
-    "found",
-    "taken_over",
-    "redriven",
-    "retried",
-    "delivered",
-    "dead_lettered",
-    "failed",
-    "void",
-    "cancelled",
-    "given_up",
-    "lost",
-];
-const DENIED: &[&str] = &["invalid", "expired", "ended", "unavailable", "busy"];
-const LOGINS: &[&str] = &["succeeded", "wrong", "slowed", "busy", "failed"];
-const ACTORS: &[&str] = &["registry_cache", "executor", "router"];
-
-/// Spaces are not known at the start, so these series appear with their first event.
-const OF_SPACE_AND_TYPE: &[(&str, &[&str])] = &[("space", &[]), ("type", &[])];
-const OF_FUNCTION: &[(&str, &[&str])] = &[("space", &[]), ("function", &[])];
 
 /// All metrics. Those with the prefix `gateway_` have the names and labels of the serverless Event Gateway.
 pub const METERS: &[Meter] = &[

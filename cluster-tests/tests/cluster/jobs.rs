@@ -193,6 +193,53 @@ async fn drain_waits_for_a_forwarded_job_and_starts_no_other() {
     );
 }
 
+async fn peer_runs_the_jobs_that_a_stopping_node_accepts(sandbox: Sandbox) {
+    let (worker, stopping) = (Worker::register(&sandbox).await, sandbox.node(0));
+    let webhook = Webhook::start(Does::Answer("")).await;
+    for name in ["a", "b"] {
+        sandbox.register(&Record::http(name, webhook.url())).await;
+        sandbox
+            .subscribe(&json!({ "event": "paid", "functionId": name }))
+            .await;
+    }
+    let running = job(&stopping, 0).await;
+    worker.wait_for_runs(1).await;
+    let peer = sandbox.add_node(NodeOptions::default());
+    sandbox.wait_settled().await;
+
+    stopping.term();
+    until("it waits for its job", WAIT_MAX, || async {
+        stopping.log().contains("1 of default/work")
+    })
+    .await;
+    for number in 1..=2 {
+        assert_eq!(stopping.emit("paid", &json!(number)).await.status, 202);
+        until("both subscribers have the event", WAIT_MAX, || async {
+            webhook.envelopes().len() == 2 * number
+        })
+        .await;
+    }
+
+    worker.open_gate();
+    assert!(stopping.exited(WAIT_MAX).await.success());
+    reaches(&peer, &running, "succeeded").await;
+    worker.assert_each_ran_once(1);
+    assert_eq!(webhook.envelopes().len(), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_node_hands_over_jobs_in_etcd() {
+    peer_runs_the_jobs_that_a_stopping_node_accepts(Sandbox::processes(1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_node_hands_over_jobs_in_nats() {
+    peer_runs_the_jobs_that_a_stopping_node_accepts(
+        Sandbox::builder().nodes(1).nats().start().await,
+    )
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_execution_shows_its_payload_and_is_retried_once() {
     let sandbox = Sandbox::processes(2).await;

@@ -314,6 +314,9 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// [`Error::Unavailable`].
     async fn audit(&self) -> Result<Audit, Error>;
 
+    /// Notes that this node will start no more deliveries. A shared queue lets other nodes have those that wait.
+    fn pause(&self) {}
+
     /// Closes the queue before this moment: stores what happened to its deliveries, and leaves those that wait to whichever node may
     /// make them. Nothing is accepted or leased afterwards. Dropping a queue without closing it has the effect of a crash.
     async fn close(&self, _until: Instant) {}

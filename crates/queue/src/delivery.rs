@@ -159,6 +159,7 @@ impl DeliveryLoop {
     /// Starts no more attempts until [`DeliveryLoop::drain`]. Those that run go on, and those that wait for a slot return to the queue.
     pub fn pause(&self) {
         self.shared.set_paused(true);
+        self.shared.args.queue.pause();
     }
 
     /// Stops the loop by the deadline, which cancels deliveries that still run. Until then it waits for them, and also delivers what

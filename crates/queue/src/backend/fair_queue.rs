@@ -177,16 +177,14 @@ impl<T> FairQueue<T> {
         self.forget_if_empty(key);
     }
 
-    /// Removes the first item for which `test` is true, and returns it with its lane. Searches all items.
-    pub(super) fn remove(&mut self, test: impl Fn(&T) -> bool) -> Option<(LaneKey, T)> {
-        let (key, item) = self.lanes.iter_mut().find_map(|(key, lane)| {
-            let index = lane.items.iter().position(&test)?;
-            Some((key.clone(), lane.items.remove(index)?))
-        })?;
-        if self.lane(&key).items.is_empty() {
-            self.order.retain(|turn| *turn != key);
+    /// Removes the first item of a lane for which `test` is true.
+    pub(super) fn remove(&mut self, key: &LaneKey, test: impl Fn(&T) -> bool) -> Option<T> {
+        let items = &mut self.lanes.get_mut(key)?.items;
+        let item = items.remove(items.iter().position(test)?);
+        if items.is_empty() {
+            self.order.retain(|turn| turn != key);
         }
-        Some((key, item))
+        item
     }
 
     /// The bytes of memory that the items take.
@@ -311,8 +309,7 @@ mod tests {
         let mut lanes = lanes(&[("a", 1), ("b", 2)]);
         assert_eq!(taken(&mut lanes, &mut all_free(1)), [1]);
         lanes.end_lease(&key("a"), false);
-        let removed = lanes.remove(|item| *item == 2).map(|(key, _)| key);
-        assert_eq!(removed, Some(key("b")));
+        assert_eq!(lanes.remove(&key("b"), |item| *item == 2), Some(2));
         lanes.release(&key("b"), 1);
         assert!(lanes.lanes.is_empty() && lanes.order.is_empty() && lanes.spaces.is_empty());
     }

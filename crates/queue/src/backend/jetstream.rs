@@ -6,8 +6,9 @@
 //! record over writes it again under its own session, and from then on the previous holder can change nothing: see ADR 0022.
 //!
 //! `accept.rs` accepts deliveries, `held.rs` is what the node holds in memory, `persist.rs` writes its changes, and `audit.rs` compares
-//! it with NATS. `session.rs` knows which nodes are alive, `sweep.rs` takes over the deliveries of dead ones, and `run.rs` has the
-//! tasks. `dead.rs` has the dead letters, `trim.rs` limits their number, and `cancel.rs` cancels deliveries on any node. `api.rs` has
+//! it with NATS. `session.rs` knows which nodes are alive, `sweep.rs` takes over the deliveries of dead ones, `handover.rs` gives
+//! away those of a node that stops, and `run.rs` has the tasks.
+//! `dead.rs` has the dead letters, `trim.rs` limits their number, and `cancel.rs` cancels deliveries on any node. `api.rs` has
 //! the requests to JetStream, `connect.rs` the connection, `streams.rs` the streams, and `reserve.rs` makes room in a full one.
 
 use std::fmt;
@@ -39,6 +40,7 @@ mod audit;
 mod cancel;
 mod connect;
 mod dead;
+mod handover;
 mod held;
 mod persist;
 mod reserve;
@@ -167,6 +169,8 @@ struct Shared {
     /// Permits for the events on their way to NATS.
     in_flight: Arc<Semaphore>,
     changed: Notify,
+    /// Cancelled when this node starts no more deliveries.
+    paused: CancellationToken,
     /// Requests a sweep.
     sweep: Notify,
     /// Held during a sweep.
@@ -218,6 +222,7 @@ impl JetStreamQueue {
             )),
             in_flight: Arc::new(Semaphore::new(settings.in_flight_max)),
             changed: Notify::new(),
+            paused: CancellationToken::new(),
             sweep: Notify::new(),
             sweeping: tokio::sync::Mutex::default(),
             dlq_index: tokio::sync::Mutex::default(),
@@ -269,7 +274,7 @@ impl Queue for JetStreamQueue {
 
     async fn lease(&self, permits: Permits) -> Result<Vec<Leased>, Error> {
         let shared = &self.shared;
-        if !shared.sessions.is_held() {
+        if !shared.sessions.is_held() || shared.paused.is_cancelled() {
             return Ok(Vec::new());
         }
         let now = shared.clock.now();
@@ -389,6 +394,10 @@ impl Queue for JetStreamQueue {
 
     async fn purge(&self, id: DeliveryId) -> Result<bool, Error> {
         self.shared.purge(id).await
+    }
+
+    fn pause(&self) {
+        self.shared.paused.cancel();
     }
 
     async fn close(&self, until: Instant) {

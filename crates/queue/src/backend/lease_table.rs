@@ -369,7 +369,7 @@ impl<K: Clone> LeaseTable<K> {
                 self.lanes.end_lease(&lane, is_started);
             }
             Status::Waiting => {
-                self.lanes.remove(|item| *item == id);
+                self.lanes.remove(&lane, |item| *item == id);
                 self.release_room(&lane, room);
             }
         }

@@ -11,6 +11,7 @@ use super::held::{HandoverEntry, TransactionRoom};
 use super::keys::SessionId;
 use super::shared::{Job, Shared, State};
 use super::transaction::{Changes, Op};
+use crate::backend::Delivery;
 use crate::backend::lease_table::micros;
 use crate::backend::record::{Put, Record};
 
@@ -18,7 +19,7 @@ use crate::backend::record::{Put, Record};
 const WAITS_FOR: Duration = Duration::from_secs(1);
 /// The slices that are handed over in one round.
 const SLICES_MAX: usize = 8;
-/// The deliveries of one slice: each takes two operations.
+/// The batches of one slice: each takes two operations.
 const SLICE_MAX: usize = 60;
 
 impl Shared {
@@ -71,16 +72,20 @@ impl Shared {
         room.take(&changes.ops);
         let waits_since = self.clock.now().saturating_sub(micros(WAITS_FOR));
         let mut handovers = Vec::new();
-        for handover in state.held.begin_handover(waits_since, SLICE_MAX) {
-            let number = handover.entry.kept.batch;
-            let put = Op::Put(self.keys.batch(owner, number), handover.write());
+        for batch in state.held.begin_handover(waits_since, SLICE_MAX) {
+            let Some(number) = batch.first().map(|first| first.entry.kept.batch) else {
+                continue;
+            };
+            let put = Op::Put(self.keys.batch(owner, number), record_of(&batch));
             let ops = [Op::DeleteAll(self.keys.batch_range(session, number)), put];
-            if !handovers.is_empty() && !room.take(&ops) {
-                state.held.cancel_handover(handover);
+            if !room.take(&ops) && !handovers.is_empty() {
+                for handover in batch {
+                    state.held.cancel_handover(handover);
+                }
                 continue;
             }
             changes.ops.extend(ops);
-            handovers.push(handover);
+            handovers.extend(batch);
         }
         (!handovers.is_empty()).then(|| Job {
             changes,
@@ -93,13 +98,15 @@ impl Shared {
     }
 }
 
-impl HandoverEntry {
-    fn write(&self) -> Vec<u8> {
-        let delivery = std::slice::from_ref(&*self.entry.kept.delivery);
-        let mut put = Put::accepted(delivery, self.entry.since);
-        for row in &mut put.deliveries {
-            (row.attempts, row.due) = (self.entry.attempts, self.entry.due);
-        }
-        Record::Put(put).write()
+fn record_of(batch: &[HandoverEntry]) -> Vec<u8> {
+    let entries = batch.iter().map(|handover| &handover.entry);
+    let deliveries: Vec<_> = entries
+        .clone()
+        .map(|entry| Delivery::clone(&entry.kept.delivery))
+        .collect();
+    let mut put = Put::accepted(&deliveries, 0);
+    for (row, entry) in put.deliveries.iter_mut().zip(entries) {
+        (row.attempts, row.since, row.due) = (entry.attempts, entry.since, entry.due);
     }
+    Record::Put(put).write()
 }

@@ -39,7 +39,7 @@ pub(super) struct Batch {
     is_suspect: bool,
 }
 
-/// A delivery that is being handed over. It is alone in its batch.
+/// A delivery that is being handed over, with the rest of its batch.
 #[derive(Debug)]
 pub(super) struct HandoverEntry {
     pub(super) id: DeliveryId,
@@ -275,30 +275,42 @@ impl HeldDeliveries {
         self.in_handover.contains(&id)
     }
 
-    /// Takes out deliveries that have waited since this moment, oldest first. [`HeldDeliveries::cancel_handover`] queues one again, and
-    /// [`HeldDeliveries::complete_handover`] removes it.
-    pub(super) fn begin_handover(&mut self, waits_since: u64, max: usize) -> Vec<HandoverEntry> {
-        let is_alone = |kept: &BatchEntry| {
-            let open = self.batches.get(&kept.batch);
-            open.is_some_and(|open| open.left == 1 && open.unwritten.is_empty())
-        };
-        let waits = |entry: &Entry<BatchEntry>| {
-            entry.status == Status::Waiting && entry.since.max(entry.due) <= waits_since
-        };
+    /// Takes out up to `max` batches whose deliveries all wait, one of them since this moment, oldest first.
+    /// [`HeldDeliveries::cancel_handover`] queues a delivery again, and [`HeldDeliveries::complete_handover`] removes it.
+    pub(super) fn begin_handover(
+        &mut self,
+        waits_since: u64,
+        max: usize,
+    ) -> Vec<Vec<HandoverEntry>> {
         let entries = self.lease_table.entries.iter();
-        let handovers = entries.filter(|(_, entry)| waits(entry) && is_alone(&entry.kept));
-        let mut handovers: Vec<_> = handovers.map(|(id, entry)| (entry.since, *id)).collect();
-        handovers.sort_unstable();
-        handovers.truncate(max);
-        let handovers = handovers.into_iter().filter_map(|(_, id)| {
-            let entry = self
-                .lease_table
-                .withdraw(id)
-                .then(|| self.lease_table.remove(id))??;
+        let mut waiting: Vec<_> = entries
+            .filter(|(_, entry)| entry.status == Status::Waiting)
+            .map(|(id, entry)| {
+                (
+                    entry.kept.batch,
+                    entry.kept.place,
+                    entry.since.max(entry.due),
+                    *id,
+                )
+            })
+            .collect();
+        waiting.sort_unstable();
+        let batches = waiting.chunk_by(|a, b| a.0 == b.0).filter(|batch| {
+            let is_whole = |open: &OpenBatch| open.left == batch.len() && open.unwritten.is_empty();
+            batch.iter().any(|(_, _, since, _)| *since <= waits_since)
+                && self.batches.get(&batch[0].0).is_some_and(is_whole)
+        });
+        let batches: Vec<_> = batches.take(max).collect();
+        let mut take_out = |id| {
+            self.lease_table.withdraw(id);
+            let entry = self.lease_table.remove(id)?;
             self.in_handover.insert(id);
             Some(HandoverEntry { id, entry })
-        });
-        handovers.collect()
+        };
+        let batches = batches.into_iter();
+        batches
+            .map(|batch| batch.iter().filter_map(|(.., id)| take_out(*id)).collect())
+            .collect()
     }
 
     /// Queues a delivery again whose handover failed.

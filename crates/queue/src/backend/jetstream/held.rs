@@ -2,7 +2,7 @@
 //!
 //! A plain struct without a clock and without NATS.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -354,6 +354,32 @@ impl HeldDeliveries {
             })
         });
         left.collect()
+    }
+
+    /// Like [`HeldDeliveries::remaining`], if there are some, and all of them wait.
+    pub(super) fn all_waiting(&self, batch: &Arc<Batch>) -> Option<Vec<RemainingDelivery>> {
+        let left = self.remaining(batch);
+        let waits = |left: &RemainingDelivery| {
+            let entry = self.lease_table.entries.get(&left.delivery.id);
+            entry.is_some_and(|entry| entry.status != Status::Leased)
+        };
+        (!left.is_empty() && left.iter().all(waits)).then_some(left)
+    }
+
+    /// Up to `max` records with a delivery that waits and is due, oldest first.
+    pub(super) fn due_batches(&self, now: u64, max: usize) -> Vec<Arc<Batch>> {
+        let entries = self.lease_table.entries.values();
+        let mut due: Vec<_> = entries
+            .filter(|entry| entry.status == Status::Waiting && entry.due <= now)
+            .collect();
+        due.sort_unstable_by_key(|entry| entry.since);
+        let mut seen = HashSet::new();
+        let batches = due.into_iter().map(|entry| &entry.kept.batch);
+        batches
+            .filter(|batch| seen.insert(batch.key))
+            .take(max)
+            .cloned()
+            .collect()
     }
 
     /// Whether there is room for deliveries of other nodes.

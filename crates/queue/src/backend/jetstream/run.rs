@@ -14,7 +14,7 @@ use super::{OpenError, Shared, streams};
 
 /// The payload of a heartbeat: the session is alive, or has ended.
 const STATE_ALIVE: &str = "here";
-const STATE_LEFT: &str = "left";
+pub(super) const STATE_LEFT: &str = "left";
 
 /// Creates the streams, takes back what this node had before, and starts the tasks. If NATS cannot be reached, that is done later.
 pub(super) async fn begin(shared: &Arc<Shared>) -> Result<(), OpenError> {
@@ -36,6 +36,7 @@ pub(super) async fn begin(shared: &Arc<Shared>) -> Result<(), OpenError> {
     let run = listen(Arc::clone(shared), nodes, requests);
     spawn(shared, run);
     spawn(shared, send_heartbeats(Arc::clone(shared)));
+    spawn(shared, Arc::clone(shared).run_handovers());
     spawn(shared, run_sweeps(Arc::clone(shared), is_set_up));
     Ok(())
 }
@@ -49,7 +50,7 @@ pub(super) async fn end(shared: &Shared, until: Instant) {
     for batch in batches {
         let _ = timeout_at(until, shared.persist_until_done(&batch)).await;
     }
-    match publish_state(shared, STATE_LEFT).await {
+    match publish_state(shared, &shared.session, STATE_LEFT).await {
         Ok(_) => tracing::info!("left the queued deliveries in NATS to the other nodes"),
         Err(failed) => {
             tracing::warn!(error = %failed, "announcing the end of this session failed: other nodes take over its deliveries after the session timeout");
@@ -143,10 +144,12 @@ async fn send_heartbeats(shared: Arc<Shared>) {
 
 /// Sends one heartbeat.
 async fn send_heartbeat(shared: &Shared) -> Result<(), Failed> {
-    let sent_at = publish_state(shared, STATE_ALIVE).await?;
+    let sent_at = publish_state(shared, &shared.session, STATE_ALIVE).await?;
     if shared.sessions.is_ended() {
         // The last message must be that the session ended.
-        return publish_state(shared, STATE_LEFT).await.map(|_| ());
+        return publish_state(shared, &shared.session, STATE_LEFT)
+            .await
+            .map(|_| ());
     }
     if !shared.sessions.confirm_heartbeat(sent_at) {
         shared.sweep.notify_one();
@@ -154,8 +157,12 @@ async fn send_heartbeat(shared: &Shared) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Publishes the state of this session to all nodes, and returns when it was sent.
-async fn publish_state(shared: &Shared, state: &'static str) -> Result<Instant, Failed> {
+/// Publishes the state of a session to all nodes, and returns when it was sent.
+pub(super) async fn publish_state(
+    shared: &Shared,
+    session: &str,
+    state: &'static str,
+) -> Result<Instant, Failed> {
     let started = Instant::now();
     // A heartbeat that waited longer for a connection would claim that this node is alive when it is read.
     let deadline = shared
@@ -164,7 +171,7 @@ async fn publish_state(shared: &Shared, state: &'static str) -> Result<Instant, 
         .min(started + shared.sessions.heartbeat_interval());
     shared.api.connected(deadline).await?;
     let sent_at = Instant::now();
-    let subject = shared.names.node(&shared.session);
+    let subject = shared.names.node(session);
     let body = Bytes::from_static(state.as_bytes());
     let put = shared
         .api
@@ -178,10 +185,14 @@ async fn listen(shared: Arc<Shared>, mut nodes: Subscriber, mut requests: Subscr
     loop {
         tokio::select! {
             Some(heartbeat) = nodes.next() => {
+                let has_left = heartbeat.payload == STATE_LEFT;
                 if let Some(session) = shared.names.session(&heartbeat.subject)
-                    && shared.sessions.record_heartbeat(session, heartbeat.payload == STATE_LEFT)
+                    && shared.sessions.record_heartbeat(session, has_left)
                 {
-                    tracing::info!(session, "a node left, taking over its deliveries");
+                    tracing::info!(session, "a session ended, taking over its deliveries");
+                }
+                // Each time, since a node hands over records in rounds.
+                if has_left {
                     shared.sweep.notify_one();
                 }
             }

@@ -64,6 +64,12 @@ struct Heartbeat {
     is_reported: bool,
 }
 
+impl Heartbeat {
+    fn is_alive(&self, timeout: Duration) -> bool {
+        !self.has_ended && self.at.elapsed() <= timeout
+    }
+}
+
 impl Sessions {
     pub(super) fn new(
         node: NodeId,
@@ -206,9 +212,16 @@ impl Sessions {
     pub(super) fn is_lowest_alive(&self) -> bool {
         let state = self.state.lock();
         let mut others = state.others.iter();
-        others.all(|(session, heard)| {
-            *session > self.own || heard.has_ended || heard.at.elapsed() > self.timeout
-        })
+        others.all(|(session, heard)| *session > self.own || !heard.is_alive(self.timeout))
+    }
+
+    /// Whether another session is alive.
+    pub(super) fn has_peer(&self) -> bool {
+        let state = self.state.lock();
+        state
+            .others
+            .values()
+            .any(|heard| heard.is_alive(self.timeout))
     }
 
     /// The sessions that died since the last call.

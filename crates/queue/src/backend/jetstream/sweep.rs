@@ -69,6 +69,7 @@ impl Shared {
                 }
                 _ if has_ended => ClaimAction::Ended,
                 SessionState::Alive => return,
+                SessionState::Ended | SessionState::Dead if self.paused.is_cancelled() => return,
                 // The answer to its write was lost, or this node no longer remembers that it ended.
                 SessionState::Own | SessionState::Ended => ClaimAction::Waits { has_died: false },
                 SessionState::Dead => ClaimAction::Waits { has_died: true },

@@ -106,17 +106,20 @@ impl Run {
 
     /// Hands over some waiting deliveries. Half of the handovers succeed.
     fn hand_over(&mut self) {
-        for handover in self.held.begin_handover(self.now, 20) {
-            assert!(self.held.is_in_handover(handover.id));
-            assert_eq!(self.held.cancel(handover.id), None, "it is not here");
-            if self.random.random_ratio(1, 2) {
-                self.held.cancel_handover(handover);
-                continue;
+        for batch in self.held.begin_handover(self.now, 20) {
+            let is_written = self.random.random_ratio(1, 2);
+            for handover in batch {
+                assert!(self.held.is_in_handover(handover.id));
+                assert_eq!(self.held.cancel(handover.id), None, "it is not here");
+                if !is_written {
+                    self.held.cancel_handover(handover);
+                    continue;
+                }
+                let Range { from, end } = self.keys.batch_range(SESSION, handover.entry.kept.batch);
+                self.etcd
+                    .retain(|key, _| *key < from || key.as_bytes() >= end.as_slice());
+                self.held.complete_handover(&handover);
             }
-            let Range { from, end } = self.keys.batch_range(SESSION, handover.entry.kept.batch);
-            self.etcd
-                .retain(|key, _| *key < from || key.as_bytes() >= end.as_slice());
-            self.held.complete_handover(&handover);
         }
     }
 

@@ -193,13 +193,14 @@ impl Invoker {
     /// # Cancel safety
     /// Dropping the future, or a streaming body, cancels the invocation; an instance that had received the payload is recycled.
     pub fn invoke(&self, request: Request) -> impl Future<Output = Result<Completed, Box<Failed>>> {
-        self.invoke_as(request, None)
+        self.invoke_as(request, None, false)
     }
 
     async fn invoke_as(
         &self,
         request: Request,
         job: Option<Box<Job>>,
+        is_admitted: bool,
     ) -> Result<Completed, Box<Failed>> {
         let in_flight = self.parts.in_flight.track();
         let mut attempt = Attempt::new(job);
@@ -209,7 +210,7 @@ impl Invoker {
                 Ok(registered) => registered,
                 Err(failure) => return Err(self.failed(failure, attempt, None)),
             };
-        let admitted = match self.admit_call(&registered, attempt.job.is_some()).await {
+        let admitted = match self.admit_call(&registered, is_admitted).await {
             Ok(admitted) => admitted,
             Err(exceeded) => {
                 let failure = Failure::from(&exceeded);
@@ -280,13 +281,13 @@ impl Invoker {
     }
 
     /// Applies the limits of the function and its space, on the node where the invocation enters the cluster. All versions of a
-    /// function share the limits of its current record. A job was admitted before.
+    /// function share the limits of its current record.
     async fn admit_call(
         &self,
         registered: &Registered,
-        is_job: bool,
+        is_admitted: bool,
     ) -> Result<Admitted, Exceeded> {
-        let Some(quotas) = self.parts.quotas.as_ref().filter(|_| !is_job) else {
+        let Some(quotas) = self.parts.quotas.as_ref().filter(|_| !is_admitted) else {
             return Ok(Admitted::default());
         };
         let limits = match registered.function.version {

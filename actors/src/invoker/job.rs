@@ -1,5 +1,5 @@
-//! Jobs: queued events and invocations. A job starts when it has a slot, here or on a peer, and only after its queue has recorded
-//! that. See docs/adr/0061.
+//! Jobs: queued events, invocations and SQS batches. A job starts when it has a slot, here or on a peer, and only after its queue has
+//! recorded that. See docs/adr/0061.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,6 +35,11 @@ pub trait StartGate: Send + Sync {
 
     /// Whether a start is stored, so that it must not happen before a peer has confirmed its slot.
     fn is_stored(&self) -> bool;
+
+    /// Whether the caller has waited for the rate and concurrency limits. Otherwise they may refuse the job, like any call.
+    fn is_admitted(&self) -> bool {
+        true
+    }
 }
 
 /// The jobs of a node: its own, wherever they run, and those that peers forwarded.
@@ -79,7 +84,7 @@ pub(super) struct Registration {
 }
 
 impl Invoker {
-    /// Runs a job like [`Invoker::invoke`], but without the rate and concurrency limits: the caller has waited for those.
+    /// Runs a job like [`Invoker::invoke`], once it has a slot and the gate lets it start.
     ///
     /// # Errors
     /// [`Failed`]; its effect is `Refused` unless the gate let the job start.
@@ -113,7 +118,10 @@ impl Invoker {
                 }
             }
         };
-        let (outcome, ()) = tokio::join!(self.invoke_as(request, Some(Box::new(job))), answering);
+        let (outcome, ()) = tokio::join!(
+            self.invoke_as(request, Some(Box::new(job)), gate.is_admitted()),
+            answering
+        );
         drop(running);
         outcome.map_err(|mut failed| {
             let failure = &mut failed.failure;

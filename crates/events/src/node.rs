@@ -28,7 +28,7 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     /// [`Failed`], with the code for the caller.
     async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>>;
 
-    /// Runs a queued event or invocation that the limits have admitted, once it has a slot and the gate lets it start.
+    /// Runs a queued event, invocation or SQS batch, once it has a slot and the gate lets it start.
     ///
     /// # Errors
     /// [`Failed`], also with the gate's failure.

@@ -1,6 +1,6 @@
 use std::collections::VecDeque;
 
-use actors::invoker::{Completed, Failed, Request};
+use actors::invoker::{Completed, Failed, Request, StartGate};
 use async_trait::async_trait;
 use bytes::Bytes;
 use catalog::{Quotas, Registry, Versioned};
@@ -38,6 +38,8 @@ struct State {
     /// The number of messages and their timeout in seconds, of each change of visibility.
     extensions: Vec<(usize, u64)>,
     deleted: usize,
+    /// For each invocation that was a job, whether it bypassed the limits of its function.
+    jobs: Vec<bool>,
 }
 
 #[async_trait]
@@ -120,6 +122,16 @@ impl Node for Fake {
         }
     }
 
+    async fn invoke_job(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<Completed, Box<Failed>> {
+        gate.start().await.unwrap();
+        self.state.lock().jobs.push(gate.is_admitted());
+        self.invoke(request).await
+    }
+
     fn quotas(&self) -> Option<&Quotas> {
         None
     }
@@ -171,6 +183,11 @@ async fn poll(mapping: EventSourceMapping, state: State) -> State {
         stop.cancel();
     });
     std::mem::take(&mut *fake.state.lock())
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_are_jobs_within_the_limits_of_their_function() {
+    assert_eq!(poll(mapping("q"), queued(20)).await.jobs, [false; 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -142,6 +142,23 @@ async fn find_matching(
             }
         }
     }
+    if let Some(function) = args
+        .function
+        .as_ref()
+        .filter(|_| ids.is_empty() && already_retried == 0)
+    {
+        // A misspelt name is not the same as nothing to do.
+        let path = [
+            "v1",
+            "spaces",
+            options.space.as_str(),
+            "functions",
+            function.as_str(),
+        ];
+        api.call(Call::new(Method::GET, &path, None))
+            .await?
+            .accept()?;
+    }
     ids.sort_unstable();
     Ok((ids, already_retried))
 }

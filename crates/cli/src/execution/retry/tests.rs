@@ -151,3 +151,18 @@ fn earlier_retry_that_failed_is_not_reported_as_a_new_run() {
     assert_eq!(outcome.out, "retried: 0\n");
     assert!(outcome.err.contains("retry that one"), "{}", outcome.err);
 }
+
+#[test]
+fn all_fails_for_an_unknown_function() {
+    let unknown = r#"{"errors":[{"message":"function typo is not registered"}]}"#;
+    let server = Server::new(&[
+        ("200 OK", &[], &page(&[], None)),
+        ("404 Not Found", &[], unknown),
+    ]);
+    let outcome = server.run("execution retry --all --status failed --function typo");
+    assert_eq!(outcome.code, 1, "{outcome:?}");
+    assert!(
+        outcome.err.contains("typo is not registered"),
+        "{outcome:?}"
+    );
+}

@@ -35,6 +35,7 @@ pub enum Destination {
 
 /// A destination as it is written: exactly one of these is set.
 #[derive(Deserialize)]
+#[serde(expecting = "an object with `function`, `event` or `url`")]
 struct Members {
     function: Option<FunctionId>,
     event: Option<EventType>,

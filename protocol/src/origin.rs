@@ -18,11 +18,27 @@ pub fn redact_url(text: &str) -> String {
         .filter(|end| !text[..*end].contains(['/', '?', '#', '@']));
     let (scheme, rest) = text.split_at(scheme_end.map_or(0, |end| end + 3));
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let host = authority.rsplit('@').next().unwrap_or_default();
+    // A password that is not escaped can contain what ends the authority.
+    let host = authority
+        .rsplit('@')
+        .next()
+        .filter(|_| !path.contains('@'))
+        .unwrap_or_default();
     let shown = format!("{scheme}{host}");
     let end = shown.floor_char_boundary(SHOWN_BYTES_MAX);
     let is_whole = path.is_empty() && end == shown.len();
     format!("{}{}", &shown[..end], if is_whole { "" } else { "…" })
+}
+
+/// A message in which each quoted URL is shortened by [`redact_url`].
+pub(crate) fn redact_quoted_urls(message: &str) -> String {
+    let parts = message.split('"').enumerate().map(|(index, part)| {
+        match index % 2 == 1 && part.contains("://") {
+            true => redact_url(part),
+            false => part.to_owned(),
+        }
+    });
+    parts.collect::<Vec<_>>().join("\"")
 }
 
 #[cfg(test)]
@@ -46,6 +62,7 @@ mod tests {
         for (text, expected) in [
             ("htps://me:key@a.example:81/key", "htps://a.example:81…"),
             ("a.example?key=http://b", "a.example…"),
+            ("https://me:key/key@a.example", "https://…"),
             ("a b", "a b"),
         ] {
             assert_eq!(redact_url(text), expected);

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::id::{FunctionId, InvalidId, Space};
 use crate::json::{self, Sent as SentValue};
+use crate::origin::redact_quoted_urls;
 use crate::quota::check_calls;
 use crate::secret;
 
@@ -291,9 +292,9 @@ fn read_provider(
         Some(value) => value,
     };
     if !value.is_object() {
-        return Err(Invalid(format!(
+        return Err(Invalid(redact_quoted_urls(&format!(
             "unable to load function provider config: provider is {value}, expected an object"
-        )));
+        ))));
     }
     let config_error =
         |Invalid(why): Invalid| Invalid(format!("unable to load function provider config: {why}"));
@@ -490,7 +491,9 @@ fn parse_object(body: &[u8]) -> Result<Value, Invalid> {
             .get(section)
             .filter(|value| !value.is_object() && !value.is_null())
         {
-            return Err(Invalid(format!("{section} is {value}, expected an object")));
+            return Err(Invalid(redact_quoted_urls(&format!(
+                "{section} is {value}, expected an object"
+            ))));
         }
     }
     Ok(Value::Object(record))
@@ -537,6 +540,6 @@ fn read<T: DeserializeOwned>(
     });
     result.map_err(|error| match join(&track.path().to_string()) {
         path if path.is_empty() => Invalid(error.to_string()),
-        path => Invalid(format!("{path}: {error}")),
+        path => Invalid(redact_quoted_urls(&format!("{path}: {error}"))),
     })
 }

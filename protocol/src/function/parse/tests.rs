@@ -483,6 +483,10 @@ fn a_destination_is_one_of_three() {
         ),
         (r#""onFailure":{"event":"a b"}"#, "delivery.onFailure.event"),
         (
+            r#""onFailure":"http://me:key@h/key""#,
+            r#""http://h…", expected an object with `function`"#,
+        ),
+        (
             r#""onFailure":{"event":"a.*"}"#,
             r#"delivery.onFailure.event is "a.*", expected a name"#,
         ),

@@ -196,6 +196,16 @@ impl Emitter {
         space: Option<&Space>,
         path: &str,
     ) -> Result<(), Error> {
+        self.queue_events(emissions, space, path).await.map(|_| ())
+    }
+
+    /// Like [`Emitter::emit`]; false if no event had a subscriber.
+    pub(crate) async fn queue_events(
+        &self,
+        emissions: &[Emission<'_>],
+        space: Option<&Space>,
+        path: &str,
+    ) -> Result<bool, Error> {
         let count = emissions.len() as u64;
         self.meters.received.increment(count);
         let registry = loaded(self.node())?;
@@ -224,7 +234,7 @@ impl Emitter {
         if unsubscribed > 0 {
             self.meters.processed.increment(unsubscribed);
         }
-        Ok(())
+        Ok(unsubscribed < count)
     }
 
     /// Queues all deliveries or none, within the quotas of their spaces.

@@ -1,7 +1,8 @@
 //! The idempotency keys of queued events, in the config store: `eventkeys/<space>/<hash>`.
 //!
 //! A request claims its key, queues its events, and marks the key as queued. Only a key with that mark suppresses a request; one
-//! that finds a claim waits for it. So no event is lost, and one is queued twice only if its node did not store the mark in time.
+//! that finds a claim waits for it. So no event is lost, and one is queued twice only if its node did not store the mark in time,
+//! or did not learn whether the queue has it.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -132,13 +133,15 @@ impl Emitter {
         let (emitter, space, path) = (Arc::clone(self), key.space.cloned(), key.path.to_owned());
         let task = tasks.spawn(async move {
             let emissions: Vec<_> = owned.iter().map(OwnedEmission::borrowed).collect();
-            let emitted = emitter.emit(&emissions, space.as_ref(), &path).await;
-            if emitted.is_ok() {
+            let emitted = emitter
+                .queue_events(&emissions, space.as_ref(), &path)
+                .await;
+            if matches!(emitted, Ok(true)) {
                 emitter.mark_key_queued(claim).await;
             } else {
                 emitter.release_key(claim).await;
             }
-            emitted
+            emitted.map(|_| ())
         });
         match task.await {
             Ok(emitted) => Ok(emitted?),

@@ -8,7 +8,9 @@ use crate::fixtures::TestNode;
 use crate::testing::Queues;
 
 fn start() -> Queues {
-    Queues::start(&Settings::default(), Arc::new(TestNode::default()), None)
+    let node = TestNode::default();
+    *node.registry.lock() = Arc::new(catalog::testing::registry([], []));
+    Queues::start(&Settings::default(), Arc::new(node), None)
 }
 
 fn key<'a>(text: &'a str, space: Option<&'a Space>) -> EventKey<'a> {
@@ -38,6 +40,17 @@ async fn repeated_request_waits_for_the_claim_and_takes_it_if_nothing_was_queued
         let (second, ()) = tokio::join!(emitter.claim_key(key(text, None)), first);
         assert_eq!(second.unwrap().is_none(), is_queued, "{text}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_that_queued_nothing_leaves_no_key() {
+    let (queues, tasks) = (start(), TaskTracker::new());
+    let emitter = &queues.emitter;
+    emitter
+        .emit_once(key("k", None), &[], &tasks)
+        .await
+        .unwrap();
+    assert!(emitter.claim_key(key("k", None)).await.unwrap().is_some());
 }
 
 #[tokio::test(start_paused = true)]

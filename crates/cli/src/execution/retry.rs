@@ -204,6 +204,9 @@ fn summarize(tally: Tally<Outcome>, count: usize) -> (Report, Option<Failure>) {
         None if left > 0 => Failure::new(Exit::Interrupted, "stopped by Ctrl-C"),
         None => return (report, None),
     };
+    if failure.exit == Exit::Unauthorised {
+        return (report, Some(failure));
+    }
     let hint = format!("{left} of {count} left: repeat the command, which retries none twice");
     (report, Some(failure.hint(hint)))
 }

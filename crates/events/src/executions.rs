@@ -406,7 +406,7 @@ impl Executions {
             && let Some(more) = decide(&mut known.record)
         {
             match self.write(known, more).await {
-                Ok(written) => return Ok(Some((recent.insert(written).record.clone(), true))),
+                Ok(written) => return Ok(Some((self.recent.keep(&mut recent, written), true))),
                 Err(StoreError::Precondition { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -418,7 +418,7 @@ impl Executions {
             Some(more) => (self.write(read, more).await?, true),
             None => (read, false),
         };
-        Ok(Some((recent.insert(current).record.clone(), is_changed)))
+        Ok(Some((self.recent.keep(&mut recent, current), is_changed)))
     }
 
     /// Writes a changed record if the store still has it at its revision.

@@ -52,6 +52,24 @@ impl RecentRecords {
         *slot.lock().await = Some(written);
     }
 
+    /// Returns a record, and leaves a copy in its locked slot unless no change of it is expected.
+    pub(super) fn keep(
+        &self,
+        slot: &mut Option<VersionedRecord>,
+        current: VersionedRecord,
+    ) -> Record {
+        let Record {
+            execution,
+            is_untold,
+            ..
+        } = &current.record;
+        if execution.status.is_end() && !is_untold {
+            self.forget(execution.id);
+            return current.record;
+        }
+        slot.insert(current).record.clone()
+    }
+
     /// Drops the copy of a record that has changed.
     pub(super) fn forget(&self, id: ExecutionId) {
         for generation in &mut *self.0.lock() {

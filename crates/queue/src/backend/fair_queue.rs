@@ -110,13 +110,20 @@ impl<T> FairQueue<T> {
         self.lanes.get(key).is_some_and(Lane::is_failing)
     }
 
-    /// The waiting deliveries of all failing lanes, and of those in a space.
-    pub(super) fn failing_usage(&self, space: &Space) -> (Usage, Usage) {
+    /// The sum of `usage` over all lanes, and over those of a space.
+    pub(super) fn sum(
+        &self,
+        space: &Space,
+        usage: impl Fn(&LaneKey, &Lane<T>) -> Option<Usage>,
+    ) -> (Usage, Usage) {
         let (mut all, mut of_space) = (Usage::default(), Usage::default());
-        for (key, lane) in self.lanes.iter().filter(|(_, lane)| lane.is_failing()) {
-            all = all.plus(lane.held);
+        for (key, lane) in &self.lanes {
+            let Some(usage) = usage(key, lane) else {
+                continue;
+            };
+            all = all.plus(usage);
             if key.space == *space {
-                of_space = of_space.plus(lane.held);
+                of_space = of_space.plus(usage);
             }
         }
         (all, of_space)

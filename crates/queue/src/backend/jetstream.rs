@@ -317,10 +317,11 @@ impl Queue for JetStreamQueue {
         let batch = shared.held.lock().start(lease);
         let batch = batch.ok_or(Error::LeaseLost(*lease))?;
         shared.notify_if_waiting();
+        // Also if it is not stored now: an orderly end of the session then stores it.
+        batch.change();
         if !must_store {
             return Ok(());
         }
-        batch.change();
         match shared.persist_in_time(batch).await {
             Some(Ok(())) if !shared.stop.is_cancelled() => self.extend(lease).await,
             Some(Err(Lost)) => Err(Error::LeaseLost(*lease)),

@@ -115,6 +115,14 @@ impl Usage {
         self.bytes -= bytes;
     }
 
+    /// What it has more than `other`, in each measure.
+    pub(super) fn beyond(self, other: Self) -> Self {
+        Self {
+            len: self.len.saturating_sub(other.len),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+
     pub(super) fn plus(self, other: Self) -> Self {
         Self {
             len: self.len + other.len,
@@ -171,6 +179,9 @@ impl<T> Lane<T> {
         match outcome {
             Outcome::Delivered => self.failures = 0,
             Outcome::Retry { counts: true, .. } => self.failures = self.failures.saturating_add(1),
+            Outcome::DeadLetter { .. } | Outcome::Failed if lease.is_started => {
+                self.failures = self.failures.saturating_add(1);
+            }
             _ => {}
         }
         if lease.is_started {

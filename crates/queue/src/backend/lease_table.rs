@@ -319,6 +319,8 @@ impl<K: Clone> LeaseTable<K> {
 
     /// Queues a delivery that was accepted before, here or on another node. It is not refused even if it exceeds a limit.
     pub(super) fn insert_over_limit(&mut self, id: DeliveryId, entry: Entry<K>, now: u64) {
+        // First, so that a pause from its earlier time here does not queue it a second time.
+        self.end_pauses(now);
         let (lane, room) = (entry.lane.clone(), entry.room as usize);
         self.held.add(room);
         self.lanes.reserve(&lane, room);
@@ -498,7 +500,10 @@ impl<K: Clone> LeaseTable<K> {
                 return;
             }
             self.paused.pop();
-            if is_paused(&self.entries, id, due)
+            // A delivery that was withdrawn and queued again has the same pause twice.
+            let is_repeated = self.paused.peek() == Some(&Reverse((due, id)));
+            if !is_repeated
+                && is_paused(&self.entries, id, due)
                 && let Some(entry) = self.entries.get(&id)
             {
                 self.lanes.push(&entry.lane, id);
@@ -526,3 +531,6 @@ fn is_paused<K>(entries: &HashMap<DeliveryId, Entry<K>>, id: DeliveryId, due: u6
 pub(super) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX / 4)
 }
+
+#[cfg(test)]
+mod tests;

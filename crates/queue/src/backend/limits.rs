@@ -90,10 +90,16 @@ impl Limits {
     ) -> Option<Bound> {
         held.add(bytes);
         lanes.reserve(key, bytes);
-        if held.len > self.len_max {
+        let space_share = self.space_share.max(self.function_share);
+        let (mut total, mut of_space) = (*held, lanes.usage_of(&key.space));
+        if self.exceeds(total, 1.0) || self.exceeds(of_space, space_share) {
+            let (inherited, inherited_in_space) = self.inherited(lanes, key);
+            (total, of_space) = (total.beyond(inherited), of_space.beyond(inherited_in_space));
+        }
+        if total.len > self.len_max {
             return Some(Bound::Len(self.len_max));
         }
-        if held.bytes > self.bytes_max {
+        if total.bytes > self.bytes_max {
             return Some(Bound::Bytes(self.bytes_max));
         }
         let mut usage = lanes.usage(key);
@@ -104,25 +110,42 @@ impl Limits {
         if self.exceeds(usage, self.function_share) {
             return Some(Bound::Function(key.function_id.clone()));
         }
-        let space_share = self.space_share.max(self.function_share);
-        if self.exceeds(lanes.usage_of(&key.space), space_share) {
+        if self.exceeds(of_space, space_share) {
             return Some(Bound::Space(key.space.clone()));
         }
         if !lanes.is_failing(key) {
             return None;
         }
-        let (all, of_space) = lanes.failing_usage(&key.space);
+        let (all, of_space) =
+            lanes.sum(&key.space, |_, lane| lane.is_failing().then_some(lane.held));
         let failing_share = |share: f64| (share * FAILING_SHARE).max(self.function_share);
         (self.exceeds(all, failing_share(1.0))
             || self.exceeds(of_space, failing_share(space_share)))
         .then(|| Bound::Failing(key.function_id.clone()))
     }
 
+    /// What other functions hold beyond their share, in all and in the space of `key`. It came from other nodes, and must not cost this
+    /// function its room. A node takes over nothing while it is full, so the queue holds twice its limits at most.
+    fn inherited<T>(&self, lanes: &FairQueue<T>, key: &LaneKey) -> (Usage, Usage) {
+        let share = self.part(self.function_share);
+        lanes.sum(&key.space, |other, lane| {
+            let is_counted = other != key && other.kind == LaneKind::Calls && lane.held.len > 1;
+            is_counted.then(|| lane.held.beyond(share))
+        })
+    }
+
     /// Whether deliveries take more than a share. A single one is accepted whatever its size, as long as the queue has room.
     fn exceeds(&self, usage: Usage, share: f64) -> bool {
-        let part = |max: usize| (count(max) * share).ceil();
-        usage.len > 1
-            && (count(usage.len) > part(self.len_max) || count(usage.bytes) > part(self.bytes_max))
+        usage.len > 1 && usage.beyond(self.part(share)) != Usage::default()
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "a share is at most 1")]
+    fn part(&self, share: f64) -> Usage {
+        let of = |max: usize| (count(max) * share).ceil() as usize;
+        Usage {
+            len: of(self.len_max),
+            bytes: of(self.bytes_max),
+        }
     }
 }
 

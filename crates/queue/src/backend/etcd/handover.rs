@@ -19,6 +19,8 @@ use crate::backend::record::{Put, Record};
 const WAITS_FOR: Duration = Duration::from_secs(1);
 /// The slices that are handed over in one round.
 const SLICES_MAX: usize = 8;
+/// The slices that may wait for another node.
+const UNTAKEN_MAX: usize = 4 * SLICES_MAX;
 /// The batches of one slice: each takes two operations.
 const SLICE_MAX: usize = 60;
 
@@ -29,8 +31,12 @@ impl Shared {
         if !others.into_iter().any(|seen| seen.status.has_permits) {
             return;
         }
+        // Peers that are full take nothing, and then producers must notice.
+        let is_own_slice =
+            |(_, owner): &(_, &Owner)| owner.is_handed && owner.node == self.options.node;
+        let untaken = view.orphans().filter(is_own_slice).count();
         let mut handed = 0;
-        for _ in 0..SLICES_MAX {
+        for _ in untaken..UNTAKEN_MAX.min(untaken + SLICES_MAX) {
             let (len, written) = {
                 let mut state = self.state.lock();
                 if state.accepting().ok() != Some(session) || state.has_permits {

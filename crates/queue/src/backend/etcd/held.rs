@@ -316,9 +316,9 @@ impl HeldDeliveries {
     /// Queues a delivery again whose handover failed.
     pub(super) fn cancel_handover(&mut self, handover: HandoverEntry) {
         self.in_handover.remove(&handover.id);
-        let now = handover.entry.due;
+        // Without the time: the next lease finds out whether it is due.
         self.lease_table
-            .insert_over_limit(handover.id, handover.entry, now);
+            .insert_over_limit(handover.id, handover.entry, 0);
     }
 
     /// Removes a delivery that was handed over.

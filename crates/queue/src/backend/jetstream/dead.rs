@@ -249,7 +249,7 @@ impl Shared {
         body: Bytes,
         letter: u64,
     ) -> Result<Option<u64>, Error> {
-        let put = self.put(batch, 0, body).await;
+        let put = self.put(batch, &self.session, 0, body).await;
         let sequence = match put {
             Ok(Fenced::Done(sequence)) => sequence,
             Ok(Fenced::Moved) => return Ok(None),

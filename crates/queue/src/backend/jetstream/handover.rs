@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 
 use super::Shared;
-use super::api::{Failed, Fenced, OWNER};
+use super::api::{Failed, Fenced};
 use super::held::{Batch, Place, record};
 use super::persist::NewOwner;
 use super::run::{STATE_LEFT, publish_state};
@@ -22,62 +22,69 @@ impl Shared {
     /// Hands over records from the pause until the end of the session, while another node is there to take them.
     pub(super) async fn run_handovers(self: Arc<Self>) {
         self.paused.cancelled().await;
-        let owner = format!("{}+handover", self.session);
-        let mut must_announce = false;
+        let owner = self.handover_session();
+        let mut newest = None;
         while !self.sessions.is_ended() {
-            let handed = match self.sessions.has_peer() {
-                true => self.hand_over(&owner).await,
-                false => 0,
-            };
-            must_announce |= handed > 0;
-            if must_announce {
-                must_announce = publish_state(&self, &owner, STATE_LEFT).await.is_err();
+            let (_, alive) = self.sessions.rank();
+            if alive > 1 && self.is_taken(newest).await {
+                newest = self.hand_over(&owner).await;
             }
-            if handed < ROUND_MAX {
-                tokio::time::sleep(self.sessions.heartbeat_interval()).await;
+            if newest.is_some()
+                && let Err(failed) = publish_state(&self, &owner, STATE_LEFT).await
+            {
+                tracing::debug!(error = %failed, "announcing a handover failed");
             }
+            tokio::time::sleep(self.sessions.heartbeat_interval()).await;
         }
     }
 
-    /// Returns the number of records that `owner` has now.
-    async fn hand_over(&self, owner: &str) -> usize {
+    /// The owner of the records that this session hands over.
+    pub(super) fn handover_session(&self) -> String {
+        format!("{}+handover", self.session)
+    }
+
+    /// Whether another node has taken the record at this sequence. Until then no more follow, so that producers notice full peers.
+    async fn is_taken(&self, sequence: Option<u64>) -> bool {
+        match sequence {
+            Some(sequence) => matches!(self.api.get(&self.names.held, sequence).await, Ok(None)),
+            None => true,
+        }
+    }
+
+    /// Returns the sequence of the last record that `owner` got.
+    async fn hand_over(&self, owner: &str) -> Option<u64> {
         let batches = self.held.lock().due_batches(self.clock.now(), ROUND_MAX);
         let written =
             stream::iter(0..batches.len()).map(|index| self.release(&batches[index], owner));
         let mut written = written.buffered(AT_ONCE);
-        let mut handed = 0;
+        let mut newest = None;
         while let Some(result) = written.next().await {
             match result {
-                Ok(is_handed) => handed += usize::from(is_handed),
+                Ok(sequence) => newest = newest.max(sequence),
                 // If it was written all the same, a sweep finds that out.
                 Err(failed) => tracing::debug!(error = %failed, "handing over a record failed"),
             }
         }
-        handed
+        newest
     }
 
-    /// Writes a record under `owner`; false if it is in use, or is not this node's any more.
-    async fn release(&self, batch: &Arc<Batch>, owner: &str) -> Result<bool, Failed> {
+    /// Writes a record under `owner`, and returns its sequence; `None` if it is in use, or is not this node's any more.
+    async fn release(&self, batch: &Arc<Batch>, owner: &str) -> Result<Option<u64>, Failed> {
         let Ok(mut kept) = batch.kept.try_lock() else {
-            return Ok(false);
+            return Ok(None);
         };
         let (Place::At(sequence), Some(waiting)) =
             (kept.place, self.held.lock().all_waiting(batch))
         else {
-            return Ok(false);
+            return Ok(None);
         };
-        let mut headers = self.headers(batch);
-        headers.insert(OWNER, owner);
-        let (subject, body) = (self.names.batch(batch.key), record(&waiting).into());
-        let put = self
-            .api
-            .put(&subject, Some(sequence), headers, body, self.api.deadline());
-        let Fenced::Done(_) = put.await? else {
-            return Ok(false);
+        let written = self.replace(batch, owner, sequence, record(&waiting).into());
+        let Fenced::Done(sequence) = written.await? else {
+            return Ok(None);
         };
         kept.place = Place::Lost;
         drop(kept);
         self.drop_lost_batch(batch, NewOwner::OtherNode);
-        Ok(true)
+        Ok(Some(sequence))
     }
 }

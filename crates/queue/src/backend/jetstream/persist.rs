@@ -118,7 +118,9 @@ impl Shared {
                 Fenced::Moved => Fenced::Moved,
             })
         } else {
-            let put = self.replace(batch, sequence, record(&left).into()).await;
+            let put = self
+                .replace(batch, &self.session, sequence, record(&left).into())
+                .await;
             put.map(|fenced| match fenced {
                 Fenced::Done(sequence) => Fenced::Done(Place::At(sequence)),
                 Fenced::Moved => Fenced::Moved,
@@ -174,16 +176,18 @@ impl Shared {
         held.ended.note(batch.key, sequence);
     }
 
-    /// Writes the record of a batch under this session, in place of the one with the expected sequence.
+    /// Writes the record of a batch under a session, in place of the one with the expected sequence.
     pub(super) async fn put(
         &self,
         batch: &Batch,
+        owner: &str,
         expected: u64,
         body: Bytes,
     ) -> Result<Fenced<u64>, Failed> {
         let subject = self.names.batch(batch.key);
         let deadline = self.api.deadline();
-        let headers = self.headers(batch);
+        let mut headers = self.headers(batch);
+        headers.insert(OWNER, owner);
         let put = self
             .api
             .put(&subject, Some(expected), headers, body, deadline);

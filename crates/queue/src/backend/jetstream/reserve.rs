@@ -99,13 +99,14 @@ impl Shared {
     pub(super) async fn replace(
         &self,
         batch: &Batch,
+        owner: &str,
         expected: u64,
         body: Bytes,
     ) -> Result<Fenced<u64>, Failed> {
-        let mut result = self.put(batch, expected, body.clone()).await;
+        let mut result = self.put(batch, owner, expected, body.clone()).await;
         if result.as_ref().is_err_and(Failed::is_full) {
             result = match self.open_reserve(body.len()).await {
-                Ok(()) => self.put(batch, expected, body).await,
+                Ok(()) => self.put(batch, owner, expected, body).await,
                 Err(failed) => Err(failed),
             };
         }

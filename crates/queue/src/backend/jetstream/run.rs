@@ -185,6 +185,9 @@ async fn listen(shared: Arc<Shared>, mut nodes: Subscriber, mut requests: Subscr
     loop {
         tokio::select! {
             Some(heartbeat) = nodes.next() => {
+                if shared.names.session(&heartbeat.subject) == Some(&shared.handover_session()) {
+                    continue;
+                }
                 let has_left = heartbeat.payload == STATE_LEFT;
                 if let Some(session) = shared.names.session(&heartbeat.subject)
                     && shared.sessions.record_heartbeat(session, has_left)

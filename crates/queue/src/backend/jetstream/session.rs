@@ -215,13 +215,16 @@ impl Sessions {
         others.all(|(session, heard)| *session > self.own || !heard.is_alive(self.timeout))
     }
 
-    /// Whether another session is alive.
-    pub(super) fn has_peer(&self) -> bool {
+    /// The place of this session among those that are alive, by name, and their number.
+    pub(super) fn rank(&self) -> (u64, u64) {
         let state = self.state.lock();
-        state
+        let alive = state
             .others
-            .values()
-            .any(|heard| heard.is_alive(self.timeout))
+            .iter()
+            .filter(|(_, heard)| !heard.is_reported && heard.is_alive(self.timeout));
+        alive.fold((0, 1), |(place, count), (session, _)| {
+            (place + u64::from(*session < self.own), count + 1)
+        })
     }
 
     /// The sessions that died since the last call.
@@ -344,6 +347,7 @@ mod tests {
         );
         let mut dead = sessions.newly_dead();
         dead.sort();
+        assert_eq!(sessions.rank(), (1, 2));
         assert_eq!(dead, ["n2+1", "n9+1", "n9+2"]);
         pass(4).await;
         assert_eq!(sessions.newly_dead(), ["n3+1"]);

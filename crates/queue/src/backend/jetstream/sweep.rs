@@ -23,6 +23,8 @@ const AT_ONCE: usize = 64;
 const CLAIMS_MAX: usize = 100_000;
 /// From this many records on, one list of all dead letters costs less than a request for each delivery.
 const LIST_DEAD_FROM: usize = 1_000;
+/// From this many records on, a node takes its own share before those of the others.
+const SHARE_MIN: usize = 1_000;
 
 /// A record that is to be taken over.
 #[derive(Debug)]
@@ -145,14 +147,13 @@ impl Shared {
         }
     }
 
-    /// Takes these over, as far as there is room. False when there is not, or when a record was not where it was found: another node
+    /// Takes these over, as far as there is room. False when some are left, or when a record was not where it was found: another node
     /// was faster, or the server that answered is behind.
     async fn take_over(&self, mut claims: Vec<Claim>) -> Result<bool, Failed> {
         if claims.is_empty() {
             return Ok(true);
         }
-        // Nodes that sweep at the same time start with different records.
-        claims.shuffle(&mut rand::rng());
+        let mut is_all = !self.keep_own_share(&mut claims);
         let dead = self.dead_subjects(claims.len()).await?;
         let claimed = stream::iter(0..claims.len()).map(|index| {
             let (claim, dead) = (&claims[index], dead.as_ref());
@@ -166,7 +167,6 @@ impl Shared {
         });
         let claimed: Vec<_> = claimed.buffered(AT_ONCE).collect().await;
         let mut from = HashMap::<&str, usize>::new();
-        let mut is_all = true;
         let mut failed = None;
         for (claim, outcome) in claims.iter().zip(&claimed) {
             match outcome {
@@ -181,10 +181,24 @@ impl Shared {
             tracing::info!(
                 deliveries,
                 nodes = from.len(),
-                "took over deliveries of nodes that died or left"
+                "took over deliveries of nodes that died, left or are stopping"
             );
         }
         failed.map_or(Ok(is_all), Err)
+    }
+
+    /// Makes nodes that sweep at the same time start with different records. Of many, each node takes its share first, oldest first;
+    /// then this returns true. What the others leave is for its next sweep.
+    fn keep_own_share(&self, claims: &mut Vec<Claim>) -> bool {
+        let (place, nodes) = self.sessions.rank();
+        let is_own = |claim: &Claim| claim.head.sequence % nodes == place;
+        let own = claims.iter().filter(|claim| is_own(claim)).count();
+        if own < SHARE_MIN {
+            claims.shuffle(&mut rand::rng());
+            return false;
+        }
+        claims.retain(is_own);
+        nodes > 1
     }
 
     /// The subjects of all dead letters, if so many records are taken over that this pays off. The writer of a later letter finds that it
@@ -242,7 +256,7 @@ impl Shared {
         let body = Record::Put(put).write();
         fault_point!("jetstream.takeover.before_put");
         let result = self
-            .replace(&batch, head.sequence, body.clone().into())
+            .replace(&batch, &self.session, head.sequence, body.clone().into())
             .await?;
         let (Fenced::Done(sequence), Ok(Record::Put(put))) = (result, Record::read(&body)) else {
             return Ok(None);

@@ -44,6 +44,8 @@ pub struct History {
 struct EventOutcome {
     /// The times of successful calls, in the order of the record.
     taken_ms: Vec<u64>,
+    /// Whether a late success may have reached its caller.
+    may_be_taken: bool,
     /// The ids of its dead letters, one for each time that one was listed.
     dead: Vec<String>,
 }
@@ -114,8 +116,9 @@ impl History {
                 did,
                 at_ms,
             } => {
-                self.calls += 1;
+                self.calls += usize::from(did != CallResult::Awaited);
                 let fate = self.fates.entry((id, subscriber)).or_default();
+                fate.may_be_taken |= did == CallResult::Awaited;
                 if did == CallResult::Took {
                     fate.taken_ms.push(at_ms);
                 }
@@ -161,7 +164,9 @@ impl History {
         {
             for subscriber in &self.subscribers {
                 let fate = self.fates.get(&(id.clone(), subscriber.clone()));
-                if fate.is_none_or(|fate| fate.taken_ms.is_empty() && fate.dead.is_empty()) {
+                if fate.is_none_or(|fate| {
+                    fate.taken_ms.is_empty() && fate.dead.is_empty() && !fate.may_be_taken
+                }) {
                     findings.breaks(Broken::Lost, id, subscriber);
                 }
             }
@@ -285,6 +290,10 @@ mod tests {
             check(&format!("{record}\ndead b 1 x"), &[]);
             check(&format!("{record}\ncall b 1 took 9999"), &[]);
         }
+        let awaited =
+            "emit 1 accepted\ncall a 1 took 9000\ncall b 1 late 9000\ncall b 1 awaited 11500";
+        check(awaited, &[]);
+        check(&format!("{awaited}\ncall b 1 took 12000"), &[]);
         // An unknown result guarantees nothing, and excludes nothing.
         check("emit 1 unknown", &[]);
         check(

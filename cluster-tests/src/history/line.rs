@@ -97,6 +97,8 @@ pub enum CallResult {
     Took,
     /// It returns 200 after its deadline.
     Late,
+    /// The caller of a late call was still connected at its response. A node that stalled past the deadline may count it.
+    Awaited,
     /// It returned 404, a permanent error.
     Refused,
     /// It returned 500.
@@ -111,9 +113,10 @@ const TOLD: [(EmitResult, &str); 3] = [
     (EmitResult::Refused, "refused"),
 ];
 
-const DID: [(CallResult, &str); 5] = [
+const DID: [(CallResult, &str); 6] = [
     (CallResult::Took, "took"),
     (CallResult::Late, "late"),
+    (CallResult::Awaited, "awaited"),
     (CallResult::Refused, "refused"),
     (CallResult::Failed, "failed"),
     (CallResult::Hung, "hung"),

@@ -161,20 +161,25 @@ impl Served {
         }
         let id = envelope["id"].as_str().expect("an envelope has an id");
         let did = self.mood.does(self.seed, id, self.count(id));
+        let note = |did| {
+            self.ledger.note(&Line::Call {
+                subscriber: self.mood.name().into(),
+                id: id.into(),
+                did,
+                at_ms: now_ms(),
+            });
+        };
         // Before the response, so that the record has it even if the node is killed meanwhile.
-        self.ledger.note(&Line::Call {
-            subscriber: self.mood.name().into(),
-            id: id.into(),
-            did,
-            at_ms: now_ms(),
-        });
+        note(did);
         match did {
-            CallResult::Took => answered(StatusCode::OK),
+            CallResult::Took | CallResult::Awaited => answered(StatusCode::OK),
             CallResult::Failed => answered(StatusCode::INTERNAL_SERVER_ERROR),
             CallResult::Refused => answered(StatusCode::NOT_FOUND),
             CallResult::Hung => std::future::pending().await,
             CallResult::Late => {
                 tokio::time::sleep(DEADLINE + Duration::from_millis(500)).await;
+                // Not reached if the caller has closed the connection.
+                note(CallResult::Awaited);
                 answered(StatusCode::OK)
             }
         }

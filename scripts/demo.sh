@@ -194,9 +194,10 @@ case ${1:-} in
     scripts/deps.sh build demo
     step "Building"
     scripts/examples.sh hello &
-    # Forced inlining makes zstd the slowest dependency to compile.
+    # Forced inlining makes zstd the slowest dependency to compile. Lints are for `make check`.
     CFLAGS="${CFLAGS:-} -DZSTD_NO_INLINE" \
-      cargo build --profile demo --package hearth --no-default-features --features native-standalone,process
+      cargo build --profile demo --package hearth --no-default-features --features native-standalone,process \
+      --config 'build.rustflags=["--cap-lints=allow"]'
     wait $!
     isolate
     ;;

@@ -78,6 +78,12 @@ pub const ALL: &[Scenario] = &[
     ),
     scenario("embedded-cut", Backend::Embedded, Fault::Cut, Mood::Picky),
     scenario(
+        "embedded-kill-store",
+        Backend::Embedded,
+        Fault::KillStore,
+        Mood::Picky,
+    ),
+    scenario(
         "embedded-full-disk",
         Backend::Embedded,
         Fault::FullDisk,

@@ -166,3 +166,12 @@ fn all_fails_for_an_unknown_function() {
         "{outcome:?}"
     );
 }
+
+#[test]
+fn retry_that_is_not_permitted_gives_no_advice_to_repeat_it() {
+    let body = r#"{"errors":[{"message":"this needs the scope write"}]}"#;
+    let server = Server::new(&[("403 Forbidden", &[], body)]);
+    let outcome = server.run(&format!("execution retry {}", id(1)));
+    assert!(outcome.err.contains("scope write"), "{outcome:?}");
+    assert!(!outcome.err.contains("repeat the command"), "{outcome:?}");
+}

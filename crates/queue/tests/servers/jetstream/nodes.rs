@@ -1,8 +1,11 @@
 //! Several nodes on one NATS: what one has, what the others take over, and what they see of each other.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::{DeliveryId, Error, Outcome};
 use serde_json::json;
@@ -272,4 +275,53 @@ async fn dead_letter_is_kept_by_the_node_that_takes_over() {
     let kept = after.find_in_dlq(sent.id).await.unwrap();
     assert!(kept.is_some_and(|letter| letter.position > written));
     assert_eq!(after.stats().dead, 1);
+}
+
+#[tokio::test]
+async fn orderly_end_stores_the_starts_that_were_only_in_memory() {
+    let nats = Nats::temporary().await;
+    let first = open(options_of("a", &nats.url(), "c")).await;
+    let second = open(options_of("b", &nats.url(), "c")).await;
+    let sent = conformance::deliveries("f", 2);
+    first.enqueue(sent).await.unwrap();
+    let started = lease_at_least(&first, 2).await[0].lease;
+    first.start(&started, false).await.unwrap();
+    first.close(Instant::now() + PATIENCE).await;
+    for leased in lease_at_least(&second, 2).await {
+        assert_eq!(leased.attempts, u32::from(leased.lease.id == started.id));
+    }
+}
+
+/// There are so many records that each peer takes its own share first.
+#[tokio::test]
+async fn peers_take_over_each_record_of_a_large_backlog_once() {
+    const RECORDS: usize = 2_400;
+    let nats = Nats::temporary().await;
+    let node = async |name| {
+        let mut options = options_of(name, &nats.url(), "c");
+        (options.limits.len_max, options.limits.bytes_max) = (100_000, 1 << 25);
+        open(options).await
+    };
+    let (first, peers) = (node("a").await, [node("b").await, node("c").await]);
+    let mut left = BTreeSet::new();
+    for _ in 0..RECORDS / 100 {
+        let batches = (0..100).map(|_| conformance::deliveries("f", 1));
+        let batches = batches.inspect(|batch| left.extend(batch.iter().map(|sent| sent.id)));
+        let written = batches.map(|batch| first.enqueue(batch));
+        try_join_all(written).await.unwrap();
+    }
+    first.close(Instant::now() + PATIENCE).await;
+    let permits = Permits {
+        free: 10_000,
+        total: 10_000,
+    };
+    until("the peers have all", async || {
+        for peer in &peers {
+            for leased in peer.lease(permits).await.unwrap() {
+                assert!(left.remove(&leased.lease.id), "twice: {leased:?}");
+            }
+        }
+        left.is_empty()
+    })
+    .await;
 }

@@ -4,4 +4,4 @@ mod connection;
 mod pool;
 
 pub use self::connection::{Connection, Error, peek};
-pub use self::pool::{Bounds, Exchanged, Pool};
+pub use self::pool::{Bounds, Content, Exchanged, Pool};

@@ -11,7 +11,7 @@ mod timer;
 mod when_woken;
 
 pub use self::answer::{Answer, AnswerOptions, Rest, RetryHints};
-pub use self::client::{Bounds, Connection, Error, Exchanged, Pool, peek};
+pub use self::client::{Bounds, Connection, Content, Error, Exchanged, Pool, peek};
 pub use self::output::{Output, write_content_length, write_field};
 pub use self::timer::Timer;
 pub use self::when_woken::WhenWoken;

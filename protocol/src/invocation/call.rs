@@ -109,6 +109,14 @@ impl Call {
                 .all(|(name, value)| is_name(name) && is_value(value))
     }
 
+    /// Whether its method allows to send it twice (RFC 9110, section 9.2.2).
+    pub fn is_idempotent(&self) -> bool {
+        matches!(
+            self.method.as_str(),
+            "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE"
+        )
+    }
+
     /// The query of the target, without its question mark.
     pub fn query(&self) -> Option<&str> {
         self.target.split_once('?').map(|(_, query)| query)

@@ -27,10 +27,10 @@ pub struct Connection {
     kept_until: Option<Instant>,
     /// Until when it may be idle.
     idle_until: Option<Instant>,
-    /// How many answers in a row had a body and nothing behind it.
-    clean_answers: u32,
-    /// Until when it counts as busy.
-    busy_until: Option<Instant>,
+    /// When its last request began.
+    used_at: Option<Instant>,
+    /// Whether a byte has arrived since then.
+    has_received: bool,
     pub(super) timer: Timer,
 }
 
@@ -62,11 +62,6 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 /// distinguished from one that ran.
 const KEEP_ALIVE_MARGIN: Duration = Duration::from_millis(500);
 
-/// A connection is busy for this long after a request began, once it has had that many clean answers. No server closes a
-/// connection as idle so soon, and one that closes unannounced or sends stray bytes would have done so before.
-const BUSY_FOR: Duration = Duration::from_millis(10);
-const CLEAN_ANSWERS_MIN: u32 = 32;
-
 impl Connection {
     pub fn new(stream: TcpStream) -> Self {
         // A request is one write; waiting for more of it would only delay it. A socket without the option still works.
@@ -78,8 +73,8 @@ impl Connection {
             unsent: Bytes::new(),
             kept_until: None,
             idle_until: None,
-            clean_answers: 0,
-            busy_until: None,
+            used_at: None,
+            has_received: false,
             timer: Timer::default(),
         }
     }
@@ -96,17 +91,23 @@ impl Connection {
             return false;
         }
         // Its end, an error and unexpected bytes all mean that it cannot be used for another request.
-        if self.clean_answers < CLEAN_ANSWERS_MIN || has_passed(self.busy_until) {
-            return peek(&self.stream) == Err(Errno::EAGAIN);
-        }
-        // This makes a system call only if the runtime has seen an event of the socket.
-        let read = self.stream.try_read(&mut [0]);
-        read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        peek(&self.stream) == Err(Errno::EAGAIN)
+    }
+
+    /// Whether its last request began at least this long ago.
+    pub(super) fn is_unused_for(&self, time: Duration, now: Instant) -> bool {
+        self.used_at.is_some_and(|used_at| now >= used_at + time)
     }
 
     /// Notes that a request begins.
     pub(super) fn note_request(&mut self, now: Instant) {
-        self.busy_until = Some(now + BUSY_FOR);
+        self.used_at = Some(now);
+        self.has_received = false;
+    }
+
+    /// Whether the other side has begun to answer the last request.
+    pub(super) fn has_received(&self) -> bool {
+        self.has_received
     }
 
     /// Has the kernel acknowledge received bytes at once. A server that writes its answer in pieces, with Nagle's algorithm on,
@@ -148,7 +149,7 @@ impl Connection {
                 Progress::Answered(answer) if answer.rest.is_some() => {
                     let sent = sent.checked_sub(self.request.len());
                     self.unsent = sent.map_or(Bytes::new(), |sent| whole_payload.slice(sent..));
-                    let is_kept = answer.is_kept && sent.is_some();
+                    let is_kept = is_kept(&answer, whole_payload) && sent.is_some();
                     return Ok((answer, is_kept));
                 }
                 // The answer is complete before the request was read, so the other side reads no more of it.
@@ -157,13 +158,11 @@ impl Connection {
             }
         }
         let answer = self.receive(&mut parser).await?;
-        let is_kept = answer.is_kept && sent == request_len;
+        let is_kept = is_kept(&answer, whole_payload) && sent == request_len;
         let is_reusable = is_kept && (answer.rest.is_some() || self.is_reusable(answer.kept_for));
-        self.clean_answers = self.clean_answers.saturating_add(1);
         if is_reusable && (options.is_of_head || answer::has_no_body(answer.status)) {
             // So that a body that the server must not send, but does, arrives before the next request is sent.
             self.acknowledge();
-            self.clean_answers = 0;
         }
         Ok((answer, is_reusable))
     }
@@ -259,6 +258,7 @@ impl Connection {
             match self.stream.try_read_buf(&mut self.read) {
                 Ok(0) => return Ok(Progress::Answered(parser.end(&mut self.read)?)),
                 Ok(_) => {
+                    self.has_received = true;
                     if let Some(answer) = parser.take(&mut self.read)? {
                         return Ok(Progress::Answered(answer));
                     }
@@ -287,6 +287,7 @@ impl Connection {
             if count.map_err(broken)? == 0 {
                 return Ok(parser.end(&mut self.read)?);
             }
+            self.has_received = true;
             let answer = parser.take(&mut self.read)?;
             let is_whole = answer.as_ref().is_some_and(|answer| answer.rest.is_none());
             // Most answers arrive in one piece and need no early acknowledgement. Once is enough: the kernel delays none before
@@ -334,6 +335,13 @@ impl From<answer::Error> for Error {
 pub fn peek(stream: &TcpStream) -> nix::Result<usize> {
     let flags = MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT;
     recv(stream.as_raw_fd(), &mut [0], flags)
+}
+
+/// Whether the other side is expected to keep the connection after this answer. Servers close it without notice after an error of
+/// their own (uvicorn), and after a payload that they have not read (gunicorn), which any status but 2xx may mean.
+fn is_kept(answer: &Answer, payload: &Bytes) -> bool {
+    let status_max = if payload.is_empty() { 499 } else { 299 };
+    answer.is_kept && answer.status <= status_max
 }
 
 fn broken(error: io::Error) -> Error {

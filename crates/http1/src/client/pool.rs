@@ -15,6 +15,14 @@ use crate::{Answer, AnswerOptions};
 /// Boxed, since a connection is moved several times for each request.
 type Connections = Vec<Box<Connection>>;
 
+/// A request that cannot be repeated takes no connection to an instance that was unused for this long, since it could cross the
+/// server's close. The shortest common idle timeout is gunicorn's, 2 s.
+const UNUSED_MAX: Duration = Duration::from_secs(1);
+
+/// New connections per second beyond which they end with a reset. After an orderly close, a connection keeps one of about 28,000
+/// local ports for a minute.
+const ORDERLY_CLOSES_MAX: u32 = 200;
+
 /// Open connections without a request.
 #[derive(Debug)]
 pub struct Pool {
@@ -23,6 +31,27 @@ pub struct Pool {
     len_max: usize,
     /// How long one may be idle; `None` if the other side is one of this node's instances.
     idle_timeout: Option<Duration>,
+    /// When the current second began, and how many connections were opened in it.
+    opened: Mutex<(Instant, u32)>,
+}
+
+/// What a request sends after its head.
+#[derive(Debug, Clone, Copy)]
+pub struct Content<'a> {
+    pub payload: &'a Bytes,
+    /// Whether its method allows to send it twice (RFC 9110, section 9.2.2).
+    pub is_idempotent: bool,
+}
+
+impl<'a> Content<'a> {
+    /// The content of an invocation.
+    pub fn of(invocation: &'a protocol::Invocation) -> Self {
+        let call = invocation.call.as_deref();
+        Self {
+            payload: &invocation.payload,
+            is_idempotent: call.is_some_and(protocol::invocation::Call::is_idempotent),
+        }
+    }
 }
 
 /// How long a request may take.
@@ -70,10 +99,12 @@ impl Pool {
             ),
             len_max,
             idle_timeout,
+            opened: Mutex::new((Instant::now(), 0)),
         }
     }
 
-    /// Sends one request, whose head is written by `head`, on an idle connection or a new one.
+    /// Sends one request, whose head is written by `head`, on an idle connection or a new one. An idempotent request that
+    /// breaks on an idle connection before any response is repeated once, on a new one.
     ///
     /// # Cancel safety
     /// Dropping it closes the connection.
@@ -81,26 +112,29 @@ impl Pool {
         &self,
         connect: impl Fn() -> C,
         head: impl Fn(&mut Vec<u8>),
-        payload: &Bytes,
+        content: Content<'_>,
         options: AnswerOptions,
         bounds: Bounds,
     ) -> Result<Exchanged, Error> {
+        // The error of the first try, once the request is repeated.
+        let mut broken = None;
         loop {
-            let (mut connection, is_reused) = match self.take() {
-                Some(connection) if connection.is_open(bounds.began) => (connection, true),
-                Some(_) => continue,
-                None => {
-                    let connected = Box::pin(timeout_at(bounds.until, connect())).await;
-                    let stream = connected
-                        .map_err(|_| Error::TimedOut)?
-                        .map_err(Error::NotSent)?;
-                    (Box::new(Connection::new(stream)), false)
+            let idle = if broken.is_none() { self.take() } else { None };
+            let (mut connection, is_reused) = match idle {
+                Some(connection) if self.is_usable(&connection, content, bounds) => {
+                    (connection, true)
                 }
+                Some(_) => continue,
+                None => match Box::pin(timeout_at(bounds.until, connect())).await {
+                    Ok(Ok(stream)) => (self.open(stream), false),
+                    Ok(Err(error)) => return Err(broken.unwrap_or(Error::NotSent(error))),
+                    Err(_) => return Err(Error::TimedOut),
+                },
             };
             connection.note_request(bounds.began);
             let mut timer = std::mem::take(&mut connection.timer);
             let outcome = {
-                let exchange = pin!(connection.exchange(&head, payload, options));
+                let exchange = pin!(connection.exchange(&head, content.payload, options));
                 timer.limit(bounds.until, exchange).await
             };
             connection.timer = timer;
@@ -108,6 +142,12 @@ impl Pool {
                 None => return Err(Error::TimedOut),
                 // Closed between the check and the write: nothing ran.
                 Some(Err(Error::NotSent(_))) if is_reused => {}
+                Some(Err(error @ Error::NotSent(_))) => return Err(broken.unwrap_or(error)),
+                Some(Err(error @ Error::Broken(_)))
+                    if is_reused && content.is_idempotent && !connection.has_received() =>
+                {
+                    broken = Some(error);
+                }
                 Some(Err(error)) => return Err(error),
                 Some(Ok((answer, is_reusable))) => {
                     return Ok(Exchanged {
@@ -152,53 +192,29 @@ impl Pool {
     fn take(&self) -> Option<Box<Connection>> {
         self.idle.lock().pop()
     }
+
+    fn is_usable(&self, connection: &Connection, content: Content<'_>, bounds: Bounds) -> bool {
+        let may_cross_close = !content.is_idempotent
+            && self.idle_timeout.is_none()
+            && connection.is_unused_for(UNUSED_MAX, bounds.began);
+        !may_cross_close && connection.is_open(bounds.began)
+    }
+
+    fn open(&self, stream: TcpStream) -> Box<Connection> {
+        let (now, mut opened) = (Instant::now(), self.opened.lock());
+        if now >= opened.0 + Duration::from_secs(1) {
+            *opened = (now, 0);
+        }
+        opened.1 += 1;
+        let is_frequent = opened.1 > ORDERLY_CLOSES_MAX;
+        drop(opened);
+        if is_frequent {
+            // Without the option it only closes in order.
+            let _ = stream.set_zero_linger();
+        }
+        Box::new(Connection::new(stream))
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn busy_connection_is_not_reused_after_stray_bytes_or_its_end() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let connect = || TcpStream::connect(listener.local_addr().unwrap());
-        for is_closed in [false, true] {
-            let pool = Pool::new(1, None, connect().await.ok());
-            let (mut server, _) = listener.accept().await.unwrap();
-            let (began, payload) = (Instant::now(), Bytes::new());
-            let bounds = Bounds {
-                began,
-                until: began + Duration::from_secs(30),
-            };
-            for _ in 0..50 {
-                let request = pool.request(
-                    connect,
-                    |head| head.push(0),
-                    &payload,
-                    AnswerOptions::default(),
-                    bounds,
-                );
-                let answer = async {
-                    server.read_u8().await?;
-                    server
-                        .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
-                        .await
-                };
-                pool.put(tokio::join!(request, answer).0.unwrap().connection);
-            }
-            let connection = pool.take().unwrap();
-            assert!(connection.is_open(began));
-            match is_closed {
-                true => server.shutdown().await.unwrap(),
-                false => server.write_all(b"stray").await.unwrap(),
-            }
-            while connection.is_open(began) {
-                assert!(Instant::now() < bounds.until, "it still counts as open");
-                tokio::task::yield_now().await;
-            }
-        }
-    }
-}
+mod tests;

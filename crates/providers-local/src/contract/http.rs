@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http1::{AnswerOptions, Bounds, Exchanged, Pool, write_content_length};
+use http1::{AnswerOptions, Bounds, Content, Exchanged, Pool, write_content_length};
 use protocol::invocation::{AnswerRule, Body};
 use protocol::{Function, Invocation, Reply};
 use tokio::net::TcpStream;
@@ -167,7 +167,7 @@ impl Invoke for HttpInstance {
         let connect = || shared.connect();
         let exchange = shared
             .pool
-            .request(connect, head, &invocation.payload, options, bounds);
+            .request(connect, head, Content::of(invocation), options, bounds);
         let Exchanged {
             answer,
             connection,

@@ -203,7 +203,13 @@ impl PlainRoute {
         let connect = || host.connect();
         let exchange = host
             .pool
-            .request(connect, head, &invocation.payload, options, bounds)
+            .request(
+                connect,
+                head,
+                http1::Content::of(invocation),
+                options,
+                bounds,
+            )
             .await;
         let Exchanged {
             answer,

@@ -150,7 +150,7 @@ async fn connection_serves_many_invocations() {
 }
 
 #[tokio::test]
-async fn status_other_than_2xx_is_a_failure_and_keeps_the_connection() {
+async fn status_other_than_2xx_is_a_failure_and_costs_one_connection() {
     let (address, connections, _tasks) = echo().await;
     let instance = instance(address);
     let failed = instance
@@ -166,7 +166,7 @@ async fn status_other_than_2xx_is_a_failure_and_keeps_the_connection() {
         .invoke(&function(5_000), &invocation("fine"))
         .await
         .unwrap();
-    assert_eq!(connections.load(Ordering::Relaxed), 1);
+    assert_eq!(connections.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use catalog::Reader;
 use catalog::quotas::{Admitted, Quotas};
 use catalog::registry::{Registered, Registry, Unresolved};
 use cluster::PeerClient;
+use futures_util::future::Either;
 use limits::{Exceeded, RateLimitStatus};
 use protocol::invocation::{Body, Call, StartKind, TraceContext};
 use protocol::{
@@ -20,21 +21,25 @@ use protocol::{
 };
 use providers::Outputs;
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
 mod attempt;
 mod choose;
+mod detach;
 mod explain;
 mod forward;
 mod job;
 mod nested;
+mod open_pool;
 mod remote;
 mod run;
 mod serve;
 
-use self::attempt::Attempt;
-pub use self::job::StartGate;
+use self::attempt::{Attempt, Mode};
+use self::detach::Detach;
 use self::job::{Job, Jobs};
-use crate::executor::{Budget, Checkout, Launchers, PoolKind, Pools};
+pub use self::job::{OpenGate, StartGate};
+use crate::executor::{Budget, Checkout, Launchers, Pools};
 use crate::function_log;
 use crate::remotes::Remotes;
 use crate::router::RouteTable;
@@ -43,9 +48,6 @@ use crate::secrets::SecretResolver;
 
 /// How often an invocation tries to take a slot that looked free before it queues: others may take the slot first.
 const CHECKOUT_ATTEMPTS_MAX: usize = 3;
-
-/// How long an invocation waits for its function's pool, which the executor opens shortly after the registry has the function.
-const POOL_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client's request to run a function.
 #[derive(Debug, Clone)]
@@ -157,6 +159,8 @@ pub struct Parts {
     pub joined_by: Option<Instant>,
     /// Connects spans with trace context.
     pub propagate: Option<Arc<dyn Propagate>>,
+    /// Runs the calls whose callers have left.
+    pub tasks: TaskTracker,
 }
 
 /// Runs functions, on this node or on a peer; cheap to clone.
@@ -191,25 +195,36 @@ impl Invoker {
     /// [`Failed`], with the code to answer with.
     ///
     /// # Cancel safety
-    /// Dropping the future, or a streaming body, cancels the invocation; an instance that had received the payload is recycled.
+    /// Dropping the future, or a streaming body, never costs the instance. It closes the connection to the function, or lets the
+    /// call go on in a task: see docs/adr/0062.
     pub fn invoke(&self, request: Request) -> impl Future<Output = Result<Completed, Box<Failed>>> {
-        self.invoke_as(request, None, false)
+        let registered = self.registered(&request.space, &request.function_id, request.version);
+        let detach = registered.as_ref().ok().and_then(|registered| {
+            Detach::of(&registered.function, &request.trace, &self.parts.tasks)
+        });
+        let registered = registered.map_err(Box::new);
+        let Some(detach) = detach else {
+            return Either::Left(self.invoke_as(request, registered, Mode::Call, false));
+        };
+        let (invoker, mode) = (self.clone(), Mode::Detachable(detach.clone()));
+        let call = async move { invoker.invoke_as(request, registered, mode, false).await };
+        Either::Right(detach.call(call))
     }
 
     async fn invoke_as(
         &self,
         request: Request,
-        job: Option<Box<Job>>,
+        registered: Result<Arc<Registered>, Box<Failure>>,
+        mode: Mode,
         is_admitted: bool,
     ) -> Result<Completed, Box<Failed>> {
         let in_flight = self.parts.in_flight.track();
-        let mut attempt = Attempt::new(job);
+        let mut attempt = Attempt::new(mode);
         // Calls of unknown functions count towards no limit.
-        let mut registered =
-            match self.registered(&request.space, &request.function_id, request.version) {
-                Ok(registered) => registered,
-                Err(failure) => return Err(self.failed(failure, attempt, None)),
-            };
+        let mut registered = match registered {
+            Ok(registered) => registered,
+            Err(failure) => return Err(self.failed(*failure, attempt, None)),
+        };
         let admitted = match self.admit_call(&registered, is_admitted).await {
             Ok(admitted) => admitted,
             Err(exceeded) => {
@@ -218,6 +233,7 @@ impl Invoker {
             }
         };
         let rate_limit_status = admitted.rate_limit_status;
+        attempt.holds_permit = admitted.holds_permit();
         let (version, begun) = (request.version, request.begun.unwrap_or(attempt.begun));
         let mut invocation = request.into_invocation(begun);
         let outcome = loop {
@@ -251,12 +267,13 @@ impl Invoker {
                 completed.rate_limit_status = rate_limit_status;
                 if let Body::Stream(stream) = completed.reply.body {
                     let node = Arc::clone(&completed.node);
-                    completed.reply.body = Body::Stream(stream.on_end(move |result| {
+                    let stream = stream.on_end(move |result| {
                         drop((in_flight, admitted));
                         if let Err(failure) = result {
                             failure.node.get_or_insert_with(|| node.as_ref().to_owned());
                         }
-                    }));
+                    });
+                    completed.reply.body = attempt.detachable(Body::Stream(stream));
                 }
                 Ok(completed)
             }
@@ -433,66 +450,6 @@ impl Invoker {
     fn free_slot(&self, registered: &Registered) -> Option<Checkout> {
         let pools = self.parts.pools.load();
         pools.get(registered.key)?.pool()?.try_checkout()
-    }
-
-    /// Waits for the function's open pool. A function that was just registered has no pool yet; a closed pool belongs to a record
-    /// that is no longer current.
-    async fn open_pool(
-        &self,
-        registered: &Registered,
-        deadline: Deadline,
-        attempt: &mut Attempt,
-    ) -> Result<PoolKind, AttemptOutcome> {
-        let open = || {
-            let pools = self.parts.pools.load();
-            pools
-                .get(registered.key)
-                .filter(|pool| !pool.is_closed())
-                .cloned()
-        };
-        if let Some(pool) = open() {
-            return Ok(pool);
-        }
-        let until = Instant::from_std(deadline.instant()).min(Instant::now() + POOL_OPEN_TIMEOUT);
-        let (mut pools, mut registry) = (self.parts.pools.changes(), self.parts.registry.changes());
-        loop {
-            if let Some(pool) = open() {
-                return Ok(pool);
-            }
-            if !self.is_current(registered) {
-                // Retried at once and without a limit: each time the registry has a newer record.
-                return Err(AttemptOutcome::Retry(transient_failure(
-                    "the function changed while it was looked up",
-                )));
-            }
-            let changed = async {
-                tokio::select! {
-                    changed = pools.changed() => changed,
-                    changed = registry.changed() => changed,
-                }
-            };
-            if !matches!(tokio::time::timeout_at(until, changed).await, Ok(Ok(()))) {
-                break;
-            }
-        }
-        if self.parts.is_draining.load(Ordering::Acquire) {
-            return Err(AttemptOutcome::Failed(refusal(
-                ErrorCode::Draining,
-                Component::Gateway,
-                "the node is draining",
-            )));
-        }
-        attempt.local_failures += 1;
-        Err(AttemptOutcome::Retry(transient_failure(
-            "the function has no instances on this node yet",
-        )))
-    }
-
-    fn is_current(&self, registered: &Registered) -> bool {
-        let function = &registered.function;
-        let registry = self.parts.registry.load();
-        let newest = registry.at(&function.space, &function.function_id, function.version);
-        newest.is_some_and(|newest| newest.key == registered.key)
     }
 
     /// Adds a line to the function's output if the invocation failed by exceeding a time limit.

@@ -56,6 +56,13 @@ pub struct TraceContext {
     pub chain: Option<Arc<Chain>>,
 }
 
+impl TraceContext {
+    /// The deadline of the call whose function made this one.
+    pub fn caller_deadline(&self) -> Option<Deadline> {
+        self.chain.as_ref()?.caller_deadline
+    }
+}
+
 /// Where an invocation came from. There is one hop at most: a forwarded one is never forwarded again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hop {

@@ -21,6 +21,7 @@ mod freeze;
 mod status;
 
 pub use checkout::Checkout;
+use checkout::OnDrop;
 use freeze::Frozen;
 pub(crate) use freeze::{FreezeState, THAW_TIMEOUT, Transition};
 pub(crate) use status::InstanceStatus;
@@ -429,6 +430,7 @@ impl Pool {
             start_phases: None,
             has_payload: false,
             is_returned: false,
+            on_drop: OnDrop::Recycle,
         };
         slots.busy += 1;
         checkout

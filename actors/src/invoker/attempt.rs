@@ -1,10 +1,21 @@
 //! The state that an invocation keeps across its attempts.
 
+use protocol::invocation::Body;
 use protocol::{Effect, Failure, Function, NodeId, Phases};
 use providers::Error as ProviderError;
 use tokio::time::Instant;
 
-use super::{AttemptOutcome, Job, micros};
+use super::{AttemptOutcome, Detach, Job, micros};
+
+/// What dropping an invocation does, once the function has it.
+pub(super) enum Mode {
+    /// Its connection is closed.
+    Call,
+    /// It goes on in a task.
+    Detachable(Detach),
+    /// It is stopped, with its instance.
+    Job(Box<Job>),
+}
 
 /// What an invocation learned from its attempts so far.
 #[derive(Debug)]
@@ -26,10 +37,19 @@ pub(super) struct Attempt {
     pub(super) is_forwarded: bool,
     /// Set if the invocation is a job.
     pub(super) job: Option<Box<Job>>,
+    /// Set if the invocation outlives its caller.
+    detach: Option<Detach>,
+    /// Whether it counts towards a concurrency limit on this node.
+    pub(super) holds_permit: bool,
 }
 
 impl Attempt {
-    pub(super) fn new(job: Option<Box<Job>>) -> Self {
+    pub(super) fn new(mode: Mode) -> Self {
+        let (job, detach) = match mode {
+            Mode::Call => (None, None),
+            Mode::Detachable(detach) => (None, Some(detach)),
+            Mode::Job(job) => (Some(job), None),
+        };
         Self {
             begun: Instant::now(),
             phases: Phases::default(),
@@ -42,6 +62,23 @@ impl Attempt {
             last_failure: None,
             is_forwarded: false,
             job,
+            detach,
+            holds_permit: false,
+        }
+    }
+
+    /// Notes whether the function has the invocation now, so that it goes on if its caller leaves.
+    pub(super) fn set_running(&self, is_running: bool) {
+        if let Some(detach) = &self.detach {
+            detach.set_running(is_running);
+        }
+    }
+
+    /// The body for the caller: a stream that must be read to its end goes on if it is dropped.
+    pub(super) fn detachable(&self, body: Body) -> Body {
+        match &self.detach {
+            Some(detach) => detach.body(body),
+            None => body,
         }
     }
 

@@ -6,7 +6,7 @@ use catalog::registry::Registered;
 use protocol::api;
 use serde_json::json;
 
-use super::{Attempt, Invoker};
+use super::{Attempt, Invoker, Mode};
 use crate::router::pick::{Choice, Local, Remote, ShedReason, StartCapacity, pick};
 
 impl Invoker {
@@ -32,7 +32,8 @@ impl Invoker {
                 inputs: BTreeMap::new(),
             };
         };
-        let (mut local, mut peers, request) = self.view(registered, pool, &Attempt::new(None));
+        let (mut local, mut peers, request) =
+            self.view(registered, pool, &Attempt::new(Mode::Call));
         self.add_ranks(registered, &mut local, &mut peers);
         let choice = pick(&local, &peers, &request);
         let routes = self.parts.routes.load();

@@ -44,7 +44,7 @@ impl Invoker {
         );
         let begun = Instant::now();
         let remaining = invocation.deadline.remaining(begun.into_std());
-        let caller_deadline = trace.chain.as_ref().and_then(|chain| chain.caller_deadline);
+        let caller_deadline = trace.caller_deadline();
         let caller_remaining = caller_deadline.map(|deadline| deadline.remaining(begun.into_std()));
         let head = InvokeHead {
             invocation: invocation.id.clone(),
@@ -67,7 +67,10 @@ impl Invoker {
             invocation.payload.clone(),
             invocation.deadline,
         );
+        // The peer lets the call go on by itself, but the permit of a limit is here.
+        attempt.set_running(attempt.holds_permit);
         let result = call.instrument(span).await;
+        attempt.set_running(false);
         let took_us = micros(begun.elapsed());
         match result {
             Ok((head, body)) => {

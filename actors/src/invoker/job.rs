@@ -15,7 +15,7 @@ use protocol::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{Attempt, Completed, Failed, Invoker, Request, refusal};
+use super::{Attempt, Completed, Failed, Invoker, Mode, Request, refusal};
 use crate::router::PeerRoute;
 
 /// Begins the query by which a peer asks to start a job. The ticket follows, and the answer is `true` or `false`.
@@ -39,6 +39,25 @@ pub trait StartGate: Send + Sync {
     /// Whether the caller has waited for the rate and concurrency limits. Otherwise they may refuse the job, like any call.
     fn is_admitted(&self) -> bool {
         true
+    }
+}
+
+/// The gate of a job that has no attempts in a queue of the node, and has not waited for limits.
+#[derive(Debug)]
+pub struct OpenGate;
+
+#[async_trait]
+impl StartGate for OpenGate {
+    async fn start(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn is_stored(&self) -> bool {
+        false
+    }
+
+    fn is_admitted(&self) -> bool {
+        false
     }
 }
 
@@ -90,7 +109,7 @@ impl Invoker {
     /// [`Failed`]; its effect is `Refused` unless the gate let the job start.
     ///
     /// # Cancel safety
-    /// As [`Invoker::invoke`].
+    /// Dropping the future stops the job; an instance that had received the payload is recycled.
     pub async fn invoke_job(
         &self,
         request: Request,
@@ -118,8 +137,10 @@ impl Invoker {
                 }
             }
         };
+        let registered = self.registered(&request.space, &request.function_id, request.version);
+        let (registered, mode) = (registered.map_err(Box::new), Mode::Job(Box::new(job)));
         let (outcome, ()) = tokio::join!(
-            self.invoke_as(request, Some(Box::new(job)), gate.is_admitted()),
+            self.invoke_as(request, registered, mode, gate.is_admitted()),
             answering
         );
         drop(running);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use catalog::registry::Registered;
+use protocol::function::Contract;
 use protocol::invocation::{Body, StartKind};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, Invocation, InvocationId,
@@ -79,9 +80,15 @@ impl Invoker {
         );
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
         checkout.mark_payload_sent();
+        // A runtime of Lambda takes no other call while it works, and cannot be told that its caller has left.
+        if attempt.job.is_none() && registered.function.contract() == Some(Contract::Http) {
+            checkout.keep_instance_on_drop(caller_trace.caller_deadline());
+        }
+        attempt.set_running(true);
         let begun = Instant::now();
         let call = checkout.invoke().invoke(&registered.function, invocation);
         let result = call.instrument(span).await;
+        attempt.set_running(false);
         invocation.trace = caller_trace;
         attempt.phases.run = Some(micros(begun.elapsed()));
         let start = checkout.start();
@@ -89,7 +96,7 @@ impl Invoker {
             Ok(mut reply) => {
                 match reply.body {
                     Body::Whole(_) => checkout.finish(true),
-                    // The slot is in use until the stream ends. Dropping the stream drops the slot, which recycles the instance.
+                    // The slot is in use until the stream ends or is dropped.
                     Body::Stream(stream) => {
                         let (invoker, function) = (self.clone(), Arc::clone(&registered.function));
                         let id = invocation.id.clone();
@@ -98,7 +105,10 @@ impl Invoker {
                                 let ran = (Some(checkout.instance_id()), &id);
                                 invoker.log_timeout(&function, ran, failure);
                             }
-                            checkout.finish(ended.is_ok());
+                            let is_healthy = ended
+                                .err()
+                                .is_none_or(|failure| survives(&checkout, failure));
+                            checkout.finish(is_healthy);
                         });
                         reply.body = Body::Stream(stream);
                     }
@@ -107,9 +117,10 @@ impl Invoker {
             }
             Err(error) => {
                 let instance = checkout.instance_id().clone();
-                // Only an instance that reported the failure itself is known to be unchanged.
-                checkout.finish(matches!(error, ProviderError::Failed { .. }));
                 let failure = Failure::from(&error);
+                let is_healthy =
+                    matches!(error, ProviderError::Failed { .. }) || survives(&checkout, &failure);
+                checkout.finish(is_healthy);
                 let ran = (Some(&instance), &invocation.id);
                 self.log_timeout(&registered.function, ran, &failure);
                 match error {
@@ -221,6 +232,15 @@ impl Invoker {
             function_log::add_failed_start(outputs, &registry, function, Some(id), error);
         }
     }
+}
+
+/// Whether an instance stays in service after a call that broke: it listens, and has not overrun a deadline.
+fn survives(checkout: &Checkout, failure: &Failure) -> bool {
+    let is_lost = matches!(
+        failure.code,
+        ErrorCode::DeadlineExceeded | ErrorCode::Unreachable
+    );
+    !is_lost && checkout.invoke().is_listening()
 }
 
 /// The span of a wait: `cold_start` when no instance is open, else `wait`.

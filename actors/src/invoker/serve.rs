@@ -13,7 +13,7 @@ use protocol::{Component, Deadline, ErrorCode, Failure, Hop, Invocation, Reply, 
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::{Attempt, AttemptOutcome, Invoker, Job, choose, refusal};
+use super::{Attempt, AttemptOutcome, Detach, Invoker, Job, Mode, choose, refusal};
 use crate::executor::PoolKind;
 use crate::router::pick::{Choice, PickRequest, pick};
 
@@ -24,28 +24,40 @@ impl Invoker {
     /// Runs an invocation that a peer forwarded, or refuses it. The reply has this node's current free slots.
     ///
     /// # Cancel safety
-    /// Dropping the future, or a streaming body, cancels the invocation; an instance that had received the payload is recycled.
-    pub async fn serve(&self, head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
+    /// As [`Invoker::invoke`], or as [`Invoker::invoke_job`] for a job.
+    pub async fn serve(&self, mut head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
+        if let Some(chain) = &mut head.trace.chain {
+            let deadline = |remaining_ms| deadline_after(Instant::now(), remaining_ms);
+            Arc::make_mut(chain).caller_deadline = head.caller_remaining_ms.map(deadline);
+        }
+        let mode = match head.job {
+            Some(job) => Mode::Job(Box::new(Job::Forwarded {
+                from: head.from.clone(),
+                ticket: job.ticket,
+                running: None,
+            })),
+            None => self
+                .registered(&head.space, &head.function_id, head.version)
+                .ok()
+                .and_then(|known| Detach::of(&known.function, &head.trace, &self.parts.tasks))
+                .map_or(Mode::Call, Mode::Detachable),
+        };
+        if let Mode::Detachable(detach) = &mode {
+            let (invoker, detach) = (self.clone(), detach.clone());
+            let call = async move { invoker.serve_as(head, payload, mode).await };
+            return detach.call(call).await;
+        }
+        self.serve_as(head, payload, mode).await
+    }
+
+    async fn serve_as(&self, head: InvokeHead, payload: Bytes, mode: Mode) -> (ReplyHead, Body) {
         let in_flight = self.parts.in_flight.track();
-        let job = head.job.map(|job| Job::Forwarded {
-            from: head.from.clone(),
-            ticket: job.ticket,
-            running: None,
-        });
-        let mut attempt = Attempt::new(job.map(Box::new));
-        let (span, mut trace) = self.span(
+        let mut attempt = Attempt::new(mode);
+        let (span, trace) = self.span(
             || tracing::info_span!("serve", otel.kind = "server", invocation = %head.invocation),
             &head.trace,
         );
         let (version, key) = (head.version, head.instance_key);
-        let begun = attempt.begun;
-        let after = |remaining_ms| {
-            let remaining = Duration::from_millis(remaining_ms).min(REMAINING_MAX);
-            Deadline::at((begun + remaining).into_std())
-        };
-        if let Some(chain) = &mut trace.chain {
-            Arc::make_mut(chain).caller_deadline = head.caller_remaining_ms.map(after);
-        }
         let invocation = Invocation {
             id: head.invocation,
             space: head.space,
@@ -53,7 +65,7 @@ impl Invoker {
             payload,
             content_type: head.content_type,
             call: head.call,
-            deadline: after(head.remaining_ms),
+            deadline: deadline_after(attempt.begun, head.remaining_ms),
             hop: Hop::Forwarded(head.from),
             trace,
         };
@@ -102,7 +114,8 @@ impl Invoker {
             phases: attempt.phases,
             stream,
         };
-        (reply, body.on_end(move |_| drop(in_flight)))
+        let body = body.on_end(move |_| drop(in_flight));
+        (reply, attempt.detachable(body))
     }
 
     fn forwarded(
@@ -212,6 +225,11 @@ impl Invoker {
             )),
         }
     }
+}
+
+fn deadline_after(now: Instant, remaining_ms: u64) -> Deadline {
+    let remaining = Duration::from_millis(remaining_ms).min(REMAINING_MAX);
+    Deadline::at((now + remaining).into_std())
 }
 
 fn stream_head(stream: &BodyStream) -> StreamHead {

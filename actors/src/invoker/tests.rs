@@ -12,6 +12,7 @@ use serde_json::json;
 use super::*;
 use crate::fixtures::{TestNode, node_id, until};
 
+mod abandoned;
 mod function_log;
 mod joining;
 mod remote;
@@ -399,44 +400,6 @@ async fn interrupted_local_run_recycles_its_instance() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn disconnect_recycles_instance_only_after_payload_was_sent() {
-    let node = TestNode::start().await;
-    node.provider.delay_starts(Duration::from_secs(1));
-    node.register("echo", json!({})).await;
-    let invoker = &node.running.control.invoker;
-    let call = invoker.invoke(node.request("echo", ""));
-    assert!(
-        tokio::time::timeout(Duration::from_millis(500), call)
-            .await
-            .is_err()
-    );
-    until("the instance is up all the same", || {
-        !node.provider.up().is_empty()
-    })
-    .await;
-    assert_eq!(
-        invoker
-            .invoke(node.request("echo", ""))
-            .await
-            .unwrap()
-            .start,
-        StartKind::Warm
-    );
-    let first = node.provider.up();
-    node.provider.hold_runs();
-    let call = invoker.invoke(node.request("echo", ""));
-    assert!(
-        tokio::time::timeout(Duration::from_millis(500), call)
-            .await
-            .is_err()
-    );
-    until("the instance is recycled", || node.provider.up() != first).await;
-    node.provider.release_runs();
-    assert!(invoker.invoke(node.request("echo", "")).await.is_ok());
-    assert_eq!(invoker.parts.in_flight.count(), 0);
-}
-
-#[tokio::test(start_paused = true)]
 async fn time_spent_waiting_does_not_reduce_function_timeout() {
     let node =
         TestNode::start_with(|settings| settings.node.start_timeout = Duration::from_secs(3)).await;
@@ -525,6 +488,7 @@ fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> Parts {
         is_draining: Arc::default(),
         joined_by: None,
         propagate: None,
+        tasks: parts.tasks.clone(),
     }
 }
 

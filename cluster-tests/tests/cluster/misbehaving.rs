@@ -178,9 +178,9 @@ async fn a_stdio_function_that_fails_is_a_502() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slot_is_released_when_client_disconnects() {
+async fn abandoned_call_keeps_its_slot_and_its_instance() {
     let sandbox = Sandbox::processes(2).await;
-    let (_, mut home) = sandbox
+    let (first, home) = sandbox
         .register_warm(
             &Record::process("sleep", "sleep").max(1),
             json!({ "ms": 1 }),
@@ -188,35 +188,24 @@ async fn slot_is_released_when_client_disconnects() {
         .await;
 
     // Once on the node with the slot, and once forwarded.
-    for is_forwarded in [false, true] {
-        let caller = match is_forwarded {
-            false => home.clone(),
-            true => sandbox.others(home.name())[0].clone(),
-        };
-        let call = caller.try_invoke("sleep", json!({ "ms": 25_000 }));
+    for caller in [home.clone(), sandbox.others(home.name()).remove(0)] {
+        sandbox.wait_warm("sleep", &home).await;
+        let call = caller.try_invoke("sleep", json!({ "ms": 2_000 }));
         let in_flight = until("the slot is taken", Duration::from_secs(10), || async {
             home.in_flight().await > 0
         });
         tokio::select! {
-            answer = call => panic!("the call should have outlasted the test: {answer:?}"),
+            answer = call => panic!("the call should have outlasted its caller: {answer:?}"),
             () = in_flight => {}
         }
         // `select!` has dropped the call, and with it the connection.
-        let next = caller.invoke("sleep", json!({ "ms": 1 })).await;
-        assert!(next.is_ok(), "{next:?}");
-        assert!(next.elapsed < Duration::from_secs(10), "{next:?}");
-        assert_eq!(
-            next.result()["in_flight_max"],
-            1,
-            "the busy instance is not given to the next call"
-        );
-        until("nothing is in flight", Duration::from_secs(5), || async {
+        until("the call has ended", Duration::from_secs(10), || async {
             home.in_flight().await == 0
         })
         .await;
-        // While the busy instance is removed there, the next one may have started elsewhere.
-        home = sandbox.named(next.node.as_deref().expect("it ran somewhere"));
-        sandbox.wait_warm("sleep", &home).await;
+        let next = home.invoke("sleep", json!({ "ms": 1 })).await;
+        assert_eq!(next.result()["pid"], first.result()["pid"], "{next:?}");
+        assert_eq!(next.result()["in_flight_max"], 1, "{next:?}");
     }
 }
 

@@ -22,7 +22,7 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     fn registry(&self) -> Arc<Registry>;
 
     /// Runs a function once and waits for its response, or for the head of a streamed one. Dropping the future, or the stream,
-    /// cancels the invocation.
+    /// means that the caller has left: see [`actors::invoker::Invoker::invoke`].
     ///
     /// # Errors
     /// [`Failed`], with the code for the caller.

@@ -213,9 +213,13 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Of the run.
     ///
     /// # Cancel safety
-    /// Dropping the future, or a body that streams, closes the connection; the instance may go on running, so the caller treats
-    /// it as suspect.
+    /// Dropping the future, or a body that streams, closes the connection; the instance may go on with the call.
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error>;
+
+    /// Whether it is known to take further calls after one whose answer broke off or was invalid.
+    fn is_listening(&self) -> bool {
+        false
+    }
 
     /// Closes idle connections to the instance, before it is frozen. The keep-alive timer of a thawed server has expired, and would
     /// close one just as the next request arrives on it.

@@ -21,7 +21,7 @@ pub enum Body {
 }
 
 /// A streamed body. The run keeps its resources, such as its slot, until the stream has ended or is dropped. Dropping it before
-/// its end cancels the run.
+/// its end means that the caller has left.
 pub struct BodyStream {
     length: Option<u64>,
     deadline: Deadline,

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use protocol::invocation::StartKind;
-use protocol::{InstanceId, Phases};
+use protocol::{Deadline, InstanceId, Phases};
 use providers::Invoke;
+use tokio::time::Instant;
 
 use super::Pool;
 use super::freeze::Thaw;
 use crate::executor::journal::Entry;
 
-/// A slot in use. If it is dropped without [`Checkout::finish`] after the payload was handed over, its instance is recycled: the
-/// call may still run there.
+/// A slot in use. If it is dropped without [`Checkout::finish`] after the payload was handed over, its instance is recycled, which
+/// stops the call. [`Checkout::keep_instance_on_drop`] changes that.
 pub struct Checkout {
     pub(super) pool: Arc<Pool>,
     pub(super) id: InstanceId,
@@ -23,6 +24,15 @@ pub struct Checkout {
     pub(super) start_phases: Option<Box<Phases>>,
     pub(super) has_payload: bool,
     pub(super) is_returned: bool,
+    pub(super) on_drop: OnDrop,
+}
+
+/// What happens to the instance when a slot is dropped during its call.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum OnDrop {
+    Recycle,
+    /// It is kept, unless this deadline has passed.
+    Keep(Option<Deadline>),
 }
 
 impl Checkout {
@@ -55,6 +65,11 @@ impl Checkout {
         self.entry.begin();
     }
 
+    /// Keeps the instance if the slot is dropped during the call, unless the deadline of the calling function has passed by then.
+    pub fn keep_instance_on_drop(&mut self, caller_deadline: Option<Deadline>) {
+        self.on_drop = OnDrop::Keep(caller_deadline);
+    }
+
     /// Gives the slot back. An instance that is not healthy takes no more work and is recycled.
     pub fn finish(mut self, is_healthy: bool) {
         self.give_back(is_healthy);
@@ -73,8 +88,16 @@ impl Checkout {
 
 impl Drop for Checkout {
     fn drop(&mut self) {
-        let is_healthy = !self.has_payload;
-        self.give_back(is_healthy);
+        if self.is_returned {
+            return;
+        }
+        let is_kept = match self.on_drop {
+            OnDrop::Recycle => false,
+            OnDrop::Keep(until) => {
+                until.is_none_or(|until| Instant::now().into_std() < until.instant())
+            }
+        };
+        self.give_back(is_kept || !self.has_payload);
     }
 }
 

@@ -69,37 +69,27 @@ async fn slot_is_held_until_stream_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropped_or_broken_stream_recycles_instance() {
-    for is_dropped in [true, false] {
-        let node = TestNode::start().await;
-        let key = node
-            .register("echo", json!({"delivery": {"idempotent": true}}))
-            .await;
-        let invoker = &node.running.control.invoker;
-        let pieces = node.provider.stream_next_run();
-        let completed = invoker.invoke(node.request("echo", "")).await.unwrap();
-        let mut body = stream(completed.reply.body);
-        if is_dropped {
-            drop(body);
-            assert!(pieces.is_closed(), "the run is cancelled");
-        } else {
-            pieces.send(Err(broke())).unwrap();
-            let failure = body.next().await.unwrap().unwrap_err();
-            assert_eq!(failure.node.as_deref(), Some("n1"), "where it broke");
-            assert_eq!(body.next().await, None);
-        }
-        assert_eq!(invoker.parts.in_flight.count(), 0);
-        until("the instance is stopped", || {
-            node.provider.counts().stops == 1
-        })
+async fn broken_stream_recycles_an_instance_that_does_not_listen() {
+    let node = TestNode::start().await;
+    let key = node
+        .register("echo", json!({"delivery": {"idempotent": true}}))
         .await;
-        assert_eq!(free_slots(&node, key), 0);
-        assert_eq!(
-            node.provider.counts().invocations,
-            1,
-            "nothing is tried again"
-        );
-    }
+    let invoker = &node.running.control.invoker;
+    let pieces = node.provider.stream_next_run();
+    let completed = invoker.invoke(node.request("echo", "")).await.unwrap();
+    let mut body = stream(completed.reply.body);
+    pieces.send(Err(broke())).unwrap();
+    let failure = body.next().await.unwrap().unwrap_err();
+    assert_eq!(failure.node.as_deref(), Some("n1"), "where it broke");
+    assert_eq!(body.next().await, None);
+    assert_eq!(invoker.parts.in_flight.count(), 0);
+    until("the instance is stopped", || {
+        node.provider.counts().stops == 1
+    })
+    .await;
+    assert_eq!(free_slots(&node, key), 0);
+    let invocations = node.provider.counts().invocations;
+    assert_eq!(invocations, 1, "nothing is tried again");
 }
 
 /// A peer that answers with what is sent.

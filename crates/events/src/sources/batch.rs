@@ -4,10 +4,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::invoker::StartGate;
-use async_trait::async_trait;
+use actors::invoker::OpenGate;
 use futures_util::{StreamExt, future, stream};
-use protocol::{Effect, ErrorCode, Failure};
+use protocol::{Effect, ErrorCode};
 use support::Backoff;
 use tokio::time::Instant;
 
@@ -25,24 +24,6 @@ const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Concurrent requests that delete the messages of a batch.
 const DELETIONS_MAX: usize = 8;
-
-/// Makes a batch a job, which a stopping node waits for. SQS counts its attempts.
-struct BatchGate;
-
-#[async_trait]
-impl StartGate for BatchGate {
-    async fn start(&self) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    fn is_stored(&self) -> bool {
-        false
-    }
-
-    fn is_admitted(&self) -> bool {
-        false
-    }
-}
 
 /// Receives and deletes the messages of a mapping.
 #[derive(Clone)]
@@ -232,7 +213,7 @@ impl Batch {
         let mut backoff = RETRY_BACKOFF;
         loop {
             let request = self.target.request(payload.clone());
-            let failure = match node.invoke_job(request, &BatchGate).await {
+            let failure = match node.invoke_job(request, &OpenGate).await {
                 Ok(completed) if self.target.mapping.reports_item_failures => {
                     return message::failed_ids(completed.reply.body.expect_whole(), messages);
                 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accounts::Scope;
-use actors::invoker::{self, Completed, Failed};
+use actors::invoker::{self, Completed, Failed, OpenGate};
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -117,8 +117,8 @@ fn check_payload(payload: &[u8]) -> Result<(), Error> {
 /// The id of a run, and its result.
 type Outcome = (InvocationId, Result<RunResult, Box<Failed>>);
 
-/// Runs a function, records the end of its execution, and sends the result to the waiting handler. The run is cancelled when the
-/// client disconnects.
+/// Runs a function, records the end of its execution, and sends the result to the waiting handler. The client's disconnect cancels
+/// the run, unless that would cost a warm instance.
 async fn run_recorded(
     shared: Arc<Shared>,
     function: Function,
@@ -135,7 +135,7 @@ async fn run_recorded(
         tokio::select! {
             biased;
             () = cancelled(begun.as_ref()) => Err(Box::new(stopped("the execution was cancelled"))),
-            () = sender.closed() => Err(Box::new(stopped("the client disconnected"))),
+            () = sender.closed(), if !has_warm_instances(&function) => Err(Box::new(stopped("the client disconnected"))),
             outcome = invoke(&shared, &id, &function, payload, &fields) => outcome,
         }
     };
@@ -190,6 +190,10 @@ async fn begin(shared: &Shared, function: &Function) -> Option<Run> {
     }
 }
 
+fn has_warm_instances(function: &Function) -> bool {
+    matches!(function.contract(), Some(Contract::Http | Contract::Lambda))
+}
+
 async fn cancelled(run: Option<&Run>) {
     match run {
         Some(run) => run.cancelled().await,
@@ -242,7 +246,13 @@ async fn invoke(
         begun: None,
     };
     let span = open_span(shared, &mut request, fields);
-    let outcome = shared.node.invoke(request).instrument(span.clone()).await;
+    // Only a job is stopped on a warm instance when its execution is cancelled.
+    let invoking = if has_warm_instances(function) {
+        shared.node.invoke_job(request, &OpenGate)
+    } else {
+        shared.node.invoke(request)
+    };
+    let outcome = invoking.instrument(span.clone()).await;
     let start = match &outcome {
         Ok(completed) => Some(completed.start),
         Err(failed) => {

@@ -4,6 +4,7 @@ mod stream;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -40,6 +41,8 @@ struct Shared {
     limits: AnswerLimits,
     running: Arc<RunningInvocations>,
     end: Arc<InstanceExit>,
+    /// Set when a connection broke and nothing listened afterwards.
+    is_down: AtomicBool,
 }
 
 /// How long connecting may take. The path is local, so a longer silence means that nothing listens.
@@ -72,6 +75,7 @@ impl HttpInstance {
             limits,
             running,
             end,
+            is_down: AtomicBool::new(false),
         };
         Self {
             shared: Arc::new(shared),
@@ -128,6 +132,7 @@ impl Shared {
                 let reason = format!("the connection broke: {why}");
                 let is_up = !self.end.wait_within(END_DELAY).await && self.is_listening().await;
                 if !is_up {
+                    self.is_down.store(true, Ordering::Relaxed);
                     self.end.wait_within(END_TIMEOUT).await;
                 }
                 self.end.classify_failure(self.concurrency, &reason, is_up)
@@ -143,6 +148,10 @@ impl Shared {
 
 #[async_trait]
 impl Invoke for HttpInstance {
+    fn is_listening(&self) -> bool {
+        !self.shared.is_down.load(Ordering::Relaxed) && self.shared.end.why().is_none()
+    }
+
     fn close_idle_connections(&self) {
         self.shared.pool.clear();
     }

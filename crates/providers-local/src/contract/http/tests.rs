@@ -354,6 +354,16 @@ async fn interrupted_call_waits_for_the_cause_if_the_instance_does_not_listen() 
     let (outcome, ()) = tokio::join!(instance.invoke(&function, &invocation), dies);
     let error = outcome.unwrap_err().to_string();
     assert!(error.ends_with("the instance was removed"), "{error}");
+    assert!(!instance.is_listening());
+}
+
+#[tokio::test]
+async fn server_that_breaks_off_one_answer_still_listens() {
+    let (address, _) = scripted(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf", true).await;
+    let instance = instance(address);
+    let failed = instance.invoke(&function(5_000), &invocation("x")).await;
+    assert_eq!(failed.unwrap_err().effect(), Effect::Interrupted);
+    assert!(instance.is_listening());
 }
 
 /// A server that reads this many bytes of a request, answers with their number, and reads no more.

@@ -6,17 +6,25 @@ use std::sync::{Arc, Weak};
 
 use protocol::invocation::{Chain, TraceContext, WaitingCall};
 use protocol::{Deadline, FunctionId};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Duration, Instant, sleep_until};
 
 use super::RunningInvocations;
 
-/// The calls that an instance runs, and those that ended without an answer. These stay: the instance may still work on them, and
-/// is about to be stopped.
+/// How long after its deadline a call is remembered that ended without an answer: briefly if its instance stays in service, and
+/// otherwise until the instance is stopped.
+const ABANDONED_FOR: Duration = Duration::from_secs(1);
+const TIMED_OUT_FOR: Duration = Duration::from_secs(60);
+/// The most calls without an answer that are remembered.
+const ABANDONED_MAX: usize = 256;
+
+/// The calls that an instance runs, and those that ended without an answer. These stay for a while: the instance may still
+/// work on them.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     /// Oldest first.
     calls: VecDeque<Call>,
     next_number: u64,
+    abandoned_count: usize,
 }
 
 #[derive(Debug)]
@@ -26,7 +34,8 @@ struct Call {
     chain: Option<Arc<Chain>>,
     /// Its own deadline, or that of its caller if that is earlier.
     deadline: Instant,
-    is_abandoned: bool,
+    /// Until when it is remembered, once it has ended without an answer.
+    abandoned_until: Option<Instant>,
 }
 
 /// The ids in a `traceparent`.
@@ -49,7 +58,7 @@ struct Candidates {
 impl Calls {
     /// Adds a call that may run until this time, and returns its number.
     pub(super) fn begin(&mut self, trace: &TraceContext, until: Instant) -> u64 {
-        let inherited = trace.chain.as_ref().and_then(|chain| chain.caller_deadline);
+        let inherited = trace.caller_deadline();
         let inherited = inherited.map(|deadline| Instant::from_std(deadline.instant()));
         self.next_number += 1;
         self.calls.push_back(Call {
@@ -57,7 +66,7 @@ impl Calls {
             trace: trace.parent.as_deref().and_then(TraceParent::parse),
             chain: trace.chain.clone(),
             deadline: inherited.map_or(until, |inherited| inherited.min(until)),
-            is_abandoned: false,
+            abandoned_until: None,
         });
         self.next_number
     }
@@ -68,9 +77,30 @@ impl Calls {
         };
         if is_answered {
             self.calls.remove(index);
-        } else {
-            self.calls[index].is_abandoned = true;
+            return;
         }
+        let (call, now) = (&mut self.calls[index], Instant::now());
+        call.abandoned_until = Some(if now < call.deadline {
+            call.deadline + ABANDONED_FOR
+        } else {
+            now + TIMED_OUT_FOR
+        });
+        self.abandoned_count += 1;
+        self.forget_abandoned();
+    }
+
+    /// Removes the calls without an answer that have expired, and the oldest of too many.
+    fn forget_abandoned(&mut self) {
+        if self.abandoned_count == 0 {
+            return;
+        }
+        let (count, now) = (&mut self.abandoned_count, Instant::now());
+        self.calls.retain(|call| {
+            let is_due = |until| now >= until || *count > ABANDONED_MAX;
+            let is_forgotten = call.abandoned_until.is_some_and(is_due);
+            *count -= usize::from(is_forgotten);
+            !is_forgotten
+        });
     }
 
     /// The calls that a request may belong to: those with its `traceparent`, else those of its trace, else all.
@@ -89,7 +119,7 @@ impl Calls {
 
     fn is_abandoned(&self, number: u64) -> bool {
         self.index(number)
-            .is_some_and(|index| self.calls[index].is_abandoned)
+            .is_some_and(|index| self.calls[index].abandoned_until.is_some())
     }
 
     fn index(&self, number: u64) -> Option<usize> {
@@ -107,7 +137,8 @@ impl RunningInvocations {
         function: &FunctionId,
         traceparent: Option<&str>,
     ) -> Option<Chain> {
-        let runs = self.runs.lock();
+        let mut runs = self.runs.lock();
+        runs.calls.forget_abandoned();
         let calls = runs
             .calls
             .candidates(traceparent.and_then(TraceParent::parse));

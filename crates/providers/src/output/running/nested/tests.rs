@@ -74,10 +74,26 @@ async fn request_is_cancelled_only_if_no_candidate_was_answered() {
         }
         drop((first, second));
         assert_eq!(cancelled_after(&nested).await, expected);
-        // The instance still works on the first call.
-        let late = request(&running, None).unwrap();
-        assert_eq!(cancelled_after(&late).await, Some(0));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_without_an_answer_is_forgotten_after_its_deadline() {
+    let (running, id) = (Arc::<RunningInvocations>::default(), InvocationId::random());
+    for _ in 0..2 * ABANDONED_MAX {
+        drop(running.enter_call(&id, &trace(None, 0), after(5)));
+    }
+    assert_eq!(running.runs.lock().calls.calls.len(), ABANDONED_MAX);
+    let nested = request(&running, None).unwrap();
+    assert_eq!(cancelled_after(&nested).await, Some(5));
+    sleep_until(Instant::now() + ABANDONED_FOR).await;
+    assert!(request(&running, None).is_none());
+
+    // The instance of a call that timed out works on it until it is stopped.
+    drop(running.enter_call(&id, &trace(None, 0), after(0)));
+    sleep_until(after(10)).await;
+    let late = request(&running, None).unwrap();
+    assert_eq!(cancelled_after(&late).await, Some(0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,163 @@
+//! Lets a call go on when its caller leaves, where closing the connection would not free its slot. See docs/adr/0062.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use futures_util::future::BoxFuture;
+use futures_util::{Stream, StreamExt};
+use protocol::function::Contract;
+use protocol::invocation::{Body, BodyStream, TraceContext};
+use protocol::{Deadline, Function};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::TaskTracker;
+
+/// How one call goes on without its caller.
+#[derive(Debug, Clone)]
+pub(super) struct Detach(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// Whether the function has the call now. Otherwise the call ends with its caller.
+    is_running: AtomicBool,
+    /// Whether a streamed response is read to its end.
+    reads_stream: bool,
+    /// The deadline of the calling function, at which the call is stopped.
+    caller_deadline: Option<Deadline>,
+    tasks: TaskTracker,
+}
+
+/// A call that continues in a task if it is dropped while the function has it.
+pub(super) struct Detachable<T: 'static> {
+    call: Option<BoxFuture<'static, T>>,
+    detach: Detach,
+}
+
+/// A stream that a task reads to its end if it is dropped before.
+struct DetachableStream {
+    stream: Option<BodyStream>,
+    detach: Detach,
+}
+
+impl Detach {
+    /// `None` for a function whose calls end with their connection.
+    pub(super) fn of(
+        function: &Function,
+        trace: &TraceContext,
+        tasks: &TaskTracker,
+    ) -> Option<Self> {
+        let reads_stream = match function.contract()? {
+            Contract::Lambda => true,
+            Contract::Http if function.limits().concurrency == 1 => false,
+            Contract::Http | Contract::Stdio => return None,
+        };
+        Some(Self(Arc::new(Shared {
+            is_running: AtomicBool::new(false),
+            reads_stream,
+            caller_deadline: trace.caller_deadline(),
+            tasks: tasks.clone(),
+        })))
+    }
+
+    pub(super) fn set_running(&self, is_running: bool) {
+        self.0.is_running.store(is_running, Ordering::Relaxed);
+    }
+
+    pub(super) fn call<T>(self, call: impl Future<Output = T> + Send + 'static) -> Detachable<T> {
+        Detachable {
+            call: Some(Box::pin(call)),
+            detach: self,
+        }
+    }
+
+    pub(super) fn body(&self, body: Body) -> Body {
+        match body {
+            Body::Stream(stream) if self.0.reads_stream => {
+                let (length, deadline) = (stream.length(), stream.deadline());
+                let stream = DetachableStream {
+                    stream: Some(stream),
+                    detach: self.clone(),
+                };
+                Body::Stream(BodyStream::new(length, deadline, stream))
+            }
+            body => body,
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        self.0.is_running.load(Ordering::Relaxed)
+    }
+
+    /// Runs the rest of a call. Its own deadline bounds it.
+    fn spawn(&self, rest: impl Future<Output = ()> + Send + 'static) {
+        // There is no runtime while the process ends.
+        let Ok(runtime) = Handle::try_current() else {
+            return;
+        };
+        let until = self.0.caller_deadline;
+        let rest = async move {
+            match until {
+                Some(until) => _ = timeout_at(Instant::from_std(until.instant()), rest).await,
+                None => rest.await,
+            }
+        };
+        self.0.tasks.spawn_on(rest, &runtime);
+    }
+}
+
+impl<T> Future for Detachable<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        let call = self.call.as_mut().expect("a finished call is not polled");
+        let outcome = ready!(call.as_mut().poll(context));
+        self.call = None;
+        Poll::Ready(outcome)
+    }
+}
+
+impl<T> Drop for Detachable<T> {
+    fn drop(&mut self) {
+        // A call that has panicked cannot be polled again.
+        let may_continue = |_: &_| self.detach.is_running() && !std::thread::panicking();
+        let Some(mut call) = self.call.take().filter(may_continue) else {
+            return;
+        };
+        let detach = self.detach.clone();
+        // It ends with this attempt: nobody waits for a retry.
+        self.detach.spawn(poll_fn(move |context| {
+            if call.as_mut().poll(context).is_pending() && detach.is_running() {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
+        }));
+    }
+}
+
+impl Stream for DetachableStream {
+    type Item = <BodyStream as Stream>::Item;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some(stream) = &mut self.stream else {
+            return Poll::Ready(None);
+        };
+        let item = ready!(stream.poll_next_unpin(context));
+        if !matches!(item, Some(Ok(_))) {
+            self.stream = None;
+        }
+        Poll::Ready(item)
+    }
+}
+
+impl Drop for DetachableStream {
+    fn drop(&mut self) {
+        if let Some(mut stream) = self.stream.take() {
+            self.detach
+                .spawn(async move { while let Some(Ok(_)) = stream.next().await {} });
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Waits for the pool of a function that was just registered or replaced.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use catalog::registry::Registered;
+use protocol::{Component, Deadline, ErrorCode};
+use tokio::time::Instant;
+
+use super::{Attempt, AttemptOutcome, Invoker, refusal, transient_failure};
+use crate::executor::PoolKind;
+
+/// How long an invocation waits for its function's pool, which the executor opens shortly after the registry has the function.
+const POOL_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Invoker {
+    /// Waits for the function's open pool. A function that was just registered has no pool yet; a closed pool belongs to a record
+    /// that is no longer current.
+    pub(super) async fn open_pool(
+        &self,
+        registered: &Registered,
+        deadline: Deadline,
+        attempt: &mut Attempt,
+    ) -> Result<PoolKind, AttemptOutcome> {
+        let open = || {
+            let pools = self.parts.pools.load();
+            pools
+                .get(registered.key)
+                .filter(|pool| !pool.is_closed())
+                .cloned()
+        };
+        if let Some(pool) = open() {
+            return Ok(pool);
+        }
+        let until = Instant::from_std(deadline.instant()).min(Instant::now() + POOL_OPEN_TIMEOUT);
+        let (mut pools, mut registry) = (self.parts.pools.changes(), self.parts.registry.changes());
+        loop {
+            if let Some(pool) = open() {
+                return Ok(pool);
+            }
+            if !self.is_current(registered) {
+                // Retried at once and without a limit: each time the registry has a newer record.
+                return Err(AttemptOutcome::Retry(transient_failure(
+                    "the function changed while it was looked up",
+                )));
+            }
+            let changed = async {
+                tokio::select! {
+                    changed = pools.changed() => changed,
+                    changed = registry.changed() => changed,
+                }
+            };
+            if !matches!(tokio::time::timeout_at(until, changed).await, Ok(Ok(()))) {
+                break;
+            }
+        }
+        if self.parts.is_draining.load(Ordering::Acquire) {
+            return Err(AttemptOutcome::Failed(refusal(
+                ErrorCode::Draining,
+                Component::Gateway,
+                "the node is draining",
+            )));
+        }
+        attempt.local_failures += 1;
+        Err(AttemptOutcome::Retry(transient_failure(
+            "the function has no instances on this node yet",
+        )))
+    }
+
+    fn is_current(&self, registered: &Registered) -> bool {
+        let function = &registered.function;
+        let registry = self.parts.registry.load();
+        let newest = registry.at(&function.space, &function.function_id, function.version);
+        newest.is_some_and(|newest| newest.key == registered.key)
+    }
+}

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use protocol::api::ScalingForecast;
 use protocol::{Failure, InstanceId, InstanceKey, Phases};
-use providers::Invoke;
+use providers::{FINISH_GRACE, Invoke};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -298,7 +299,9 @@ impl Pool {
     pub(crate) fn drain_if_idle(&self, id: &InstanceId, reason: &'static str) -> bool {
         let mut slots = self.slots.lock();
         let idle = |instance: &&mut PooledInstance| {
-            instance.id == *id && instance.busy == 0 && instance.state == PooledInstanceState::Open
+            instance.id == *id
+                && instance.used(Duration::ZERO) == 0
+                && instance.state == PooledInstanceState::Open
         };
         match slots.instances.iter_mut().find(idle) {
             Some(instance) => {
@@ -410,7 +413,8 @@ impl Pool {
         let running = slots.instances.iter().position(|instance| {
             let free = match now {
                 Some(now) => instance.free(self.concurrency, now),
-                None => self.concurrency.saturating_sub(instance.busy),
+                None if instance.busy >= self.concurrency => 0,
+                None => self.concurrency.saturating_sub(instance.used(FINISH_GRACE)),
             };
             instance.state == PooledInstanceState::Open && free > 0 && instance.frozen.is_none()
         });
@@ -536,13 +540,18 @@ impl PooledInstance {
         self.stop_reason.get_or_insert(reason);
     }
 
+    /// Its slots in use, with those of calls that it has answered at least `age_min` ago and still works on.
+    fn used(&self, age_min: Duration) -> u32 {
+        self.busy + self.invoke.unfinished_calls(age_min)
+    }
+
     fn free(&self, concurrency: u32, now: Instant) -> u32 {
         let inherited = self
             .inherited
             .filter(|(_, until)| now < *until)
             .map_or(0, |(slots, _)| slots);
         concurrency
-            .saturating_sub(self.busy)
+            .saturating_sub(self.used(FINISH_GRACE))
             .saturating_sub(inherited)
     }
 }

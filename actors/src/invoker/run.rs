@@ -118,12 +118,16 @@ impl Invoker {
             Err(error) => {
                 let instance = checkout.instance_id().clone();
                 let failure = Failure::from(&error);
-                let is_healthy =
-                    matches!(error, ProviderError::Failed { .. }) || survives(&checkout, &failure);
+                let is_healthy = matches!(
+                    error,
+                    ProviderError::Failed { .. } | ProviderError::StillWorking
+                ) || survives(&checkout, &failure);
                 checkout.finish(is_healthy);
                 let ran = (Some(&instance), &invocation.id);
                 self.log_timeout(&registered.function, ran, &failure);
                 match error {
+                    // The pool counts its slot as busy from now on.
+                    ProviderError::StillWorking => AttemptOutcome::Retry(failure),
                     ProviderError::Unreachable { .. } => {
                         tracing::info!(%instance, %error, "instance unreachable, trying another");
                         // Each warm instance can be lost only once, so these retries end by themselves. One that was just started

@@ -15,7 +15,8 @@ section! {
         pub account_id: String = "000000000000".to_owned(),
         /// Region in the environment of functions with the `lambda` contract, and in ARNs if the request was not signed for a region.
         pub region: String = "us-east-1".to_owned(),
-        /// Time limit for the runtime of a free instance to request the next invocation. Afterwards, the instance is replaced.
+        /// Time limit for a runtime to request an invocation for a free slot. Afterwards, the instance is replaced. After a response, it has
+        /// the rest of the function's timeout instead.
         #[serde(with = "humantime_serde")]
         pub next_timeout: Duration = Duration::from_secs(10),
         /// Time limit for a runtime to send a complete request, except for streamed responses.

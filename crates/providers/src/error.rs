@@ -49,6 +49,9 @@ pub enum Error {
         /// For how long it is ejected, in milliseconds.
         retry_after_ms: Option<u64>,
     },
+    /// The instance still works on a call that it has answered; nothing ran.
+    #[error("the instance still works on an earlier call")]
+    StillWorking,
     /// The function's URL leads to an address that the settings forbid; nothing ran.
     #[error("the function's URL is forbidden: {why}")]
     Forbidden {
@@ -167,6 +170,7 @@ impl Error {
             Self::ImageNotFound { .. } => ErrorCode::ImageNotFound,
             Self::StartFailed { .. } | Self::NotReady { .. } => ErrorCode::StartFailed,
             Self::Unreachable { .. } | Self::Refused { .. } => ErrorCode::Unreachable,
+            Self::StillWorking => ErrorCode::Unreachable,
             Self::PayloadTooLarge { .. } => ErrorCode::PayloadTooLarge,
             Self::PayloadRefused { .. } => ErrorCode::InvalidRequest,
             Self::Forbidden { .. } => ErrorCode::Forbidden,
@@ -186,7 +190,7 @@ impl Error {
             Self::Unreachable { .. } | Self::ImageUnavailable { .. } => Component::Provider,
             Self::Forbidden { .. } | Self::Refused { .. } => Component::Provider,
             Self::PayloadTooLarge { .. } | Self::PayloadRefused { .. } => Component::Provider,
-            Self::Throttled { .. } => Component::Function,
+            Self::Throttled { .. } | Self::StillWorking => Component::Function,
             Self::Busy { .. } | Self::Interrupted { .. } => Component::Function,
             Self::Died { .. } | Self::TimedOut { .. } | Self::Silent { .. } => Component::Function,
             Self::Failed { .. } => Component::Function,
@@ -200,7 +204,7 @@ impl Error {
             Self::EngineUnavailable { .. } | Self::ImageNotFound { .. } => Effect::Refused,
             Self::StartFailed { .. } | Self::NotReady { .. } => Effect::Refused,
             Self::Unreachable { .. } | Self::ImageUnavailable { .. } => Effect::Refused,
-            Self::Forbidden { .. } | Self::Busy { .. } => Effect::Refused,
+            Self::Forbidden { .. } | Self::Busy { .. } | Self::StillWorking => Effect::Refused,
             Self::Refused { .. } | Self::Throttled { .. } => Effect::Refused,
             Self::PayloadTooLarge { .. } | Self::PayloadRefused { .. } => Effect::Refused,
             Self::Interrupted { .. } | Self::TimedOut { .. } => Effect::Interrupted,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
 use async_trait::async_trait;
@@ -203,6 +203,9 @@ pub fn import_failure(code: ErrorCode, why: impl fmt::Display) -> Failure {
     Failure::new(code, Component::Provider, Effect::Refused, message)
 }
 
+/// How long after its response a call may go on before its slot counts as busy again. Until then, the next call waits for it.
+pub const FINISH_GRACE: Duration = Duration::from_millis(500);
+
 /// A running instance.
 #[async_trait]
 pub trait Invoke: Send + Sync + fmt::Debug + 'static {
@@ -224,6 +227,11 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Closes idle connections to the instance, before it is frozen. The keep-alive timer of a thawed server has expired, and would
     /// close one just as the next request arrives on it.
     fn close_idle_connections(&self) {}
+
+    /// How many calls it has answered at least `age_min` ago and still works on, within their timeouts.
+    fn unfinished_calls(&self, _age_min: Duration) -> u32 {
+        0
+    }
 
     /// Whether it is known to work although no invocation runs, as Lambda extensions do. It is not frozen then.
     fn is_working(&self) -> bool {

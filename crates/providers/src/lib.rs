@@ -13,8 +13,8 @@ mod secrets;
 pub use answer_limits::AnswerLimits;
 pub use error::Error;
 pub use launch::{
-    FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent, Remote, Start,
-    import_failure,
+    FINISH_GRACE, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent, Remote,
+    Start, import_failure,
 };
 pub use output::Outputs;
 pub use secrets::{HeaderSecrets, Secrets};

@@ -320,6 +320,8 @@ impl PooledInstance {
 
     /// Whether no call runs on it, also none of an earlier generation.
     fn is_idle(&self) -> bool {
-        self.state == PooledInstanceState::Open && self.busy == 0 && self.inherited.is_none()
+        self.state == PooledInstanceState::Open
+            && self.used(Duration::ZERO) == 0
+            && self.inherited.is_none()
     }
 }

@@ -2,7 +2,8 @@
 
 use protocol::InstanceId;
 use protocol::api::ScalingForecast;
-use tokio::time::Instant;
+use providers::FINISH_GRACE;
+use tokio::time::{Duration, Instant};
 
 use super::{FreezeState, Pool, PooledInstance, PooledInstanceState};
 use crate::executor::history::History;
@@ -58,7 +59,7 @@ impl Pool {
         };
         for instance in &slots.instances {
             status.up += 1;
-            status.busy += instance.busy;
+            status.busy += instance.used(FINISH_GRACE);
             if instance.state == PooledInstanceState::Open {
                 status.open += 1;
                 status.frozen += u32::from(instance.freeze_state().is_frozen());
@@ -78,7 +79,7 @@ impl Pool {
     pub(crate) fn instances(&self) -> Vec<InstanceStatus> {
         let instance_status = |instance: &PooledInstance| InstanceStatus {
             id: instance.id.clone(),
-            busy: instance.busy,
+            busy: instance.used(Duration::ZERO),
             is_open: instance.state == PooledInstanceState::Open,
             idle_since: instance.idle_since,
             freeze: instance.freeze_state(),

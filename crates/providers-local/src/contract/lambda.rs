@@ -21,6 +21,7 @@ mod shared;
 mod state;
 mod stream;
 mod telemetry;
+mod unfinished;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use config::settings::LambdaSettings;
 use http1::Output;
 use protocol::invocation::{AnswerRule, Body};
 use protocol::{Function, Invocation, InvocationId, Reply};
+use providers::FINISH_GRACE;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
@@ -95,6 +97,8 @@ struct SentInvocation<'a> {
 /// The media types of answers without one, as on AWS: a buffered answer is JSON.
 const WHOLE_TYPE: &str = "application/json";
 const STREAM_TYPE: &str = "application/octet-stream";
+/// The least time that a call waits for a runtime which still works, so that its retries do not spin.
+const NEXT_WAIT_MIN: Duration = Duration::from_millis(50);
 /// How long to wait until the cause of an instance's exit is known.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -163,24 +167,38 @@ impl Instance {
 
     /// Waits until the runtime asks for an invocation. An error means that nothing was sent to it.
     async fn wait_for_next(&self, deadline: Instant) -> Result<Arc<Link>, Error> {
-        let within = self.shared.lambda.next_timeout;
-        let until = deadline.min(Instant::now() + within);
         loop {
             let next_request = match self.shared.take() {
                 Ok(next_request) => next_request,
-                Err(Some(receiver)) => match tokio::time::timeout_at(until, receiver).await {
-                    Ok(Ok(next_request)) => next_request,
-                    Ok(Err(_)) => return Err(self.unreachable("its instance is gone")),
-                    Err(_) => return Err(self.unreachable(&format!(
-                        "its runtime did not ask for an invocation within {within:?} (lambda.next_timeout), though it runs fewer \
-                         than limits.concurrency, {}", self.concurrency
-                    ))),
-                },
+                Err(Some(receiver)) => self.receive_next(receiver, deadline).await?,
                 Err(None) => return Err(self.unreachable("its instance is gone")),
             };
             if let Some(link) = NextRequest::take(next_request) {
                 return Ok(link);
             }
+        }
+    }
+
+    async fn receive_next(
+        &self,
+        receiver: oneshot::Receiver<NextRequest>,
+        deadline: Instant,
+    ) -> Result<NextRequest, Error> {
+        let within = self.shared.lambda.next_timeout;
+        let (answered_at, now) = (self.shared.last_answered_at(), Instant::now());
+        let until = answered_at.map_or(now + within, |at| {
+            (at + FINISH_GRACE).max(now + NEXT_WAIT_MIN)
+        });
+        match tokio::time::timeout_at(until.min(deadline), receiver).await {
+            Ok(received) => received.map_err(|_| self.unreachable("its instance is gone")),
+            Err(_) if answered_at.is_none() => Err(self.unreachable(&format!(
+                "its runtime did not ask for an invocation within {within:?} (lambda.next_timeout), though it runs fewer \
+                 than limits.concurrency, {}", self.concurrency
+            ))),
+            Err(_) if self.shared.is_overdue() => {
+                Err(self.unreachable("its runtime has worked on an earlier invocation beyond its timeout"))
+            }
+            Err(_) => Err(Error::StillWorking),
         }
     }
 
@@ -228,7 +246,11 @@ impl Instance {
         let rule = call.map_or(AnswerRule::Success, |call| call.answer);
         let may_stream = rule == AnswerRule::Whole && call.is_some_and(|call| call.may_stream);
         let (answer, answered) = oneshot::channel();
-        let pending = shared::PendingAnswer { answer, may_stream };
+        let pending = shared::PendingAnswer {
+            answer,
+            may_stream,
+            until: bounds.until,
+        };
         let sent = SentInvocation {
             shared: &self.shared,
             id: self.shared.begin(&invocation.id, pending),
@@ -310,6 +332,10 @@ impl Invoke for LambdaInstance {
             Ok(outcome) => outcome,
             Err(_) => Err(timeout_error(bounds.limit)),
         }
+    }
+
+    fn unfinished_calls(&self, age_min: Duration) -> u32 {
+        self.instance.shared.unfinished_calls(age_min)
     }
 
     fn is_working(&self) -> bool {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use protocol::{Function, InvocationId};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{SetOnce, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::extensions::Extensions;
@@ -76,6 +76,8 @@ pub(super) struct PendingAnswer {
     pub(super) answer: oneshot::Sender<Answer>,
     /// Whether the answer may be streamed.
     pub(super) may_stream: bool,
+    /// The end of its timeout.
+    pub(super) until: Instant,
 }
 
 /// The answer of a runtime.
@@ -218,10 +220,35 @@ impl Shared {
 
     /// Passes the runtime's answer to its invocation.
     pub(super) fn answer(&self, id: &InvocationId, answer: Answer) -> Result<(), Refused> {
-        let running = self.state.lock().answer(id)?;
+        let mut state = self.state.lock();
+        let running = state.answer(id)?;
+        if !matches!(answer, Answer::Stream(_)) {
+            state.note_response_end(running.until);
+        }
+        drop(state);
         // If the invocation was cancelled at this moment, the answer is dropped, with the connection of a stream.
         let _ = running.answer.send(answer);
         Ok(())
+    }
+
+    /// Notes the end of a streamed answer, whose invocation may last until this time.
+    pub(super) fn note_stream_end(&self, until: Instant) {
+        self.state.lock().note_response_end(until);
+    }
+
+    /// See [`crate::Invoke::unfinished_calls`].
+    pub(super) fn unfinished_calls(&self, age_min: Duration) -> u32 {
+        self.state.lock().unfinished.count(age_min)
+    }
+
+    /// Whether the runtime works on an answered invocation beyond its timeout.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.state.lock().unfinished.is_overdue()
+    }
+
+    /// When the runtime answered last, if it has not asked for the next invocation since.
+    pub(super) fn last_answered_at(&self) -> Option<Instant> {
+        self.state.lock().unfinished.last_answered_at()
     }
 
     pub(super) fn abandon(&self, id: &InvocationId) {

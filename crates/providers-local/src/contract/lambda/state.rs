@@ -1,8 +1,10 @@
 //! The state of one instance's Runtime API: waiting requests for `next`, waiting and running invocations, and how the last few
-//! ended. No I/O and no clock.
+//! ended. No I/O.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
+
+use super::unfinished::Unfinished;
 
 /// `K` identifies an invocation, `N` is a request for `next` that waits for its answer, `W` an invocation that waits for such a
 /// request, and `R` is where the answer of a running invocation goes.
@@ -17,6 +19,7 @@ pub(super) struct State<K, N, W, R> {
     running: HashMap<K, R>,
     /// The last few invocations that ended, and how.
     ended: VecDeque<(K, InvocationEnd)>,
+    pub(super) unfinished: Unfinished,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +80,7 @@ impl<K: Eq + Hash + Clone, N, W, R> State<K, N, W, R> {
             waiting: VecDeque::new(),
             running: HashMap::new(),
             ended: VecDeque::new(),
+            unfinished: Unfinished::default(),
         }
     }
 
@@ -104,6 +108,7 @@ impl<K: Eq + Hash + Clone, N, W, R> State<K, N, W, R> {
             return NextOutcome::Closed(next);
         }
         self.phase = Phase::Up;
+        self.unfinished.finish_one();
         if let Some(waiting) = self.waiting.pop_front() {
             return NextOutcome::Matched(waiting, next);
         }
@@ -185,6 +190,14 @@ impl<K: Eq + Hash + Clone, N, W, R> State<K, N, W, R> {
         }
     }
 
+    /// Notes that the response of an invocation is complete. The runtime may work on until this time.
+    pub(super) fn note_response_end(&mut self, until: tokio::time::Instant) {
+        if self.is_open() {
+            let used = self.asking.len() + self.running.len();
+            self.unfinished.add(until, self.slots.saturating_sub(used));
+        }
+    }
+
     /// Ends an invocation whose caller stopped waiting.
     pub(super) fn abandon(&mut self, id: &K) {
         if let Some((id, _)) = self.running.remove_entry(id) {
@@ -212,6 +225,7 @@ impl<K: Eq + Hash + Clone, N, W, R> State<K, N, W, R> {
         self.asking.clear();
         self.waiting.clear();
         self.running.clear();
+        self.unfinished.clear();
     }
 
     fn refusal(&self, id: &K) -> Refused {

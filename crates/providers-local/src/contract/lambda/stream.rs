@@ -97,6 +97,7 @@ impl Reading {
 
     /// Gives the connection back, and returns the error in the body's trailers, if there is one.
     fn finish(self) -> Option<FunctionError> {
+        self.instance.shared.note_stream_end(self.bounds.until);
         let Self {
             streaming,
             run,

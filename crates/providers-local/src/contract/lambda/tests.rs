@@ -276,7 +276,45 @@ async fn invocation_waits_for_the_next_request_and_is_refused_without_one() {
     assert_eq!(other.given().await, "two");
     assert_eq!(other.response("two", "2").await.status, 202);
     ended(second).await.unwrap();
-    let error = ended(scene.invoke("three", None)).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn answered_invocation_lasts_until_the_runtime_asks_for_the_next() {
+    let (scene, mut runtimes) = Scene::up(1, 60_000).await;
+    let (first, runtime) = (scene.invoke("one", None), &mut runtimes[0]);
+    runtime.given().await;
+    runtime.response("one", "1").await;
+    ended(first).await.unwrap();
+    assert_eq!(scene.instance.unfinished_calls(Duration::ZERO), 1);
+    let error = ended(scene.invoke("two", None)).await.unwrap_err();
+    assert!(matches!(error, Error::StillWorking), "{error}");
+    assert_eq!(scene.instance.unfinished_calls(FINISH_GRACE), 1);
+    runtime.request_next().await;
+    let asked = async {
+        while scene.instance.unfinished_calls(Duration::ZERO) > 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, asked).await.unwrap();
+}
+
+#[tokio::test]
+async fn runtime_that_works_beyond_the_timeout_is_unreachable() {
+    let (scene, mut runtimes) = Scene::up(1, 450).await;
+    let first = scene.invoke("one", None);
+    runtimes[0].given().await;
+    runtimes[0].response("one", "1").await;
+    ended(first).await.unwrap();
+    let error = ended(scene.invoke("two", None)).await.unwrap_err();
+    assert!(error.to_string().ends_with("beyond its timeout"), "{error}");
+}
+
+#[tokio::test]
+async fn runtime_that_asks_for_fewer_invocations_than_its_slots_is_unreachable() {
+    let (scene, mut runtime) = Scene::one().await;
+    let _running = scene.invoke("one", None);
+    runtime.given().await;
+    let error = ended(scene.invoke("two", None)).await.unwrap_err();
     assert_eq!(
         (error.code(), error.effect()),
         (ErrorCode::Unreachable, Effect::Refused)

@@ -1,0 +1,55 @@
+//! The invocations that a runtime has answered, until it asks for the next one: a handler may work on after its response.
+
+use std::collections::VecDeque;
+
+use tokio::time::{Duration, Instant};
+
+/// Answered invocations, the oldest first. A request for `next` does not say which one has finished, so it ends the oldest.
+#[derive(Debug, Default)]
+pub(super) struct Unfinished(VecDeque<Answered>);
+
+#[derive(Debug, Clone, Copy)]
+struct Answered {
+    at: Instant,
+    /// The end of its timeout.
+    until: Instant,
+}
+
+impl Unfinished {
+    /// Adds an invocation, unless the runtime has asked already: it has only `idle_slots` that neither ask nor run one.
+    pub(super) fn add(&mut self, until: Instant, idle_slots: usize) {
+        if self.0.len() < idle_slots {
+            let at = Instant::now();
+            self.0.push_back(Answered { at, until });
+        }
+    }
+
+    pub(super) fn finish_one(&mut self) {
+        self.0.pop_front();
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    /// When the newest one was answered.
+    pub(super) fn last_answered_at(&self) -> Option<Instant> {
+        self.0.back().map(|answered| answered.at)
+    }
+
+    /// Whether the timeout of one has passed.
+    pub(super) fn is_overdue(&self) -> bool {
+        let now = Instant::now();
+        self.0.iter().any(|answered| now >= answered.until)
+    }
+
+    /// How many were answered at least `age_min` ago, and are within their timeouts.
+    pub(super) fn count(&self, age_min: Duration) -> u32 {
+        if self.0.is_empty() {
+            return 0;
+        }
+        let now = Instant::now();
+        let counts = |answered: &&Answered| (answered.at + age_min..answered.until).contains(&now);
+        u32::try_from(self.0.iter().filter(counts).count()).unwrap_or(u32::MAX)
+    }
+}

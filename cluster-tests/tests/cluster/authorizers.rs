@@ -194,8 +194,12 @@ async fn authorizer_decides_who_may_call_in_open_space() {
         .await;
         let identity = principal(&hook);
         assert_eq!(identity["principalId"], "who");
-        // With authentication, no credential is passed to functions.
-        assert_eq!(identity["context"]["authorization"], "");
+        assert_eq!(identity["context"]["authorization"], "Bearer own");
+        // This request has the node's token, which is not for functions.
+        let with_token = node.request(Method::GET, &node.events_url("/account/7"));
+        let answer = api::send(with_token.header("x-key", "good")).await;
+        assert_eq!(answer.expect("it answers").status, 200);
+        assert_eq!(principal(&hook)["context"]["authorization"], "");
         let ran = hook.envelopes().len();
         is_refused(&request(&sandbox, &node, "/account/7", "bad").await, "http");
         assert_eq!(hook.envelopes().len(), ran);

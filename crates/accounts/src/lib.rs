@@ -31,3 +31,4 @@ pub use records::key::{Key, NewKey};
 pub use records::space::{Events, SpaceSettings};
 pub use records::user::{InvalidUserId, Role, User, UserId, UserState};
 pub use recovery::Recovery;
+pub use verify::has_form_of_credential;

@@ -13,7 +13,7 @@ use crate::caller::{Account, Credential};
 use crate::records::user::{UserId, UserState};
 use crate::records::{self, Millis, key, session, signing as signing_records};
 use crate::replica::{Member, Replica};
-use crate::secrets::{AccessKeyId, ApiKey};
+use crate::secrets::{AccessKeyId, ApiKey, RefreshToken};
 use crate::{Accounts, Caller, Denied, Verdict, jwt, signing};
 
 /// Credentials younger than this may not have reached this node yet. It allows for some difference between clocks.
@@ -37,6 +37,12 @@ enum CheckFailure {
     /// A record is missing. The credential may still be valid, if it was just created.
     Missing,
     Denied(Denied),
+}
+
+/// Whether a bearer token has the form of a credential of a cluster, valid or not. This needs no record.
+pub fn has_form_of_credential(token: &[u8]) -> bool {
+    let refresh_token = || RefreshToken::read(std::str::from_utf8(token).ok()?);
+    ParsedCredential::from(token).is_some() || refresh_token().is_some()
 }
 
 impl Accounts {

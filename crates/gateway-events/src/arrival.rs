@@ -63,15 +63,9 @@ impl Arrival {
     }
 
     /// The event as functions and subscribers of system events get it.
-    pub(crate) fn http_event(
-        &self,
-        shared: &Shared,
-        id: &InvocationId,
-        body: Payload,
-        params: Params,
-    ) -> Event {
+    pub(crate) fn http_event(&self, id: &InvocationId, body: Payload, params: Params) -> Event {
         let data = HttpData {
-            headers: self.joined_headers(shared),
+            headers: self.joined_headers(),
             query: target::query(&self.parts.uri),
             body,
             host: &self.target.host,
@@ -96,7 +90,7 @@ impl Arrival {
 
     /// Notifies the subscribers of received events.
     pub(crate) fn notify_received(&self, shared: &Shared, event: &Event) {
-        let headers = || event_headers(&self.parts.headers, shared);
+        let headers = || event_headers(&self.parts.headers);
         let path = self.target.event_path();
         shared.emitter.received(&path, event, headers);
     }
@@ -119,7 +113,7 @@ impl Arrival {
                     true => target.to_owned(),
                     false => format!("/{target}"),
                 },
-                headers: passed_headers(fields, &self.target.host, shared),
+                headers: passed_headers(fields, &self.target.host),
                 ..Call::default()
             },
         })

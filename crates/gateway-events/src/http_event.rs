@@ -27,7 +27,7 @@ pub(crate) async fn answer(
     if arrival.is_trusted {
         plugins::run_received_plugins(shared, id, arrival, &mut payload).await?;
         if shared.emitter.has_received_subscribers() {
-            let event = arrival.http_event(shared, id, payload.clone(), None);
+            let event = arrival.http_event(id, payload.clone(), None);
             arrival.notify_received(shared, &event);
         }
     }

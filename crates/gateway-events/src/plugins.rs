@@ -21,7 +21,6 @@ use crate::request_headers::{connection_options, event_headers, is_event_header}
 
 /// A request and its event, which plugins may change.
 struct RequestSubject<'a> {
-    shared: &'a Shared,
     arrival: &'a mut Arrival,
     event: &'a mut Event,
     about: About<'a>,
@@ -50,7 +49,7 @@ impl Arrival {
             return Ok(());
         }
         let path = self.target.event_path();
-        let headers = event_headers(&self.parts.headers, shared);
+        let headers = event_headers(&self.parts.headers);
         let run = async {
             for event in events {
                 let about = About::Received {
@@ -83,11 +82,10 @@ pub(crate) async fn run_received_plugins(
     let path = arrival.target.event_path();
     let about = About::Received {
         path: &path,
-        headers: event_headers(&arrival.parts.headers, shared),
+        headers: event_headers(&arrival.parts.headers),
     };
-    let mut event = arrival.http_event(shared, id, payload.clone(), None);
+    let mut event = arrival.http_event(id, payload.clone(), None);
     let mut subject = RequestSubject {
-        shared,
         arrival: &mut *arrival,
         event: &mut event,
         about,
@@ -121,7 +119,6 @@ pub(crate) async fn run_invoking_plugins(
     let outcome = match event.event_type.as_str() {
         event::HTTP | HTTP_REQUEST => {
             let mut subject = RequestSubject {
-                shared,
                 arrival,
                 event,
                 about,
@@ -180,7 +177,7 @@ impl Subject for RequestSubject<'_> {
             }
         }
         self.arrival.parts.headers = fields;
-        let headers = self.arrival.event_headers(self.shared);
+        let headers = self.arrival.event_headers();
         let headers: BTreeMap<_, _> = headers.into_iter().collect();
         let headers = to_raw_value(&headers).map_err(|error| error.to_string())?;
         members.insert("headers".to_owned(), headers);
@@ -196,7 +193,7 @@ impl RequestSubject<'_> {
         let new: BTreeMap<String, String> = serde_json::from_str(new.get())
             .map_err(|_| "headers must be an object of strings".to_owned())?;
         let sent = &self.arrival.parts.headers;
-        let old = self.arrival.event_headers(self.shared);
+        let old = self.arrival.event_headers();
         let old: BTreeMap<_, _> = old.into_iter().collect();
         let mut fields = sent.clone();
         for name in old.keys().filter(|name| !new.contains_key(*name)) {
@@ -206,7 +203,7 @@ impl RequestSubject<'_> {
         for (name, value) in new.iter().filter(is_changed) {
             let header = HeaderName::from_bytes(name.as_bytes())
                 .map_err(|_| format!("headers: {name:?} is not a valid header name"))?;
-            if !is_event_header(&header, &connection_options(sent), self.shared) {
+            if !is_event_header(&header, &connection_options(sent)) {
                 return Err(format!("headers: a plugin cannot set {name}"));
             }
             let value = HeaderValue::from_bytes(value.as_bytes())

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use gateway_core::Shared;
 use gateway_core::client::names_client;
 use http::HeaderMap;
 use http::header::{self, HeaderName};
@@ -15,8 +14,8 @@ use crate::names;
 pub(crate) type Joined<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
 /// The headers of [`joined_headers`], by canonical name.
-pub(crate) fn event_headers(fields: &HeaderMap, shared: &Shared) -> Vec<(String, String)> {
-    with_canonical_names(joined_headers(fields, shared))
+pub(crate) fn event_headers(fields: &HeaderMap) -> Vec<(String, String)> {
+    with_canonical_names(joined_headers(fields))
 }
 
 pub(crate) fn with_canonical_names(headers: Joined<'_>) -> Vec<(String, String)> {
@@ -27,14 +26,14 @@ pub(crate) fn with_canonical_names(headers: Joined<'_>) -> Vec<(String, String)>
 }
 
 /// The headers in the data of an event: all except `host` and those of the connection, with repeated ones joined.
-pub(crate) fn joined_headers<'a>(fields: &'a HeaderMap, shared: &Shared) -> Joined<'a> {
+pub(crate) fn joined_headers<'a>(fields: &'a HeaderMap) -> Joined<'a> {
     let dropped = connection_options(fields);
     let mut headers = Joined::with_capacity(fields.keys_len());
     let mut previous = None;
     // The map yields the values of one name in a row.
     for (name, value) in fields
         .iter()
-        .filter(|(name, _)| is_event_header(name, &dropped, shared))
+        .filter(|(name, _)| is_event_header(name, &dropped))
     {
         let text = gateway_core::headers::lossy(value);
         match headers.last_mut().filter(|_| previous == Some(name)) {
@@ -47,20 +46,15 @@ pub(crate) fn joined_headers<'a>(fields: &'a HeaderMap, shared: &Shared) -> Join
 }
 
 /// Whether the data of an event includes this header. `dropped` are the headers of the connection.
-pub(crate) fn is_event_header(name: &HeaderName, dropped: &[String], shared: &Shared) -> bool {
+pub(crate) fn is_event_header(name: &HeaderName, dropped: &[String]) -> bool {
     *name != header::HOST
         && !is_hop_by_hop(name.as_str())
-        && !is_credential(name, shared)
         && !dropped.iter().any(|option| option == name.as_str())
 }
 
 /// The headers that are forwarded with an unchanged request. Its length, media type and trace context are forwarded separately;
 /// headers that only the node may set are dropped.
-pub(crate) fn passed_headers(
-    fields: &HeaderMap,
-    host: &str,
-    shared: &Shared,
-) -> Vec<(String, Bytes)> {
+pub(crate) fn passed_headers(fields: &HeaderMap, host: &str) -> Vec<(String, Bytes)> {
     let dropped = connection_options(fields);
     let is_passed = |name: &HeaderName| {
         let is_separate = matches!(
@@ -71,7 +65,6 @@ pub(crate) fn passed_headers(
             && !is_hop_by_hop(name.as_str())
             && !name.as_str().starts_with("x-hearth-")
             && !name.as_str().starts_with("lambda-runtime-")
-            && !is_credential(name, shared)
             && !dropped.iter().any(|option| option == name.as_str())
     };
     let mut headers = vec![("host".to_owned(), Bytes::copy_from_slice(host.as_bytes()))];
@@ -84,11 +77,6 @@ pub(crate) fn passed_headers(
         (name.as_str().to_owned(), value)
     }));
     headers
-}
-
-/// Whether a header contains the token for this node.
-fn is_credential(name: &HeaderName, shared: &Shared) -> bool {
-    *name == header::AUTHORIZATION && shared.requires_token
 }
 
 /// The headers that a client declared to be for its connection only, except those with which the node identifies the client.

@@ -149,7 +149,7 @@ impl<'a> TypedRequest<'a> {
         // Authorizers get the same event for both dialects, so that one authorizer works for both.
         let has_authorizer = subscription.authorizer_id.is_some();
         let authorizer_event = has_authorizer.then(|| self.request_event(&body, params.clone()));
-        let event = self.arrival.http_event(self.shared, self.id, body, params);
+        let event = self.arrival.http_event(self.id, body, params);
         self.answer(subscription, &event, authorizer_event.as_ref(), fields)
             .await
     }
@@ -320,7 +320,7 @@ impl<'a> TypedRequest<'a> {
             }
             None => body.clone(),
         };
-        let event = self.arrival.http_event(self.shared, self.id, body, params);
+        let event = self.arrival.http_event(self.id, body, params);
         Event {
             event_type: HTTP_REQUEST.to_owned(),
             data_type: "application/json".to_owned(),

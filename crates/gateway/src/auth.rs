@@ -160,7 +160,9 @@ impl Guard {
         let is_event = listener == Listener::Events;
         admission.origin = self.origin(listener, &parts.headers)?.cloned();
         let is_preflight = (admission.origin.is_some() || is_event)
-            && headers::is_preflight(&parts.method, &parts.headers);
+            && headers::is_preflight(&parts.method, &parts.headers)
+            // A public application may answer its own.
+            && !(is_event && self.shared.requires_token && self.is_public_preflight(&parts.headers));
         // Browsers send no credentials with a preflight, and it runs no function.
         let caller = if is_preflight {
             Ok(None)
@@ -171,6 +173,11 @@ impl Guard {
             return Err(Error::draining());
         }
         let caller = caller?;
+        if is_event && caller.is_some() {
+            parts.headers.remove(header::AUTHORIZATION);
+        } else if is_event && self.shared.requires_token {
+            self.remove_credential(&mut parts.headers);
+        }
         if let Some(caller) = &caller {
             admission.quota = self.count(caller).await?;
         }

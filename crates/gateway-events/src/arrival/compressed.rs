@@ -91,8 +91,8 @@ impl Arrival {
     }
 
     /// The headers in the data of an event. If the body was decompressed, they have no coding, and the new length.
-    pub(crate) fn joined_headers(&self, shared: &Shared) -> Joined<'_> {
-        let mut headers = joined_headers(&self.parts.headers, shared);
+    pub(crate) fn joined_headers(&self) -> Joined<'_> {
+        let mut headers = joined_headers(&self.parts.headers);
         if let Some(Compressed {
             plain: Ok(plain), ..
         }) = &self.compressed
@@ -109,8 +109,8 @@ impl Arrival {
     }
 
     /// The same by canonical name.
-    pub(crate) fn event_headers(&self, shared: &Shared) -> Vec<(String, String)> {
-        with_canonical_names(self.joined_headers(shared))
+    pub(crate) fn event_headers(&self) -> Vec<(String, String)> {
+        with_canonical_names(self.joined_headers())
     }
 
     /// The event with the body as it was sent, if that is compressed.

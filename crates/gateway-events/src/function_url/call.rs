@@ -4,7 +4,7 @@ use actors::invoker::Completed;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway_core::{AnswerBody, Error, Shared, qualified};
-use http::{HeaderMap, Method, Response, header};
+use http::{HeaderMap, Method, Response};
 use protocol::event::lambda_proxy::{Answer, Format, HeadReader, IamCaller};
 use protocol::event::{DEFAULT_DATA_TYPE, Encoded, Payload};
 use protocol::function::Contract;
@@ -29,7 +29,7 @@ pub(super) async fn run(
         .payload()
         .unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
     plugins::run_received_plugins(shared, id, &mut arrival, &mut payload).await?;
-    let event = arrival.http_event(shared, id, payload, None);
+    let event = arrival.http_event(id, payload, None);
     if shared.emitter.has_received_subscribers() {
         arrival.notify_received(shared, &event);
     }
@@ -81,13 +81,6 @@ fn encode(
 ) -> Result<Bytes, Error> {
     let mut request = arrival.as_lambda_request(shared, id.as_str());
     request.caller = caller;
-    // A credential for the node was removed when it was checked, so this one is the application's own.
-    let name = header::AUTHORIZATION;
-    request.headers.retain(|(known, _)| known != name.as_str());
-    for value in arrival.parts.headers.get_all(&name) {
-        let value = Bytes::copy_from_slice(value.as_bytes());
-        request.headers.push((name.to_string(), value));
-    }
     let payload = Format::ApigatewayV2.encode(&request);
     let bytes_max = shared.lambda.payload_max.as_u64();
     match payload.len() as u64 <= bytes_max {

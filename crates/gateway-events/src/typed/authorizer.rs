@@ -193,10 +193,10 @@ impl Question<'_> {
 
     /// `{"event","request"}`, the request with its body as a function of `http.request` would get it.
     fn encoded(&self) -> serde_json::Result<Encoded> {
-        let (shared, arrival) = (self.shared, self.arrival);
+        let arrival = self.arrival;
         let body = arrival.payload();
         let body = body.unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
-        let request = arrival.http_event(shared, self.id, body, None).data;
+        let request = arrival.http_event(self.id, body, None).data;
         let event = self.event.to_version_01();
         let authorizer_request = AuthorizerRequest {
             event: serde_json::from_slice(&event)?,

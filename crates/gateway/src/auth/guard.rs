@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use accounts::{Caller, Scope, Verdict};
+use accounts::{Caller, Scope, Verdict, has_form_of_credential};
 use config::settings::{AuthSettings, Secret};
 use gateway_core::access::{may, named_space};
 use gateway_core::{Error, Shared, headers};
@@ -132,21 +132,53 @@ impl Guard {
                 space
             }
         };
+        Ok(if self.is_open(&space) {
+            RequiredAccess::Nothing
+        } else {
+            RequiredAccess::Space(space, Scope::Emit)
+        })
+    }
+
+    fn is_open(&self, space: &Space) -> bool {
         let accounts = self.shared.accounts.as_ref();
-        Ok(
-            match accounts.is_some_and(|accounts| accounts.events_are_open(&space)) {
-                true => RequiredAccess::Nothing,
-                false => RequiredAccess::Space(space, Scope::Emit),
-            },
-        )
+        accounts.is_some_and(|accounts| accounts.events_are_open(space))
+    }
+
+    /// Whether a preflight on the events listener is for a request that needs no credential. That is unknown if the request will
+    /// name its space.
+    pub(super) fn is_public_preflight(&self, fields: &HeaderMap) -> bool {
+        let lists = fields
+            .get_all(header::ACCESS_CONTROL_REQUEST_HEADERS)
+            .iter();
+        let mut names = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
+        !names.any(|name| {
+            name.trim_ascii()
+                .eq_ignore_ascii_case(headers::SPACE.as_ref())
+        }) && named_space(fields)
+            .is_ok_and(|named| self.is_open(&named.unwrap_or_else(Space::default_space)))
+    }
+
+    /// Removes `Authorization` if it has a credential for the node, which no function may see. Any other one is the application's.
+    pub(super) fn remove_credential(&self, fields: &mut HeaderMap) {
+        let is_own = |token: &[u8]| self.is_admin_token(token) || has_form_of_credential(token);
+        let mut values = fields.get_all(header::AUTHORIZATION).iter();
+        // Also without its scheme, or under another one.
+        let has_own =
+            |value: &HeaderValue| value.as_bytes().split(u8::is_ascii_whitespace).any(is_own);
+        if values.any(has_own) {
+            fields.remove(header::AUTHORIZATION);
+        }
+    }
+
+    fn is_admin_token(&self, token: &[u8]) -> bool {
+        let own = self.admin_token.as_ref();
+        own.is_some_and(|own| token.ct_eq(own.expose().as_bytes()).into())
     }
 
     /// Identifies the caller by the credential of a request.
     pub(super) async fn caller(&self, fields: &HeaderMap) -> Result<Caller, Error> {
         let credential = token(fields).ok_or_else(Error::unauthorized)?;
-        if let Some(token) = &self.admin_token
-            && bool::from(credential.ct_eq(token.expose().as_bytes()))
-        {
+        if self.is_admin_token(credential) {
             return Ok(Caller::operator());
         }
         let Some(accounts) = &self.shared.accounts else {

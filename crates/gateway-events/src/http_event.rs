@@ -8,6 +8,7 @@ use gateway_core::access::named_space;
 use gateway_core::{AnswerBody, Error, Shared};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use protocol::event::Payload;
 use protocol::{InvocationId, Space, Subscription};
 
 use crate::arrival::{Arrival, Params};
@@ -23,7 +24,13 @@ pub(crate) async fn answer(
     arrival: &mut Arrival,
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
-    let mut payload = arrival.payload()?;
+    let mut payload = match arrival.payload() {
+        // The function decides about malformed JSON.
+        Err(_) if is_taken_as_sent(shared, arrival) => {
+            Payload::Bytes(arrival.plain_body()?.clone())
+        }
+        payload => payload?,
+    };
     if arrival.is_trusted {
         plugins::run_received_plugins(shared, id, arrival, &mut payload).await?;
         if shared.emitter.has_received_subscribers() {
@@ -94,14 +101,20 @@ pub(crate) async fn answer(
     }
 }
 
-/// The subscription that would answer a request if it were an `http` event.
-pub(crate) fn route(
+fn is_taken_as_sent(shared: &Shared, arrival: &Arrival) -> bool {
+    let (parts, registry) = (&arrival.parts, shared.node.registry());
+    named_space(&parts.headers)
+        .is_ok_and(|space| has_raw_route(shared, &registry, parts, &arrival.target, space.as_ref()))
+}
+
+/// Whether the function that would answer a request as an `http` event takes it as it was sent.
+pub(crate) fn has_raw_route(
     shared: &Shared,
     registry: &Registry,
     parts: &Parts,
     target: &Target,
     space: Option<&Space>,
-) -> Option<Arc<Subscription>> {
+) -> bool {
     let method = routed_method(parts, cors::preflight_method(&parts.method, &parts.headers));
     let route_path = target.route_path();
     let paths = Paths {
@@ -117,7 +130,9 @@ pub(crate) fn route(
         default_space.as_ref(),
         &paths,
     );
-    matched.map(|(subscription, _)| subscription)
+    let registered =
+        matched.and_then(|(route, _)| registry.function(&route.space, &route.function_id));
+    registered.is_some_and(|registered| registered.function.event_format().is_request_as_sent())
 }
 
 /// The method that a request is routed by: for a preflight, the one that it asks for.

@@ -237,8 +237,10 @@ impl RequestSubject<'_> {
                 .map_err(|why| format!("body: {why}"))?,
             None => sent.clone(),
         };
-        Payload::parse(content_type, bytes.clone())
-            .map_err(|_| "body: the media type is JSON, but the body is not".to_owned())?;
+        // Malformed JSON has come this far only for a function that decides about it.
+        if Payload::parse(content_type, bytes.clone()).is_err() && self.arrival.payload().is_ok() {
+            return Err("body: the media type is JSON, but the body is not".to_owned());
+        }
         Ok(bytes)
     }
 }

@@ -48,9 +48,7 @@ fn kind_on_route(shared: &Shared, parts: &Parts, declared: Option<&Kind>) -> Opt
     let target = Target::of(&parts.uri, &parts.headers).ok()?;
     let space = named_space(&parts.headers).ok()?;
     let (space, registry) = (space.as_ref(), shared.node.registry());
-    let route = http_event::route(shared, &registry, parts, &target, space)?;
-    let registered = registry.function(&route.space, &route.function_id)?;
-    if !registered.function.event_format().is_request_as_sent() {
+    if !http_event::has_raw_route(shared, &registry, parts, &target, space) {
         return None;
     }
     let is_event = match declared {

@@ -110,7 +110,8 @@ pub fn read_binary<'a>(
             parsed.set(name, value, header)?;
         }
     }
-    let data = binary_data(content_type, body)?;
+    let data = binary_data(content_type, body.clone())
+        .or_else(|invalid| unquoted_string(&body).ok_or(invalid))?;
     let data_type = content_type.unwrap_or_default();
     parsed.event(HEADER_PREFIX, data, data_type, received_at_ms)
 }
@@ -119,6 +120,13 @@ pub fn read_binary<'a>(
 pub(super) fn binary_data(content_type: Option<&str>, body: Bytes) -> Result<Payload, Invalid> {
     let expected = "valid JSON, as its content type says";
     Payload::parse(content_type, body).map_err(|_| Invalid::Body { expected })
+}
+
+/// Reads a string as JavaScript's SDK sends it: with a JSON media type, but without quotes. `None` for a damaged object.
+fn unquoted_string(body: &[u8]) -> Option<Payload> {
+    let text = std::str::from_utf8(body).ok()?;
+    let json = serde_json::to_vec(text).ok()?;
+    (!text.trim_start().starts_with('{')).then(|| Payload::Json(json.into()))
 }
 
 /// Reads an event in structured mode.

@@ -106,6 +106,12 @@ fn binary_mode_names_the_attribute_that_is_wrong() {
     assert!(broken.to_string().contains("the body is not valid JSON"));
 }
 
+#[test]
+fn unquoted_text_with_a_json_media_type_is_a_string() {
+    let event = binary(&MINIMAL, "application/json; charset=utf-8", "[x] \"a\"").unwrap();
+    assert_eq!(event.data, Payload::Json(Bytes::from(r#""[x] \"a\"""#)));
+}
+
 /// Section 3.1 of the specification of 1.0 requires `subject` and `dataschema` to be non-empty, but not extensions.
 #[test]
 fn an_extension_may_be_empty() {

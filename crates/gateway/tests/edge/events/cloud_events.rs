@@ -41,6 +41,7 @@ async fn invalid_cloud_event_is_refused() {
     .await;
     refuse(
         binary()
+            .body("{")
             .header("ce-type", "a")
             .header("content-type", "application/json"),
         "the body is not valid JSON, as its content type says",

@@ -3,6 +3,16 @@
 use super::*;
 
 #[tokio::test]
+async fn raw_route_gets_a_body_that_is_not_strict_json() {
+    let sandbox = sandbox(&[("default", http("POST", "/raw", "raw"))]);
+    for body in ["\u{feff}{}", "[NaN]", "{}\n{}\n"] {
+        let call = Call::post("/raw", body).header("content-type", "application/json");
+        let answer = send(&sandbox, call).await;
+        assert_eq!((answer.status, &answer.body[..]), (418, body.as_bytes()));
+    }
+}
+
+#[tokio::test]
 async fn custom_events_need_post_and_valid_json() {
     let sandbox = sandbox(&[("default", http("GET", "/", "f"))]);
     let post = |body: &str| Call::post("/", body);

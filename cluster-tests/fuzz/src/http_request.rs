@@ -101,8 +101,20 @@ fn compare(
         for requests in [&mut ours, &mut hypers] {
             requests.pop_if(|(_, body)| body.is_none());
         }
+        // hyper stops at a target that our server escapes.
+        if ours.get(hypers.len()).is_some_and(has_escaped_target) {
+            ours.truncate(hypers.len());
+        }
         assert!(hypers.starts_with(&ours), "{ours:#?}\nhyper: {hypers:#?}");
         (ours, hypers)
+    })
+}
+
+fn has_escaped_target((head, _): &Received) -> bool {
+    let target = head.split(' ').nth(1).unwrap_or_default();
+    target.split('%').skip(1).any(|escape| {
+        let byte = escape.get(..2).map(|hex| u8::from_str_radix(hex, 16));
+        matches!(byte, Some(Ok(b'"' | b'<' | b'>' | b'`')))
     })
 }
 

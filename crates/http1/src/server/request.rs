@@ -5,12 +5,15 @@ use std::mem::MaybeUninit;
 use bytes::{Buf, Bytes, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, Version};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use super::Incoming;
 use crate::answer::{HEADERS_MAX, decimal, ends_head};
 
 /// The longest target that a `Uri` holds.
 const TARGET_BYTES_MAX: usize = 65_534;
+/// What clients send unescaped and other servers accept, but a `Uri` cannot hold.
+const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 /// Room for headers that the handler adds.
 const ADDED_HEADERS: usize = 5;
 
@@ -115,8 +118,9 @@ pub(super) fn take_head(
     let method = parsed.method.unwrap_or_default().as_bytes();
     let mut request = Request::new(Incoming::from(Bytes::new()));
     *request.method_mut() = Method::from_bytes(method).map_err(|_| HeadError::Invalid("method"))?;
-    *request.uri_mut() =
-        Uri::from_maybe_shared(share(target)).map_err(|_| HeadError::Invalid("target"))?;
+    let uri = Uri::from_maybe_shared(share(target))
+        .or_else(|_| Uri::try_from(percent_encode(target, NOT_IN_URI).to_string()));
+    *request.uri_mut() = uri.map_err(|_| HeadError::Invalid("target"))?;
     if parsed.version == Some(0) {
         *request.version_mut() = Version::HTTP_10;
     }
@@ -210,4 +214,24 @@ fn read_fields(
 pub(super) fn has_option(list: &[u8], option: &[u8]) -> bool {
     let mut options = list.split(|byte| *byte == b',');
     options.any(|listed| listed.trim_ascii().eq_ignore_ascii_case(option))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn characters_that_a_uri_cannot_hold_are_escaped() {
+        let cases: [(&[u8], &str); 3] = [
+            (br#"/f?a={"b":1}&c=%20"#, "/f?a={%22b%22:1}&c=%20"),
+            (b"/<`>?<>", "/%3C%60%3E?%3C%3E"),
+            (b"/\"?a=[|]", "/\"?a=[|]"),
+        ];
+        for (target, expected) in cases {
+            let head = [b"GET ", target, b" HTTP/1.0\r\n\r\n"].concat();
+            let (buffer, exchange) = (&mut head[..].into(), &mut Exchange::default());
+            let request = take_head(buffer, &mut 0, 1024, Caller::Client, exchange);
+            assert_eq!(request.unwrap().unwrap().uri(), expected);
+        }
+    }
 }

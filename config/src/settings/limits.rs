@@ -51,7 +51,7 @@ section! {
         /// proxies and clients, so that they do not send a request on a connection that the node is closing.
         #[serde(with = "humantime_serde")]
         pub idle_timeout: Duration = Duration::from_secs(120),
-        /// Time limit for a client to send the body of a request.
+        /// Time for which the body of a request may pause, or fall behind a rate of 1 kB/s.
         #[serde(with = "humantime_serde")]
         pub body_timeout: Duration = Duration::from_secs(30),
         /// Time without progress after which a connection is closed, if the client does not read the response.

@@ -36,7 +36,7 @@ section! {
         /// Size from which an archive is kept in `packages.bucket`.
         #[serde(with = "size")]
         pub bucket_size_min: ByteSize = ByteSize::mib(10),
-        /// Time limit for receiving an archive from a client, and for copying it from or to peers.
+        /// Time limit for copying an archive from or to peers, and time for which the upload of a client may stall.
         #[serde(with = "humantime_serde")]
         pub transfer_timeout: Duration = Duration::from_secs(300),
         /// Interval at which the node copies the archives that it lacks, and looks for unused ones.

@@ -7,7 +7,7 @@ use http::{HeaderMap, header};
 use http_body::Body;
 use http_body_util::BodyExt;
 use http1::server::Incoming;
-use tokio::time;
+use tokio::time::{self, Instant};
 
 use crate::error::Error;
 
@@ -25,17 +25,21 @@ const DISCARD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// How long an unwanted body is read.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Each byte of a body gives its sender this much more time than `limits.body_timeout`, so one with 1 kB/s is never too slow.
+const TIME_PER_BYTE: Duration = Duration::from_millis(1);
+
 /// Why a body was not read to its end.
 enum ReadError {
     TooLarge,
     NoRoom,
+    Slow,
     Incomplete(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// Reads a request's body whole. A body that arrives in one piece is not copied.
 ///
 /// # Errors
-/// When it is larger than `limits.body_max`, takes longer than `limits.body_timeout` or ends early, or when `limits.bodies_max`
+/// When it is larger than `limits.body_max`, stalls for `limits.body_timeout` or ends early, or when `limits.bodies_max`
 /// is exhausted.
 pub async fn read<B>(headers: &HeaderMap, body: &mut B, limits: &EdgeLimits) -> Result<Bytes, Error>
 where
@@ -48,19 +52,18 @@ where
         return Err(Error::body_too_large(bytes_max));
     }
     let len_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-    let collected = collect(body, len_max, limits.room());
-    match time::timeout(limits.body_timeout, collected).await {
-        Ok(Ok(collected)) => Ok(collected),
-        Ok(Err(ReadError::TooLarge)) => {
+    match collect(body, len_max, limits.body_timeout, limits.room()).await {
+        Ok(collected) => Ok(collected),
+        Err(ReadError::TooLarge) => {
             discard(headers, body).await;
             Err(Error::body_too_large(bytes_max))
         }
-        Ok(Err(ReadError::NoRoom)) => {
+        Err(ReadError::NoRoom) => {
             discard(headers, body).await;
             Err(Error::no_room_for_bodies(limits.bodies_max.as_u64()))
         }
-        Ok(Err(ReadError::Incomplete(error))) => Err(Error::body_broken(error.as_ref())),
-        Err(_) => Err(Error::body_slow(limits.body_timeout)),
+        Err(ReadError::Incomplete(error)) => Err(Error::body_broken(error.as_ref())),
+        Err(ReadError::Slow) => Err(Error::body_slow(limits.body_timeout)),
     }
 }
 
@@ -77,17 +80,28 @@ pub async fn read_incoming(
 }
 
 /// Reserves memory for what has arrived, so that a client which announces much and sends little uses little.
-async fn collect<B>(body: &mut B, bytes_max: usize, mut room: Room) -> Result<Bytes, ReadError>
+async fn collect<B>(
+    body: &mut B,
+    bytes_max: usize,
+    timeout: Duration,
+    mut room: Room,
+) -> Result<Bytes, ReadError>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let (mut first, mut whole) = (Bytes::new(), BytesMut::new());
-    while let Some(frame) = body.frame().await {
+    let mut until = Instant::now() + timeout;
+    while let Some(frame) = time::timeout_at(until, body.frame())
+        .await
+        .map_err(|_| ReadError::Slow)?
+    {
         let frame = frame.map_err(|error| ReadError::Incomplete(error.into()))?;
         let Ok(piece) = frame.into_data() else {
             continue;
         };
+        let earned = TIME_PER_BYTE * u32::try_from(piece.len()).unwrap_or(u32::MAX);
+        until = (until + earned).min(Instant::now() + timeout);
         let bytes = first.len() + whole.len() + piece.len();
         if bytes > bytes_max {
             return Err(ReadError::TooLarge);
@@ -132,4 +146,30 @@ where
     };
     // The answer is sent next in any case.
     let _ = Box::pin(time::timeout(DISCARD_TIMEOUT, reading)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use config::settings::LimitsSettings;
+    use futures_util::{StreamExt, stream};
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_body_is_read_unless_it_pauses_or_trickles() {
+        let limits = EdgeLimits::new(LimitsSettings::default());
+        for (piece_bytes, pause_s, is_read) in
+            [(2_000, 1, true), (50_000, 31, false), (500, 1, false)]
+        {
+            let pieces = stream::iter(0..100).then(|_| async move {
+                time::sleep(Duration::from_secs(pause_s)).await;
+                std::io::Result::Ok(Frame::data(Bytes::from(vec![0; piece_bytes])))
+            });
+            let mut body = StreamBody::new(Box::pin(pieces));
+            let outcome = read(&HeaderMap::new(), &mut body, &limits).await;
+            assert_eq!(outcome.is_ok(), is_read, "{piece_bytes} B each {pause_s} s");
+        }
+    }
 }

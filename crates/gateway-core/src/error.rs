@@ -171,8 +171,7 @@ impl Error {
 
     /// The body took too long.
     pub fn body_slow(timeout: Duration) -> Self {
-        let message =
-            format!("the request's body took longer than {timeout:?} (limits.body_timeout)");
+        let message = format!("the request's body stalled for {timeout:?} (limits.body_timeout)");
         Self::refused(
             StatusCode::REQUEST_TIMEOUT,
             ErrorCode::DeadlineExceeded,

@@ -121,6 +121,8 @@ for group in "${groups[@]}"; do
       need libtool has libtoolize
       need python3-venv has_venv
       need chromium has chromium
+      # What web servers behind a node are compared with.
+      need nginx-light has nginx
       need prometheus has prometheus
       # In a package of its own on newer releases; see resolve_names.
       need promtool has promtool

@@ -33,3 +33,4 @@ mod secrets;
 mod stored_data;
 mod up;
 mod updates;
+mod web_servers;

@@ -1,6 +1,7 @@
 //! Verifies a layer and unpacks it into a lower directory for overlayfs.
 
 mod attributes;
+pub(crate) mod implied;
 mod path;
 mod pax;
 
@@ -12,7 +13,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, symlink};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, FileType, Mode, XattrFlags, lsetxattr, mknodat};
+use rustix::fs::{CWD, FileType, Mode, Timespec, XattrFlags, lsetxattr, mknodat};
 use rustix::io::Errno;
 use tar::EntryType;
 
@@ -26,6 +27,8 @@ use crate::digest::{Digest, HashingReader};
 const WHITEOUT: &[u8] = b".wh.";
 /// After [`WHITEOUT`]: hides all that lower layers have in the directory.
 const OPAQUE: &[u8] = b".wh..opq";
+/// The extended attribute with which overlayfs does the same.
+const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 /// What a file takes beside its content: an inode and a partly used block.
 const FILE_BYTES: u64 = 4096;
 
@@ -51,8 +54,8 @@ pub(crate) fn unpack(
             .map_err(|error| in_entry(&name, error))
     })?;
     diff_id.verify("its content", &content.finish())?;
-    for (directory, seconds) in &tree.directory_times {
-        attributes::set_time(directory, *seconds)?;
+    for (directory, time) in &tree.directory_times {
+        attributes::set_time(directory, *time)?;
     }
     Ok(tree.bytes)
 }
@@ -63,7 +66,7 @@ struct Tree<'a> {
     budget: &'a Budget,
     bytes: u64,
     /// Set at the end, because each new file changes the time of its directory.
-    directory_times: BTreeMap<PathBuf, i64>,
+    directory_times: BTreeMap<PathBuf, Timespec>,
 }
 
 impl Tree<'_> {
@@ -104,7 +107,7 @@ impl Tree<'_> {
         let attributes = Attributes::read(entry.header(), headers).map_err(Error::unreadable)?;
         attributes.apply(&path, kind)?;
         if kind.is_dir() {
-            self.directory_times.insert(path, attributes.modified);
+            self.directory_times.insert(path, attributes.time());
         }
         Ok(())
     }
@@ -122,6 +125,8 @@ impl Tree<'_> {
         self.make_room(path)?;
         fs::create_dir(path)?;
         Attributes::of_implied_directory().apply(path, EntryType::Directory)?;
+        self.directory_times
+            .insert(path.to_owned(), attributes::IMPLIED_TIME);
         match existing.is_some_and(|kind| kind.is_char_device()) {
             // It replaces a whiteout, so the lower directory stays deleted.
             true => make_opaque(path),
@@ -184,8 +189,12 @@ impl Tree<'_> {
 }
 
 fn make_opaque(directory: &Path) -> Result<(), Error> {
-    let name = "trusted.overlay.opaque";
-    Ok(lsetxattr(directory, name, b"y", XattrFlags::empty())?)
+    Ok(lsetxattr(
+        directory,
+        OPAQUE_ATTRIBUTE,
+        b"y",
+        XattrFlags::empty(),
+    )?)
 }
 
 fn link_target(entry: &Entry<'_, '_>) -> Result<PathBuf, Error> {

@@ -12,13 +12,18 @@ use tar::{EntryType, Header};
 use super::pax;
 
 const CAPABILITY: &str = "security.capability";
+/// The time of a directory without an entry. Its fraction tells it from the others, which have whole seconds.
+pub(super) const IMPLIED_TIME: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 1,
+};
 
 pub(super) struct Attributes {
     uid: u32,
     gid: u32,
     mode: u32,
     /// Seconds since 1970.
-    pub(super) modified: i64,
+    modified: i64,
     extended: Vec<(String, Vec<u8>)>,
 }
 
@@ -76,12 +81,18 @@ impl Attributes {
                 result => result?,
             }
         }
-        set_time(path, self.modified)
+        set_time(path, self.time())
+    }
+
+    pub(super) fn time(&self) -> Timespec {
+        Timespec {
+            tv_sec: self.modified,
+            tv_nsec: 0,
+        }
     }
 }
 
-pub(super) fn set_time(path: &Path, tv_sec: i64) -> io::Result<()> {
-    let time = Timespec { tv_sec, tv_nsec: 0 };
+pub(super) fn set_time(path: &Path, time: Timespec) -> io::Result<()> {
     let times = Timestamps {
         last_access: time,
         last_modification: time,

@@ -1,7 +1,7 @@
 //! Adds layers and images to the store, so that a crash leaves each image complete or absent.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{Cursor, Read};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -82,9 +82,33 @@ impl Store {
     }
 
     /// Adds all images or none, and leases them.
-    pub(super) async fn commit(&self, images: Vec<NewImage>) -> Result<Vec<Arc<Image>>, Error> {
+    pub(super) async fn commit(&self, mut images: Vec<NewImage>) -> Result<Vec<Arc<Image>>, Error> {
+        for image in &mut images {
+            Box::pin(self.correct_implied_directories(image)).await?;
+        }
         let store = self.clone();
         blocking(move || store.write_images(&images)).await
+    }
+
+    async fn correct_implied_directories(&self, image: &mut NewImage) -> Result<(), Error> {
+        let (budget, _guard) = Budget::new("the unpacked image", self.0.bytes_max);
+        let layers: Vec<_> = image
+            .layers
+            .iter()
+            .rev()
+            .map(|layer| self.layer_dir(&layer.diff_id))
+            .collect();
+        let search_budget = budget.clone();
+        let correction = blocking(move || {
+            let archive = layer::implied::correction(&layers, &search_budget)?;
+            Ok(archive.map(|archive| (Digest::of(&archive), archive)))
+        });
+        if let Some((diff_id, archive)) = correction.await? {
+            let blob = std::future::ready(Ok(Cursor::new(archive)));
+            let layer = self.add_layer(diff_id, blob, &budget).await?;
+            image.layers.push(layer);
+        }
+        Ok(())
     }
 
     fn write_images(&self, images: &[NewImage]) -> Result<Vec<Arc<Image>>, Error> {

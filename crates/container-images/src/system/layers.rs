@@ -9,6 +9,7 @@ use rustix::mount::{MountFlags, mount};
 use tar::EntryType;
 
 use super::support::*;
+use crate::Image;
 
 fn xattr(path: &Path, name: &str) -> Option<Vec<u8>> {
     let mut value = [0; 64];
@@ -24,6 +25,66 @@ fn attributes(path: &Path) -> (u32, u32, u32, u64) {
         found.mode() & 0o7777,
         found.mtime().cast_unsigned(),
     )
+}
+
+fn mount_image(image: &Image, root: &Path) {
+    let layers = image.layers.iter().rev();
+    let lowers: Vec<_> = layers.map(|path| path.to_str().unwrap()).collect();
+    let options = CString::new(format!("lowerdir={}", lowers.join(":"))).unwrap();
+    fs::create_dir(root).unwrap();
+    mount("overlay", root, "overlay", MountFlags::RDONLY, &*options).unwrap();
+}
+
+#[test]
+fn implied_directory_keeps_owner_and_mode_of_lower_layers() {
+    isolated(async |dir| {
+        let (stated, default) = ((12, 34, 0o4751), (0, 0, 0o755));
+        let lower = Tar::new()
+            .dir("tmp")
+            .dir("var/lib")
+            .dir("emptied")
+            .dir("emptied/sub");
+        let lower = lower.dir("deleted").symlink("link", "tmp").bytes();
+        let middle = Tar::new().file("tmp/a", "").file(".wh.deleted", "").bytes();
+        let names = [
+            "tmp/b",
+            "var/lib/b",
+            "emptied/.wh..wh..opq",
+            "emptied/sub/b",
+            "deleted/b",
+            "link/b",
+        ];
+        let upper = names
+            .iter()
+            .fold(Tar::new(), |tar, name| tar.file(name, ""))
+            .bytes();
+        let store = open(dir);
+        // The same unpacked layer serves an image in which it has nothing to inherit.
+        let other = import_layers(&store, &[&middle, &upper], &[])
+            .await
+            .unwrap();
+        assert_eq!(other.layers.len(), 2);
+        let image = import_layers(&store, &[&lower, &middle, &upper], &[])
+            .await
+            .unwrap();
+        store.collect().await.unwrap();
+        mount_image(&other, &dir.join("other"));
+        mount_image(&open(dir).lease(&image.id).unwrap(), &dir.join("root"));
+        for (path, expected) in [
+            ("root/tmp", stated),
+            ("root/var", default),
+            ("root/var/lib", stated),
+            ("root/emptied", stated),
+            ("root/emptied/sub", default),
+            ("root/deleted", default),
+            ("root/link", default),
+            ("other/tmp", default),
+        ] {
+            let (uid, gid, mode, _) = attributes(&dir.join(path));
+            assert_eq!((uid, gid, mode), expected, "{path}");
+        }
+        assert_eq!(list(dir.join("root/tmp")), ["a", "b"]);
+    });
 }
 
 #[test]
@@ -56,16 +117,8 @@ fn overlay_of_layers_hides_deleted_files() {
             .await
             .unwrap();
 
-        let lowers: Vec<_> = image
-            .layers
-            .iter()
-            .rev()
-            .map(|path| path.to_str().unwrap())
-            .collect();
-        let options = CString::new(format!("lowerdir={}", lowers.join(":"))).unwrap();
         let root = dir.join("root");
-        fs::create_dir(&root).unwrap();
-        mount("overlay", &root, "overlay", MountFlags::RDONLY, &*options).unwrap();
+        mount_image(&image, &root);
         assert_eq!(list(&root), ["a", "b", "c", "kept", "merged"]);
         for replaced in ["a", "b", "c"] {
             assert_eq!(list(root.join(replaced)), ["new"], "{replaced}");

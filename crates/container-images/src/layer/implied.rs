@@ -1,0 +1,111 @@
+//! Gives a directory that a layer only implies the owner and mode that it has in the layers below.
+//!
+//! overlayfs shows the highest copy of a directory. Images with different lower layers share an unpacked layer, so that copy cannot
+//! be changed. The image gets one more layer instead, which has only directories.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use tar::{EntryType, Header};
+
+use super::OPAQUE_ATTRIBUTE;
+use crate::Error;
+use crate::budget::Budget;
+
+/// Builds the archive of that layer for unpacked layers, highest first; `None` if the image needs none.
+pub(crate) fn correction(layers: &[PathBuf], budget: &Budget) -> Result<Option<Vec<u8>>, Error> {
+    let mut directories = Vec::new();
+    find_corrections(layers, Path::new(""), &mut directories, budget)?;
+    if directories.is_empty() {
+        return Ok(None);
+    }
+    let mut archive = tar::Builder::new(Vec::new());
+    for (path, metadata) in directories {
+        let (uid, gid, mode) = owner_and_mode(&metadata);
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::Directory);
+        header.set_size(0);
+        header.set_uid(uid.into());
+        header.set_gid(gid.into());
+        header.set_mode(mode);
+        header.set_mtime(metadata.mtime().max(0).cast_unsigned());
+        archive.append_data(&mut header, path, io::empty())?;
+    }
+    Ok(Some(archive.into_inner()?))
+}
+
+/// Adds the directories below `inside` that overlayfs would show wrongly, each after its parents. `parents` are the copies of
+/// `inside` that overlayfs merges, highest first. No link is followed.
+fn find_corrections(
+    parents: &[PathBuf],
+    inside: &Path,
+    found: &mut Vec<(PathBuf, Metadata)>,
+    budget: &Budget,
+) -> Result<(), Error> {
+    let mut names = BTreeSet::new();
+    // What only the lowest copy has inherits nothing.
+    for parent in parents.iter().rev().skip(1) {
+        for entry in fs::read_dir(parent)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                names.insert(entry.file_name());
+            }
+        }
+    }
+    for name in names {
+        let path = inside.join(&name);
+        budget.spend(path.as_os_str().len() as u64)?;
+        let (mut paths, copies) = copies_of(parents, &name)?;
+        let Some(highest) = copies.first() else {
+            continue;
+        };
+        let stated = copies.iter().find(|copy| !is_implied(copy));
+        let stated = stated.unwrap_or(highest);
+        let index = found.len();
+        found.push((path.clone(), stated.clone()));
+        if let Some(last) = paths.iter().position(|copy| is_opaque(copy)) {
+            paths.truncate(last + 1);
+        }
+        find_corrections(&paths, &path, found, budget)?;
+        let is_needed_as_parent = found.len() > index + 1;
+        if !is_needed_as_parent && owner_and_mode(stated) == owner_and_mode(highest) {
+            found.truncate(index);
+        }
+    }
+    Ok(())
+}
+
+/// The directories with this name, down to the first file, link or whiteout in their place.
+fn copies_of(parents: &[PathBuf], name: &OsStr) -> io::Result<(Vec<PathBuf>, Vec<Metadata>)> {
+    let (mut paths, mut copies) = (Vec::new(), Vec::new());
+    for path in parents.iter().map(|parent| parent.join(name)) {
+        match fs::symlink_metadata(&path) {
+            Ok(metadata) if metadata.is_dir() => {
+                paths.push(path);
+                copies.push(metadata);
+            }
+            Ok(_) => break,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((paths, copies))
+}
+
+/// Entries get whole seconds. Any fraction counts, because stored layers may have the time at which they were unpacked.
+fn is_implied(directory: &Metadata) -> bool {
+    directory.mtime_nsec() != 0
+}
+
+fn is_opaque(directory: &Path) -> bool {
+    let mut value = [0_u8; 1];
+    rustix::fs::lgetxattr(directory, OPAQUE_ATTRIBUTE, &mut value).is_ok()
+}
+
+fn owner_and_mode(metadata: &Metadata) -> (u32, u32, u32) {
+    (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777)
+}

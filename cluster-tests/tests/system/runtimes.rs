@@ -35,6 +35,7 @@ conformance! {
     contracts::failed_starts_name_their_cause,
     disk::container_over_its_limit_is_stopped,
     environment::defaults_are_those_of_a_linux_system,
+    environment::image_sets_volumes_and_modes,
     environment::image_sets_user_directory_and_command,
     environment::read_only_root_keeps_tmp_volumes_and_secrets,
     isolation::kernel_and_devices_are_out_of_reach,

@@ -20,6 +20,10 @@ pub struct Program {
     pub capabilities: Vec<String>,
     /// Whether it reads the container's standard input rather than `/dev/null`.
     pub reads_stdin: bool,
+    /// The directories that the image declares as volumes. Missing ones are created.
+    pub volumes: Vec<String>,
+    /// Whether every user can write to `/tmp`, whatever the image has there.
+    pub needs_tmp: bool,
     /// Makes the root file system read-only.
     pub read_only_root: Option<WritablePaths>,
     /// The directory of `secret_files`, which is in memory and read-only.
@@ -30,13 +34,11 @@ pub struct Program {
     pub extensions_api: Option<std::net::SocketAddr>,
 }
 
-/// What remains writable below a read-only root.
+/// What remains writable below a read-only root, besides the volumes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct WritablePaths {
     /// The size of `/tmp`, which is in memory.
     pub tmp_bytes: u64,
-    /// The directories that the image declares as volumes.
-    pub volumes: Vec<String>,
 }
 
 /// A directory of the machine that is mounted read-only over the image.

@@ -93,6 +93,38 @@ pub(crate) async fn image_sets_user_directory_and_command(host: &Host) {
     }
 }
 
+pub(crate) async fn image_sets_volumes_and_modes(host: &Host) {
+    let image = host
+        .image(&[
+            "RUN chown 7:100 /etc && chmod 775 /etc",
+            "VOLUME /srv/data",
+            "USER app",
+        ])
+        .await;
+    let cases = [
+        ("stat -c '%u %g %a' /etc /srv/data", "7 100 775\n0 0 755"),
+        ("touch /etc/a && echo written", "written"),
+    ];
+    host.check("modes", json!({"provider": {"image": image}}), &cases)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn native_runtime_gives_lambda_images_a_tmp() {
+    let host = Host::start("native").await;
+    for (id, change) in [
+        ("missing", "RUN rm -r /tmp"),
+        ("closed", "RUN chmod 755 /tmp"),
+    ] {
+        let image = host.image(&[change, "USER app"]).await;
+        // It is no runtime, so the call fails.
+        let command = ["sh", "-c", "touch /tmp/a && stat -c mode=%a /tmp; exit 1"];
+        let provider = json!({"image": image, "contract": "lambda", "command": command});
+        host.call(id, json!({"provider": provider})).await;
+        host.wait_for(id, "logs", "mode=1777").await;
+    }
+}
+
 pub(crate) async fn read_only_root_keeps_tmp_volumes_and_secrets(host: &Host) {
     let (path, secret) = ("/v1/spaces/default/secrets/db", json!({"value": "s3cret"}));
     assert_eq!(

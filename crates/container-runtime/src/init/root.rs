@@ -1,10 +1,10 @@
 //! The root file system of a container: the layers of its image below a writable one.
 
 use std::env::set_current_dir;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
@@ -39,6 +39,7 @@ pub(super) fn create_writable_layer(request: &Prepare) -> io::Result<()> {
 
 /// Mounts the layers, lowest first, and makes them the root. The machine's files are out of reach afterwards.
 pub(super) fn enter(layers: &[PathBuf]) -> Result<(), Error> {
+    inherit_etc(layers).context("setting the owner and mode of /etc")?;
     if let Err(error) = mount_overlay(layers) {
         return match Errno::from_io_error(&error) {
             Some(Errno::INVAL | Errno::NODEV) => Err(Error::Unsupported(format!(
@@ -53,6 +54,18 @@ pub(super) fn enter(layers: &[PathBuf]) -> Result<(), Error> {
     rustix::process::pivot_root(".", ".").context("changing the root")?;
     unmount(".", UnmountFlags::DETACH).context("detaching the machine's root")?;
     set_current_dir("/").context("entering the root")
+}
+
+/// Gives `/etc` of the writable layer, which was created before the image was known, the owner and mode of the image's.
+fn inherit_etc(layers: &[PathBuf]) -> io::Result<()> {
+    let mut highest_first = layers.iter().rev();
+    let found = highest_first.find_map(|layer| fs::symlink_metadata(layer.join("etc")).ok());
+    let Some(of_image) = found.filter(fs::Metadata::is_dir) else {
+        return Ok(());
+    };
+    let etc = Path::new(UPPER).join("etc");
+    chown(&etc, Some(of_image.uid()), Some(of_image.gid()))?;
+    fs::set_permissions(etc, of_image.permissions())
 }
 
 fn mount_overlay(layers: &[PathBuf]) -> io::Result<()> {
@@ -75,7 +88,16 @@ fn mount_overlay(layers: &[PathBuf]) -> io::Result<()> {
 pub(super) fn complete(program: &Program) -> Result<(), Error> {
     let dir = Path::new("/").join(&program.working_dir);
     if let Some(writable) = &program.read_only_root {
-        mount_writable(writable).context("mounting /tmp and the volumes of the image")?;
+        mount_writable(writable, &program.volumes)
+            .context("mounting /tmp and the volumes of the image")?;
+    } else {
+        // The image may have a file in such a place. Its program can still run, and reports the path if it needs it.
+        if program.needs_tmp {
+            let _ = open_tmp_to_all();
+        }
+        for volume in &program.volumes {
+            let _ = fs::create_dir_all(volume);
+        }
     }
     fs::create_dir_all(&dir).context(format_args!(
         "creating the working directory {}",
@@ -91,7 +113,15 @@ pub(super) fn complete(program: &Program) -> Result<(), Error> {
     set_current_dir(&dir).context("entering the working directory")
 }
 
-fn mount_writable(writable: &WritablePaths) -> io::Result<()> {
+fn open_tmp_to_all() -> io::Result<()> {
+    fs::create_dir_all("/tmp")?;
+    if fs::metadata("/tmp")?.mode() & 0o777 != 0o777 {
+        fs::set_permissions("/tmp", Permissions::from_mode(0o1777))?;
+    }
+    Ok(())
+}
+
+fn mount_writable(writable: &WritablePaths, volumes: &[String]) -> io::Result<()> {
     // Programs may run from there, because libraries unpack native code to it.
     let options = format!("mode=1777,size={}", writable.tmp_bytes);
     mount::file_system(
@@ -100,7 +130,7 @@ fn mount_writable(writable: &WritablePaths) -> io::Result<()> {
         MountFlags::NODEV | MountFlags::NOSUID,
         &options,
     )?;
-    for volume in &writable.volumes {
+    for volume in volumes {
         fs::create_dir_all(volume)?;
         if fs::canonicalize(volume)? != Path::new("/") {
             mount_bind(volume, volume)?;

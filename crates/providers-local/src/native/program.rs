@@ -141,10 +141,11 @@ fn program(
         user: image.user().clone().unwrap_or_default(),
         capabilities: sandbox.capabilities,
         reads_stdin: record.contract == Some(Contract::Stdio),
-        read_only_root: sandbox.read_only_root.then(|| WritablePaths {
+        volumes: image.volumes().clone().unwrap_or_default(),
+        needs_tmp: record.contract == Some(Contract::Lambda),
+        read_only_root: sandbox.read_only_root.then_some(WritablePaths {
             // A function that writes too much gets an error instead of being killed.
             tmp_bytes: limits.memory_bytes / 2,
-            volumes: image.volumes().clone().unwrap_or_default(),
         }),
         extensions_api: None,
         secrets_dir: SECRETS_DIR.to_owned(),

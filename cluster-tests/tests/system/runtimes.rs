@@ -37,6 +37,7 @@ conformance! {
     environment::defaults_are_those_of_a_linux_system,
     environment::image_sets_volumes_and_modes,
     environment::image_sets_user_directory_and_command,
+    environment::lambda_image_keeps_its_variables,
     environment::read_only_root_keeps_tmp_volumes_and_secrets,
     isolation::kernel_and_devices_are_out_of_reach,
     isolation::limits_hold,

@@ -69,6 +69,9 @@ pub(crate) const PORT_DEFAULT: u16 = 8080;
 /// Where a container finds the files of its secrets.
 pub(crate) const SECRETS_DIR: &str = "/run/secrets";
 
+/// The variables of the `lambda` contract that describe the image and not the instance.
+const LAMBDA_DEFAULTS: [&str; 3] = ["TZ", "LAMBDA_TASK_ROOT", "LAMBDA_RUNTIME_DIR"];
+
 /// Whether an interface of this machine is the bridge of a network of function containers, of any cluster.
 pub fn is_bridge(interface: &str) -> bool {
     interface.starts_with(BRIDGE_PREFIX)
@@ -131,6 +134,22 @@ pub(crate) fn environment(
         env.push(format!("{name}={value}"));
     }
     Ok(env)
+}
+
+/// Removes those of the node's variables for the `lambda` contract that the function's own image sets, in `NAME=VALUE` entries.
+pub(crate) fn keep_image_variables(
+    function: &Function,
+    variables: &mut Vec<(&'static str, String)>,
+    image_env: &[String],
+) {
+    // The base image of a zip function stands for AWS's environment, and is not the user's.
+    if function.package().is_some() {
+        return;
+    }
+    let names = image_env.iter().filter_map(|entry| entry.split_once('='));
+    for (name, _) in names.filter(|(name, _)| LAMBDA_DEFAULTS.contains(name)) {
+        variables.retain(|(other, _)| *other != name);
+    }
 }
 
 /// Names the phase that took too long.

@@ -125,6 +125,18 @@ async fn native_runtime_gives_lambda_images_a_tmp() {
     }
 }
 
+pub(crate) async fn lambda_image_keeps_its_variables(host: &Host) {
+    let image = host
+        .image(&["ENV TZ=JST-9 LAMBDA_TASK_ROOT=/app AWS_LAMBDA_FUNCTION_NAME=other"])
+        .await;
+    // It is no runtime, so the call fails.
+    let script = "echo $TZ $LAMBDA_TASK_ROOT $LAMBDA_RUNTIME_DIR $AWS_LAMBDA_FUNCTION_NAME; exit 1";
+    let provider = json!({"image": image, "contract": "lambda", "command": ["sh", "-c", script]});
+    host.call("own", json!({"provider": provider})).await;
+    host.wait_for("own", "logs", "JST-9 /app /var/runtime own")
+        .await;
+}
+
 pub(crate) async fn read_only_root_keeps_tmp_volumes_and_secrets(host: &Host) {
     let (path, secret) = ("/v1/spaces/default/secrets/db", json!({"value": "s3cret"}));
     assert_eq!(

@@ -135,6 +135,13 @@ pub(super) async fn find_again(
     Ok(ensure(docker, function).await?.0)
 }
 
+/// The variables that an image sets, as `NAME=VALUE`.
+pub(super) async fn variables(docker: &Docker, id: &str) -> Result<Vec<String>, Error> {
+    let inspected = lookup::inspect(&docker.shared.engine, id).await?;
+    let env = inspected.and_then(|image| image.config?.env);
+    Ok(env.unwrap_or_default())
+}
+
 /// Looks up an image in the engine, and adds it to the index.
 async fn find(docker: &Docker, image: &str, digest: Option<&str>) -> Result<Option<String>, Error> {
     let id = lookup::find(&docker.shared.engine, image, digest).await?;

@@ -17,7 +17,9 @@ use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
 use super::{Docker, diagnostics, image, lambda, logs, name, sandbox};
-use crate::containers::{PORT_DEFAULT, micros, package, port, start_failed, start_timeout_error};
+use crate::containers::{
+    PORT_DEFAULT, keep_image_variables, micros, package, port, start_failed, start_timeout_error,
+};
 use crate::contract::exit::out_of_memory;
 use crate::contract::lambda::Server;
 use crate::contract::ready::{NotReady, wait_ready_in};
@@ -123,6 +125,11 @@ pub(super) async fn create(
     let began = Instant::now();
     let (spec, unpacked) = package::prepare(&shared.setup, spec).await?;
     let spec = &*spec;
+    let image_env = if contract == Contract::Lambda && unpacked.is_none() {
+        Box::pin(image::variables(docker, &image)).await?
+    } else {
+        Vec::new()
+    };
     let name = name::container(&shared.setup, spec);
     let mut guard = Guard::new(docker, &name);
     let files = &spec.secrets.files;
@@ -140,7 +147,9 @@ pub(super) async fn create(
         };
         let variables = api.as_ref().map(|server| {
             let lambda = &shared.setup.lambda;
-            lambda.variables(&spec.function, server.address())
+            let mut variables = lambda.variables(&spec.function, server.address());
+            keep_image_variables(&spec.function, &mut variables, &image_env);
+            variables
         });
         let published = match network.route {
             Some(Route::Loopback) => Some(reach::free_port()?),

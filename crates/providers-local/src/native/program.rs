@@ -14,7 +14,9 @@ use super::networks::Network;
 use super::spares::{self, Spare};
 use super::{Native, start_error};
 use crate::callers::InstanceToken;
-use crate::containers::{SECRETS_DIR, environment, micros, package, provider, start_timeout_error};
+use crate::containers::{
+    SECRETS_DIR, environment, keep_image_variables, micros, package, provider, start_timeout_error,
+};
 use crate::contract::lambda::Server;
 use crate::{Error, LaunchSpec};
 
@@ -59,9 +61,12 @@ async fn create_and_start(
     phases.create = Some(micros(began));
 
     let began = Instant::now();
-    let variables = api
-        .as_ref()
-        .map(|api| setup.lambda.variables(function, api.address()));
+    let variables = api.as_ref().map(|api| {
+        let mut variables = setup.lambda.variables(function, api.address());
+        let image_env = image.config.env().as_deref().unwrap_or_default();
+        keep_image_variables(function, &mut variables, image_env);
+        variables
+    });
     let env = environment(
         spec,
         contract,

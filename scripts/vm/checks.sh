@@ -125,7 +125,7 @@ downloads() {
 
 keeps_its_limits() {
   prints '1000 67108864 50000 100000 256' 'cd /sys/fs/cgroup; echo $(id -u) $(cat memory.max cpu.max pids.max)' \
-    && prints 0000000000000000 'grep ^Cap /proc/self/status | cut -f 2 | uniq'
+    && prints 0000000000000000 'grep ^Cap /proc/self/status | grep -v ^CapBnd | cut -f 2 | uniq'
 }
 
 is_killed_over_its_memory() {

@@ -42,6 +42,7 @@ conformance! {
     isolation::kernel_and_devices_are_out_of_reach,
     isolation::limits_hold,
     isolation::network_reaches_only_node_and_other_machines,
+    isolation::program_with_file_capability_starts,
     lifecycle::stop_signal_arrives_and_output_is_logged,
     lifecycle::restarted_node_adopts_instances,
     lifecycle::frozen_instance_thaws_and_stops,

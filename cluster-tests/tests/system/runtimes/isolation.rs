@@ -11,7 +11,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::support::{Host, WAIT_MAX, assert_fails_with, command};
 
-const CAPABILITIES: &str = "awk '/^Cap(Prm|Eff|Bnd)/ { print $2 }' /proc/self/status | uniq";
+/// Prints the capabilities without `NET_BIND_SERVICE`, and the bounding set also without `NET_RAW`: files may have those.
+const CAPABILITIES: &str = r"grep -E '^Cap(Prm|Eff|Bnd)' /proc/self/status | while read SET BITS; do
+    MASK=0x400; [ $SET = CapBnd: ] && MASK=0x2400; printf '%016x\n' $((0x$BITS & ~MASK)); done | uniq";
 
 pub(crate) async fn kernel_and_devices_are_out_of_reach(host: &Host) {
     let provider = json!({"image": host.image(&[]).await});
@@ -61,6 +63,46 @@ pub(crate) async fn kernel_and_devices_are_out_of_reach(host: &Host) {
         &cases,
     )
     .await;
+}
+
+/// Adds copies of busybox to an archive: with `NET_BIND_SERVICE` in `/bind`, and with `NET_ADMIN` in `/admin`.
+fn add_capable_files(archive: &str) {
+    let script = r#"
+import io, shutil, struct, sys, tarfile
+program = open(shutil.which("busybox"), "rb").read()
+with tarfile.open(sys.argv[1], "a", format=tarfile.PAX_FORMAT) as archive:
+    for name, bit in (("bind/echo", 10), ("bind/grep", 10), ("admin/echo", 12)):
+        entry = tarfile.TarInfo(name)
+        entry.size, entry.mode = len(program), 0o755
+        entry.pax_headers = {"SCHILY.xattr.security.capability": struct.pack("<5I", 0x02000001, 1 << bit, 0, 0, 0).decode()}
+        archive.addfile(entry, io.BytesIO(program))
+"#;
+    command("python3", &["-c", script, archive]);
+}
+
+pub(crate) async fn program_with_file_capability_starts(host: &Host) {
+    let provider = json!({"image": host.image_with(&["USER app"], add_capable_files).await});
+    let cases = [
+        ("/bind/echo started", "started"),
+        ("/admin/echo started", "...Operation not permitted"),
+    ];
+    host.check("files", json!({"provider": provider}), &cases)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn native_runtime_grants_no_file_capability_and_names_missing_ones() {
+    let host = Host::start("native").await;
+    let image = host.image_with(&[], add_capable_files).await;
+    let cases = [(
+        "(grep -E '^Cap(Prm|Eff)' /proc/self/status; /bind/grep -E '^Cap(Prm|Eff)' /proc/self/status) | cut -f 2 | uniq",
+        "0000000000000000",
+    )];
+    host.check("root", json!({"provider": {"image": image}}), &cases)
+        .await;
+    let provider = json!({"image": image, "contract": "stdio", "command": ["/admin/echo"]});
+    let refused = host.call("admin", json!({"provider": provider})).await;
+    assert_fails_with(&refused, "add NET_ADMIN to sandbox.capabilities");
 }
 
 pub(crate) async fn limits_hold(host: &Host) {

@@ -53,6 +53,11 @@ impl Host {
 
     /// Builds an image with busybox and the user `app`, changed by these instructions of a Dockerfile.
     pub(crate) async fn image(&self, instructions: &[&str]) -> String {
+        self.image_with(instructions, |_| {}).await
+    }
+
+    /// The same; `change` gets the path of the archive of its files.
+    pub(crate) async fn image_with(&self, instructions: &[&str], change: fn(&str)) -> String {
         let root = tempfile::tempdir_in(self.sandbox.dir()).expect("make a directory");
         fill_root(root.path()).expect("write the files of the image");
         let archive = format!("{}.tar", root.path().display());
@@ -60,6 +65,7 @@ impl Host {
             "tar",
             &["-cf", &archive, "-C", &root.path().to_string_lossy(), "."],
         );
+        change(&archive);
         let tag = root.path().file_name().expect("it has a name").display();
         let (engine, name) = (self.sandbox.engine(), format!("conformance:t{tag}"));
         engine.docker(&["import", &archive, &name]).await;

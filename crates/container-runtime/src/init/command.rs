@@ -7,9 +7,11 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, access, getxattr};
 use rustix::io::Errno;
+use rustix::thread::CapabilitySet;
 
+use super::privileges::TOLERATED;
 use super::user::User;
 use crate::{Error, Program};
 
@@ -54,7 +56,9 @@ fn find(name: &str, search_path: &str) -> Result<PathBuf, Error> {
 
 /// Explains why a program that exists cannot be run.
 pub(super) fn describe_failure(command: &Command, error: &io::Error) -> String {
+    let capabilities = advise_capabilities(Path::new(command.get_program()));
     let advice = match Errno::from_io_error(error) {
+        Some(Errno::PERM) => capabilities.as_deref().unwrap_or_default(),
         Some(Errno::NOENT) => {
             "; the image lacks its interpreter or dynamic loader, or its first line ends in CRLF"
         }
@@ -66,6 +70,28 @@ pub(super) fn describe_failure(command: &Command, error: &io::Error) -> String {
         "cannot run {}: {error}{advice}",
         command.get_program().display()
     )
+}
+
+/// Names the capabilities of a program's file that keep it from running.
+fn advise_capabilities(program: &Path) -> Option<String> {
+    let mut attribute = [0_u8; 24];
+    getxattr(program, "security.capability", &mut attribute).ok()?;
+    let needed = permitted_capabilities(&attribute).difference(TOLERATED);
+    let names: Vec<_> = needed.iter_names().map(|(name, _)| name).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "; its file has capabilities: add {} to sandbox.capabilities",
+            names.join(", ")
+        )
+    })
+}
+
+/// Reads `struct vfs_cap_data`: a version, then the permitted and the inheritable bits, for the low and for the high half.
+fn permitted_capabilities(attribute: &[u8; 24]) -> CapabilitySet {
+    let mut bits = [0; 8];
+    bits[..4].copy_from_slice(&attribute[4..8]);
+    bits[4..].copy_from_slice(&attribute[12..16]);
+    CapabilitySet::from_bits_retain(u64::from_le_bytes(bits))
 }
 
 /// Starts the program. Like `execvp`, and so like Docker, this gives a script without a `#!` line to the shell.

@@ -11,6 +11,11 @@ use super::user::User;
 use crate::Error;
 use crate::error::Context;
 
+/// Stay in the bounding set: Linux refuses to run a file with a capability outside it, and images give these two to web servers and
+/// `ping`. `no_new_privs` keeps the program from gaining them. No others stay, since entry points read the set to decide what to try.
+pub(super) const TOLERATED: CapabilitySet =
+    CapabilitySet::NET_BIND_SERVICE.union(CapabilitySet::NET_RAW);
+
 /// Reads names such as `NET_RAW`, `CAP_NET_RAW` and `ALL`.
 pub(crate) fn parse_capabilities(names: &[String]) -> Result<CapabilitySet, Error> {
     let own = thread::capabilities(None).context("reading the node's capabilities")?;
@@ -37,7 +42,8 @@ pub(super) fn drop_to(user: &User, kept: CapabilitySet) -> io::Result<()> {
         rustix::fs::fchown(pipe, Some(uid), None)?;
     }
     let all = (0..u64::BITS).map(|bit| CapabilitySet::from_bits_retain(1 << bit));
-    for capability in all.filter(|capability| !kept.contains(*capability)) {
+    let bounding = kept | TOLERATED;
+    for capability in all.filter(|capability| !bounding.contains(*capability)) {
         match thread::remove_capability_from_bounding_set(capability) {
             // The kernel has no further capabilities.
             Err(Errno::INVAL) => break,

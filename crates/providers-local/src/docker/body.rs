@@ -20,6 +20,8 @@ use crate::{Error, LaunchSpec};
 
 /// Size of each of the two files in which the engine keeps the end of a container's output, for error messages.
 const LOG_FILE_SIZE: &str = "1m";
+/// The capability to listen on ports below 1024.
+const LOW_PORTS: &str = "NET_BIND_SERVICE";
 
 /// The parameters of a container that its function's record does not have.
 pub(super) struct ContainerParameters<'a> {
@@ -137,6 +139,15 @@ fn host_config(
             ])),
         },
     };
+    let mut capabilities = sandbox.capabilities;
+    // Linux refuses to run a file with a capability that the container lacks, and images give this one to web servers. It only
+    // concerns the ports of the container's own network namespace.
+    let has_it = capabilities
+        .iter()
+        .any(|name| name == "ALL" || name.ends_with(LOW_PORTS));
+    if !has_it {
+        capabilities.push(LOW_PORTS.into());
+    }
     HostConfig {
         memory: Some(memory_bytes),
         // Equal to `memory`: no swap.
@@ -144,7 +155,7 @@ fn host_config(
         nano_cpus: Some(nano_cpus),
         pids_limit: Some(docker.shared.setup.settings.pids_max),
         cap_drop: Some(vec!["ALL".into()]),
-        cap_add: Some(sandbox.capabilities),
+        cap_add: Some(capabilities),
         security_opt: Some(vec!["no-new-privileges".into()]),
         readonly_rootfs: Some(sandbox.read_only_root),
         tmpfs: sandbox

@@ -1,18 +1,23 @@
 //! Reads the manifests and blobs of one image from its registry.
 
 mod client;
-mod identity_token;
+mod download;
+mod retries;
+mod token;
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt};
-use oci_client::errors::{DigestError, OciDistributionError, OciErrorCode};
+use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
+use oci_client::errors::{OciDistributionError, OciErrorCode};
 use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference, RegistryOperation};
+use oci_client::{Reference, RegistryOperation};
 
+use self::client::Clients;
+use self::retries::Retries;
 use crate::Error;
 use crate::blob::blocking;
 use crate::digest::Digest;
@@ -25,11 +30,11 @@ const MANIFEST_TYPES: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
-/// An authenticated client for one image.
+/// An authenticated client for one image. It repeats requests that fail for a temporary reason.
 pub struct Registry {
-    client: Client,
+    clients: Clients,
     reference: Reference,
-    auth: RegistryAuth,
+    credentials: Credentials,
     timeout: Duration,
 }
 
@@ -40,7 +45,7 @@ pub struct RegistryOptions {
     pub insecure: Vec<String>,
     /// Has the certificates of private authorities as `REGISTRY/*.crt`.
     pub certificates_dir: PathBuf,
-    /// The time limit for the login, for a manifest, and for the head of a blob's response.
+    /// The time limit of each attempt: for the login, for a manifest, and for the head of a blob's response.
     pub timeout: Duration,
 }
 
@@ -79,32 +84,21 @@ impl Registry {
             Ok((reference, clients))
         })
         .await?;
-        let auth = match credentials {
-            Credentials::Anonymous => RegistryAuth::Anonymous,
-            Credentials::Password(user, password) => RegistryAuth::Basic(user, password),
-            Credentials::IdentityToken(token) => {
-                let exchange = identity_token::exchange(&clients, &reference, &token);
-                RegistryAuth::Bearer(call(timeout, exchange).await?)
-            }
-        };
-        let client = clients.oci;
-        let token = call(
-            timeout,
-            client.auth(&reference, &auth, RegistryOperation::Pull),
-        )
-        .await?;
-        // The client panics on a token that cannot be a header's value.
-        if token.is_some_and(|token| token.contains(char::is_control)) {
-            return Err(Error::Unavailable(
-                "the registry's token is malformed".into(),
-            ));
-        }
-        Ok(Self {
-            client,
+        let registry = Self {
+            clients,
             reference,
-            auth,
+            credentials,
             timeout,
-        })
+        };
+        let mut retries = Retries::of_lookup();
+        while let Err(error) = registry.renew_token().await {
+            // Like Docker, this does not wait for a host that cannot be reached at all. The caller may have another source.
+            if matches!(&error, OciDistributionError::RequestError(error) if error.is_connect()) {
+                return Err(classify(&error));
+            }
+            retries.pause(classify(&error)).await?;
+        }
+        Ok(registry)
     }
 
     /// The image's digest: that of its index, if it is for several platforms.
@@ -126,7 +120,7 @@ impl Registry {
                     .await?;
                 continue;
             };
-            let mut chunks = self.blob(&config.digest).await?;
+            let mut chunks = self.blob(&config.digest);
             let mut json = Vec::new();
             while let Some(chunk) = chunks.try_next().await? {
                 json.extend_from_slice(&chunk);
@@ -139,31 +133,59 @@ impl Registry {
     }
 
     /// Streams a blob. The stream ends with an error if the blob has another digest.
-    pub(crate) async fn blob(
-        &self,
-        digest: &Digest,
-    ) -> Result<impl Stream<Item = Result<Bytes, Error>> + Unpin + use<>, Error> {
-        // Given only the digest, the client does not follow the `urls` of a descriptor to other hosts.
-        let request = self
-            .client
-            .pull_blob_stream(&self.reference, digest.as_str());
-        let response = call(self.timeout, request).await?;
-        Ok(response
-            .stream
-            .map_err(|error| match error.downcast::<DigestError>() {
-                Ok(mismatch) => classify(&mismatch.into()),
-                Err(error) => classify(&error.into()),
-            }))
+    pub(crate) fn blob<'a>(&'a self, digest: &'a Digest) -> BoxStream<'a, Result<Bytes, Error>> {
+        download::chunks(self, digest)
     }
 
     async fn manifest(&self, reference: &Reference) -> Result<(Digest, Manifest), Error> {
-        let request = self
-            .client
-            .pull_manifest_raw(reference, &self.auth, &MANIFEST_TYPES);
-        // The client verifies a manifest that was requested by its digest.
-        let (json, _) = call(self.timeout, request).await?;
+        let (client, auth) = (&self.clients.oci, self.auth());
+        let mut retries = Retries::of_lookup();
+        let json = loop {
+            // The client verifies a manifest that was requested by its digest.
+            let request = client.pull_manifest_raw(reference, &auth, &MANIFEST_TYPES);
+            match call(self.timeout, request).await {
+                Ok((json, _)) => break json,
+                Err(error) => retries.recover(self, error).await?,
+            }
+        };
         manifest::check_size("the manifest", json.len() as u64)?;
         Ok((Digest::of(&json), manifest::parse("the manifest", &json)?))
+    }
+
+    async fn log_in(&self) -> Result<(), Error> {
+        let mut retries = Retries::of_lookup();
+        while let Err(error) = self.renew_token().await {
+            retries.pause(classify(&error)).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the client a new token, if the registry uses tokens.
+    async fn renew_token(&self) -> Result<(), OciDistributionError> {
+        let (client, reference) = (&self.clients.oci, &self.reference);
+        let request = token::request(&self.clients, reference, &self.credentials);
+        let Some(token) = call(self.timeout, request).await? else {
+            return Ok(());
+        };
+        // Once it takes the token for expired, the client logs in with what it stored first. It cannot use an identity token.
+        if !matches!(self.credentials, Credentials::IdentityToken(_)) {
+            let auth = self.auth();
+            client
+                .store_auth_if_needed(reference.resolve_registry(), &auth)
+                .await;
+        }
+        let bearer = RegistryAuth::Bearer(token);
+        let stored = client.auth(reference, &bearer, RegistryOperation::Pull);
+        call(self.timeout, stored).await.map(drop)
+    }
+
+    fn auth(&self) -> RegistryAuth {
+        match &self.credentials {
+            Credentials::Password(user, password) => {
+                RegistryAuth::Basic(user.clone(), password.clone())
+            }
+            Credentials::Anonymous | Credentials::IdentityToken(_) => RegistryAuth::Anonymous,
+        }
     }
 }
 
@@ -182,13 +204,17 @@ impl fmt::Debug for Credentials {
 async fn call<T>(
     timeout: Duration,
     request: impl Future<Output = Result<T, OciDistributionError>>,
-) -> Result<T, Error> {
-    match tokio::time::timeout(timeout, Box::pin(request)).await {
-        Ok(result) => result.map_err(|error| classify(&error)),
-        Err(_) => Err(Error::Unavailable(format!(
-            "the registry did not answer within {timeout:?} (docker.resolve_timeout)"
-        ))),
-    }
+) -> Result<T, OciDistributionError> {
+    let answered = tokio::time::timeout(timeout, Box::pin(request)).await;
+    answered.unwrap_or_else(|_| {
+        let why = format!("it did not answer within {timeout:?} (docker.resolve_timeout)");
+        Err(io::Error::new(io::ErrorKind::TimedOut, why).into())
+    })
+}
+
+/// Whether a later request may get another status. 416 refuses only the continuation of a download.
+fn is_temporary(status: u16) -> bool {
+    matches!(status, 408 | 416 | 429 | 500..)
 }
 
 /// Quotes no body but a registry's own errors: a user chooses the host, and must not read other services through the node.
@@ -203,15 +229,18 @@ fn classify(error: &OciDistributionError) -> Error {
             let message = first.map_or("an error", |error| &error.message);
             let why = format!("the registry answered: {message:.300}");
             match first.map(|error| &error.code) {
-                Some(OciErrorCode::Toomanyrequests) => Error::Unavailable(why),
+                Some(OciErrorCode::Other(code)) if code == "FORBIDDEN" => Error::NotFound(why),
+                // The client drops the status, so a code outside the specification may stand for a rate limit.
+                None | Some(OciErrorCode::Toomanyrequests | OciErrorCode::Other(_)) => Error::Unavailable(why),
                 _ => Error::NotFound(why),
             }
         }
         Oci::ServerError { code, .. } => {
             let why = format!("the registry answered with status {code}");
-            match code {
-                408 | 429 | 500.. => Error::Unavailable(why),
-                _ => Error::NotFound(why),
+            if is_temporary(*code) {
+                Error::Unavailable(why)
+            } else {
+                Error::NotFound(why)
             }
         }
         Oci::DigestError(error) => Error::Invalid(format!("the download does not match its digest ({error})")),

@@ -14,7 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
+use self::add::LayerLease;
 pub use self::import::{Imported, Origin};
 use self::index::Index;
 pub use self::index::Tag;
@@ -55,6 +57,8 @@ struct State {
     leases: BTreeMap<String, Weak<Image>>,
     /// A pull or import holds a clone for each layer that it needs, which keeps the layer.
     layers: BTreeMap<Digest, LayerSlot>,
+    /// The finished layers of unfinished pulls, with the time at which they were last needed; oldest first.
+    finished: Vec<(Instant, LayerLease)>,
     uses: u64,
     /// The result of [`Store::present`], until it changes.
     present: Option<Arc<Vec<String>>>,

@@ -14,9 +14,10 @@ use crate::manifest::Configuration;
 use crate::{Error, layer};
 
 /// An unpacked layer, which is kept while this exists.
+#[derive(Debug, Clone)]
 pub(super) struct LayerLease {
-    diff_id: Digest,
-    bytes: u64,
+    pub(super) diff_id: Digest,
+    pub(super) bytes: u64,
     _slot: LayerSlot,
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
 use super::{State, Store, Writer};
@@ -9,9 +10,12 @@ use crate::Error;
 use crate::blob::blocking;
 use crate::digest::Digest;
 
+/// How long the finished layers of a failed pull wait for another attempt.
+const FINISHED_TTL: Duration = Duration::from_secs(3600);
+
 impl Store {
     /// Removes images, least recently used first, until the rest is within the limit; leased and tagged ones stay. Also removes
-    /// what failed or interrupted pulls and imports left.
+    /// what failed or interrupted pulls and imports left, except recent layers that another pull can continue with.
     ///
     /// # Errors
     /// When the disk fails.
@@ -36,6 +40,7 @@ impl Store {
         let mut writer = self.0.writer.lock();
         let (images, layers) = {
             let mut state = self.0.state.lock();
+            state.release_finished_layers(self.0.bytes_max);
             (
                 state.evict_images(self.0.bytes_max),
                 state.take_unused_layers(),
@@ -77,6 +82,16 @@ impl Store {
 }
 
 impl State {
+    /// Keeps the newest ones, up to `bytes_max`.
+    fn release_finished_layers(&mut self, bytes_max: u64) {
+        let mut bytes: u64 = self.finished.iter().map(|(_, layer)| layer.bytes).sum();
+        self.finished.retain(|(needed_at, layer)| {
+            let is_kept = bytes <= bytes_max && needed_at.elapsed() < FINISHED_TTL;
+            bytes -= layer.bytes;
+            is_kept
+        });
+    }
+
     fn evict_images(&mut self, bytes_max: u64) -> Vec<String> {
         self.leases.retain(|_, lease| lease.strong_count() > 0);
         let mut evicted = Vec::new();

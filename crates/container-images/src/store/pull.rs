@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
 
-use super::add::NewImage;
+use super::add::{LayerLease, NewImage};
 use super::{Image, Store};
 use crate::budget::Budget;
+use crate::digest::Digest;
+use crate::manifest::{Configuration, Descriptor};
 use crate::{Error, Registry, blob};
 
 /// Layers of one image that are fetched at a time; Docker's default.
@@ -16,18 +19,46 @@ impl Store {
     /// Pulls an image, but not the layers that are present. The caller limits the time.
     ///
     /// # Errors
-    /// Of the registry, the image or the disk. Finished layers stay for another attempt, until [`Store::collect`].
+    /// Of the registry, the image or the disk. After [`Error::Unavailable`], or if the future is dropped, finished layers stay for
+    /// a while for another attempt.
     pub async fn pull(&self, registry: &Registry) -> Result<Arc<Image>, Error> {
         let (digest, configuration, blobs) = registry.describe().await?;
+        let diff_ids = configuration.diff_ids.clone();
+        let pulled = self
+            .pull_layers(registry, digest, configuration, blobs)
+            .await;
+        if !matches!(pulled, Err(Error::Unavailable(_))) {
+            let mut state = self.0.state.lock();
+            state
+                .finished
+                .retain(|(_, layer)| !diff_ids.contains(&layer.diff_id));
+        }
+        pulled
+    }
+
+    async fn pull_layers(
+        &self,
+        registry: &Registry,
+        digest: Digest,
+        configuration: Configuration,
+        blobs: Vec<Descriptor>,
+    ) -> Result<Arc<Image>, Error> {
         let (downloaded, _guard) = &Budget::new("the download", self.0.bytes_max);
         let (unpacked, _guard) = &Budget::new("the unpacked image", self.0.bytes_max);
         let mut fetches = Vec::new();
         for (diff_id, layer) in configuration.diff_ids.iter().zip(blobs) {
+            let diff_id = diff_id.clone();
             let download = async move {
-                let chunks = registry.blob(&layer.digest).await?;
+                let chunks = registry.blob(&layer.digest);
                 blob::spool(chunks, self.scratch_dir(), downloaded).await
             };
-            fetches.push(self.add_layer(diff_id.clone(), Box::pin(download), unpacked));
+            fetches.push(async move {
+                let lease = self
+                    .add_layer(diff_id, Box::pin(download), unpacked)
+                    .await?;
+                self.keep_finished(&lease);
+                Ok::<_, Error>(lease)
+            });
         }
         let image = NewImage {
             layers: stream::iter(fetches)
@@ -39,5 +70,13 @@ impl Store {
             tags: Vec::new(),
         };
         Ok(self.commit(vec![image]).await?.remove(0))
+    }
+
+    fn keep_finished(&self, layer: &LayerLease) {
+        let mut state = self.0.state.lock();
+        state
+            .finished
+            .retain(|(_, kept)| kept.diff_id != layer.diff_id);
+        state.finished.push((Instant::now(), layer.clone()));
     }
 }

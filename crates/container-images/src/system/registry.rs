@@ -13,11 +13,11 @@ use tokio::process::{Child, Command};
 use super::support::*;
 use crate::{Credentials, Error, Registry, RegistryOptions};
 
-const HOST: &str = "127.0.0.1:5000";
+pub(super) const HOST: &str = "127.0.0.1:5000";
 /// The user `ada` with the password `secret`.
 const HTPASSWD: &str = "ada:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
 
-async fn enable_loopback() {
+pub(super) async fn enable_loopback() {
     let status = Command::new("ip")
         .args(["link", "set", "lo", "up"])
         .status()
@@ -89,7 +89,11 @@ fn stored_blob(dir: &Path, blob: &[u8]) -> PathBuf {
     ))
 }
 
-async fn connect(dir: &Path, tag: &str, credentials: Credentials) -> Result<Registry, Error> {
+pub(super) async fn connect(
+    dir: &Path,
+    tag: &str,
+    credentials: Credentials,
+) -> Result<Registry, Error> {
     let options = RegistryOptions {
         insecure: Vec::new(),
         certificates_dir: dir.join("certs.d"),

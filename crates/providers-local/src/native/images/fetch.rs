@@ -42,17 +42,13 @@ impl Images {
         let task = async move {
             let limit = images.0.settings.pull_timeout;
             let fetched = timeout(limit, Box::pin(images.try_sources(&image, &digest))).await;
-            // After a timeout, the next attempt goes on with the finished layers.
-            let has_ended = fetched.is_ok();
             let fetched = fetched.unwrap_or_else(|_| {
                 let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
                 Err(unavailable(&image, why))
             });
             images.0.fetches.lock().remove(&key);
             sender.send_replace(Some(fetched));
-            if has_ended {
-                images.collect().await;
-            }
+            images.collect().await;
         };
         self.0
             .tasks

@@ -1,0 +1,84 @@
+//! Decides whether a failed request to a registry is repeated, and when.
+
+use std::time::Duration;
+
+use oci_client::errors::OciDistributionError;
+use support::Backoff;
+
+use super::{Registry, classify};
+use crate::Error;
+
+/// Docker's default for a download.
+const ATTEMPTS_MAX: u32 = 5;
+/// All pauses of a lookup take under 6 s, so that they fit the default of `docker.resolve_timeout`.
+const LOOKUP_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+const DOWNLOAD_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
+
+/// The attempts of one request.
+pub(super) struct Retries {
+    pauses: Backoff,
+    failures: u32,
+    /// Whether the token was renewed after the last other failure.
+    has_new_token: bool,
+}
+
+impl Retries {
+    /// For a login or a manifest.
+    pub(super) fn of_lookup() -> Self {
+        Self {
+            pauses: LOOKUP_PAUSES,
+            failures: 0,
+            has_new_token: false,
+        }
+    }
+
+    pub(super) fn of_download() -> Self {
+        Self {
+            pauses: DOWNLOAD_PAUSES,
+            ..Self::of_lookup()
+        }
+    }
+
+    /// Prepares the next attempt, or returns the error. A refusal counts only with a new token: the old one may have expired, and
+    /// `oci-client` sends a request without a token if it cannot get one.
+    pub(super) async fn recover(
+        &mut self,
+        registry: &Registry,
+        error: OciDistributionError,
+    ) -> Result<(), Error> {
+        let needs_token = matches!(error, OciDistributionError::UnauthorizedError { .. });
+        self.has_new_token = needs_token && !self.has_new_token;
+        if self.has_new_token {
+            return Box::pin(registry.log_in()).await;
+        }
+        self.pause(classify(&error)).await
+    }
+
+    /// Waits for the next attempt, or returns the error if it is permanent or the last.
+    pub(super) async fn pause(&mut self, error: Error) -> Result<(), Error> {
+        self.failures += 1;
+        if self.failures >= ATTEMPTS_MAX || !matches!(error, Error::Unavailable(_)) {
+            return Err(error);
+        }
+        tracing::debug!(%error, attempt = self.failures, "registry request failed, retrying");
+        self.pauses.sleep().await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_temporary_failures_are_retried_and_not_for_ever() {
+        let busy = || Error::Unavailable("busy".into());
+        let mut retries = Retries::of_lookup();
+        for _ in 1..ATTEMPTS_MAX {
+            retries.pause(busy()).await.unwrap();
+        }
+        retries.pause(busy()).await.unwrap_err();
+        let missing = Error::NotFound("missing".into());
+        Retries::of_lookup().pause(missing).await.unwrap_err();
+    }
+}

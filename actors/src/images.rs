@@ -105,10 +105,10 @@ impl Capabilities for Images {
             Ok(result) => result.map_err(|error| Failure::from(&error)),
             Err(_) => {
                 let message = format!(
-                    "image {image} was not found: no live node has it, and its registry did not answer in time"
+                    "image {image} cannot be looked up now: no live node has it, and its registry did not answer in time"
                 );
                 Err(Failure::new(
-                    ErrorCode::ImageNotFound,
+                    ErrorCode::EngineUnavailable,
                     Component::Provider,
                     Effect::Refused,
                     message,

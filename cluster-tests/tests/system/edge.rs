@@ -20,7 +20,7 @@ async fn unknown_image_is_refused_by_name() {
         .node(0)
         .config(Method::POST, "/v1/spaces/default/functions", Some(&record))
         .await;
-    assert_eq!(answer.status, 404, "{answer:?}");
+    assert_eq!(answer.status, 503, "no registry listens: {answer:?}");
     let body = answer.json();
     let message = body["errors"][0]["message"].as_str().unwrap();
     assert!(message.contains("no/such-image"), "{answer:?}");

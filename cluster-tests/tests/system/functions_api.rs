@@ -335,7 +335,7 @@ async fn function_with_unknown_image_is_not_stored() {
     let user = User::new(&sandbox, "ada@example.com").await;
     let body = json!({ "image": "127.0.0.1:9/nowhere:latest", "name": "f" });
     let refused = user.call(Method::POST, "functions", Some(&body)).await;
-    assert!([404, 503].contains(&refused.status), "{refused:?}");
+    assert_eq!(refused.status, 503, "{refused:?}");
     assert_eq!(
         user.call(Method::GET, "functions/me", None).await.json(),
         json!([])

@@ -15,7 +15,7 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// `ImageNotFound` when neither a live node's engine nor the registry has it, `EngineUnavailable` when no engine could look
-    /// it up.
+    /// it up, or the registry failed.
     async fn resolve_image(&self, image: &str) -> Result<String, Failure>;
 
     /// The digests of an image that this node's engine has, and that no registry credential of the node can have put there. The
@@ -35,7 +35,7 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// Resolves an image reference at its registry, without credentials.
     ///
     /// # Errors
-    /// `ImageNotFound` when the registry does not serve it, `EngineUnavailable` when this node runs no containers.
+    /// `ImageNotFound` when the registry does not serve it, `EngineUnavailable` when it failed or this node runs no containers.
     async fn resolve_public_image(&self, image: &str) -> Result<String, Failure>;
 
     /// Imports the images of an archive on this node, and returns their digests by tag. `name` is one more tag.

@@ -157,7 +157,8 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// Resolves an image reference by asking its registry.
     ///
     /// # Errors
-    /// [`Error::ImageNotFound`] when the registry does not have it, or does not answer within `docker.resolve_timeout`.
+    /// [`Error::ImageNotFound`] when the registry does not have it; [`Error::ImageUnavailable`] when it fails, or does not answer
+    /// within `docker.resolve_timeout`.
     async fn resolve_remote(&self, image: &str) -> Result<String, Error>;
 
     /// The digests of an image in this node's engine that no registry credential of the node can have put there, such as one that
@@ -172,7 +173,8 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// Resolves an image reference by asking its registry without credentials.
     ///
     /// # Errors
-    /// [`Error::ImageNotFound`] when the registry does not serve it, or does not answer within `docker.resolve_timeout`.
+    /// [`Error::ImageNotFound`] when the registry does not serve it; [`Error::ImageUnavailable`] when it fails, or does not answer
+    /// within `docker.resolve_timeout`.
     async fn resolve_public(&self, image: &str) -> Result<String, Error> {
         Err(Error::ImageNotFound {
             image: image.to_owned(),

@@ -264,6 +264,23 @@ async fn starts_share_one_pull_that_outlives_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn registry_that_is_down_does_not_mean_not_found() {
+    let fixture = Fixture::start(&[("native", false), ("engine", true)]).await;
+    let record =
+        json!({"functionId": "f", "type": "container", "provider": {"image": fixture.image}});
+    let check = async |status| {
+        for node in fixture.sandbox.nodes() {
+            let path = "/v1/spaces/default/functions";
+            let answer = node.config(Method::POST, path, Some(&record)).await;
+            assert_eq!(answer.status, status, "{}: {answer:?}", node.name());
+        }
+    };
+    check(503).await;
+    let _registry = fixture.serve(json!({})).await;
+    check(404).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn engine_pulls_what_the_node_cannot() {
     let fixture = Fixture::start(&[("native", true)]).await;
     // On loopback the engine accepts any certificate, and the node expects plain HTTP.

@@ -19,7 +19,7 @@ const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(15);
 const LOOKUPS_MAX: usize = 8;
 /// How long an image counts as usable without another lookup. Registries count each one against their rate limit.
 const USABLE_TTL: Duration = Duration::from_secs(6 * 3600);
-/// How long it counts as refused; its registry may only have been down.
+/// How long it counts as refused; its owner may make it public.
 const REFUSED_TTL: Duration = Duration::from_secs(300);
 
 /// The result of [`Catalog::audit`].

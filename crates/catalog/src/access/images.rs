@@ -154,7 +154,11 @@ impl Catalog {
             // An engine that does not answer may have the image.
             Err(failure) => here.err().unwrap_or(failure),
         };
-        if failure.code == ErrorCode::ImageNotFound {
+        // A node without a way to the registry never learns that the image is not there.
+        if matches!(
+            failure.code,
+            ErrorCode::ImageNotFound | ErrorCode::EngineUnavailable
+        ) {
             failure.message.push_str(&format!(
                 "; space {space} may not use imported images or the node's registry credentials (docker.spaces), but an admin can share an image with `hearth image share`"
             ));

@@ -1,5 +1,7 @@
 //! The node's own requests to registries, for both runtimes.
 
+use std::time::Duration;
+
 use config::settings::{ContainersSettings, DockerSettings};
 use images::{Credentials, Registry, RegistryOptions};
 use tokio::time::timeout;
@@ -39,21 +41,36 @@ pub(crate) async fn resolve_public(
         let registry = Registry::connect(image, None, Credentials::Anonymous, registries);
         Box::pin(registry).await?.resolve().await
     };
-    let why = match timeout(limit, direct).await {
+    let error = match timeout(limit, direct).await {
         Ok(Ok(digest)) => return Ok(digest),
         Ok(Err(images::Error::NotFound(_))) => {
             let why = "its registry does not serve it without a login";
             return Err(not_found(why.into()));
         }
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("its registry did not answer within {limit:?}"),
+        Ok(Err(error)) => error,
+        Err(_) => no_answer(limit),
     };
     if let Some(fallback) = fallback
         && let Ok(Ok(digest)) = timeout(limit, fallback).await
     {
         return Ok(digest);
     }
-    Err(not_found(why))
+    Err(lookup_error(image, &error))
+}
+
+pub(crate) fn no_answer(limit: Duration) -> images::Error {
+    images::Error::Unavailable(format!("its registry did not answer within {limit:?}"))
+}
+
+/// Classifies a failed lookup at a registry.
+pub(crate) fn lookup_error(image: &str, error: &images::Error) -> Error {
+    let (image, why) = (image.to_owned(), error.to_string());
+    match error {
+        images::Error::Unavailable(_) | images::Error::Disk(_) => {
+            Error::ImageUnavailable { image, why }
+        }
+        _ => Error::ImageNotFound { image, why },
+    }
 }
 
 pub(crate) fn count_pull(is_ok: bool) {

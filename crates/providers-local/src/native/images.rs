@@ -26,7 +26,7 @@ use self::engine::LocalEngine;
 use crate::Error;
 use crate::containers::micros;
 use crate::containers::reference::Reference;
-use crate::containers::registry::registry_options;
+use crate::containers::registry::{lookup_error, no_answer, registry_options};
 use providers::import_failure;
 
 /// How often the engine's images are listed and unused images are removed.
@@ -153,18 +153,17 @@ impl Images {
                 .resolve()
                 .await
         };
-        let why = match timeout(limit, direct).await {
+        let error = match timeout(limit, direct).await {
             Ok(Ok(digest)) => return Ok(digest),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("its registry did not answer within {limit:?}"),
+            Ok(Err(error)) => error,
+            Err(_) => no_answer(limit),
         };
         if has_engine
             && let Ok(Ok(digest)) = timeout(limit, engine.resolve_remote(settings, image)).await
         {
             return Ok(digest);
         }
-        let image = image.to_owned();
-        Err(Error::ImageNotFound { image, why })
+        Err(lookup_error(image, &error))
     }
 
     /// See [`crate::Launch::resolve_local`]. The store is not asked: its own images were imported or pulled.

@@ -459,6 +459,11 @@ async fn an_image_that_no_registry_has_is_not_found() {
     );
     // A registry that is down may come back, with the image.
     drop(serving);
+    let down = docker
+        .resolve_remote(&format!("{registry}/nothing:1"))
+        .await
+        .unwrap_err();
+    assert!(matches!(down, Error::ImageUnavailable { .. }), "{down:?}");
     let down = docker.start(spec(&function)).await.unwrap_err();
     assert!(matches!(down, Error::EngineUnavailable { .. }), "{down:?}");
     cluster.finish().await;

@@ -5,6 +5,7 @@ use bollard::models::{ImageInspect, ImageSummary};
 use bollard::query_parameters::ListImagesOptionsBuilder;
 use config::settings::DockerSettings;
 
+use super::pull::is_permanent;
 use crate::Error;
 use crate::containers::credentials::{Login, credentials};
 use crate::containers::reference::Reference;
@@ -99,14 +100,21 @@ pub(crate) async fn resolve_remote(
         image: image.to_owned(),
         why,
     };
+    let unavailable = |why: String| Error::ImageUnavailable {
+        image: image.to_owned(),
+        why,
+    };
     match resolved {
         Ok(image) => image
             .descriptor
             .digest
             .ok_or_else(|| not_found("its registry returned no digest".into())),
-        Err(CallError::Answered { message, .. }) => Err(not_found(message)),
+        Err(CallError::Answered { status, message }) if is_permanent(status, &message) => {
+            Err(not_found(message))
+        }
+        Err(CallError::Answered { message, .. }) => Err(unavailable(message)),
         // A timeout may be due to the engine or the registry. Unless the engine is down, assume the registry.
-        Err(CallError::Unavailable(why)) if engine.is_available() => Err(not_found(why)),
+        Err(CallError::Unavailable(why)) if engine.is_available() => Err(unavailable(why)),
         Err(error) => Err(error.into()),
     }
 }

@@ -105,12 +105,12 @@ fn classify(image: &str, status: u16, message: String) -> Error {
     }
 }
 
-fn is_permanent(status: u16, message: &str) -> bool {
+pub(super) fn is_permanent(status: u16, message: &str) -> bool {
     let message = message.to_lowercase();
     let has_any = |texts: &[&str]| texts.iter().any(|text| message.contains(text));
     match status {
-        429 => false,
-        400..=499 => true,
+        408 | 429 => false,
+        400..=499 => !has_any(&["toomanyrequests", "too many requests"]),
         _ => !has_any(&TRANSIENT) && has_any(&PERMANENT),
     }
 }
@@ -157,5 +157,6 @@ mod tests {
             check(500, message, false);
         }
         check(429, "denied", false);
+        check(403, "toomanyrequests: Rate exceeded", false);
     }
 }

@@ -1,5 +1,7 @@
 //! Resolves an image reference once, at registration, to the digest that every node will run.
 
+mod base_digests;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
 use tokio::time::Instant;
 
+use self::base_digests::BaseDigests;
 use crate::executor::{Kind, Launchers};
 use crate::router::RouteTable;
 
@@ -29,6 +32,7 @@ pub struct Images {
     timeout: Duration,
     /// Whether this node runs functions of type `process`.
     allows_processes: bool,
+    base_digests: Arc<BaseDigests>,
 }
 
 impl Images {
@@ -46,6 +50,7 @@ impl Images {
             client,
             timeout,
             allows_processes,
+            base_digests: Arc::default(),
         }
     }
 
@@ -87,18 +92,15 @@ impl Images {
         }
         None
     }
-}
 
-#[async_trait]
-impl Capabilities for Images {
-    async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
-        let deadline = Instant::now() + self.timeout;
-        if let Some(digest) = self.resolve_here(image).await {
-            return Ok(digest);
+    async fn resolve_in_cluster(&self, image: &str, deadline: Instant) -> Option<String> {
+        match self.resolve_here(image).await {
+            Some(digest) => Some(digest),
+            None => self.resolve_at_peers(image, deadline).await,
         }
-        if let Some(digest) = self.resolve_at_peers(image, deadline).await {
-            return Ok(digest);
-        }
+    }
+
+    async fn resolve_at_registry(&self, image: &str, deadline: Instant) -> Result<String, Failure> {
         let launch = self.launchers.get(Kind::Container);
         let launch = launch.ok_or_else(|| no_containers(image))?;
         match tokio::time::timeout_at(deadline, launch.resolve_remote(image)).await {
@@ -115,6 +117,26 @@ impl Capabilities for Images {
                 ))
             }
         }
+    }
+}
+
+#[async_trait]
+impl Capabilities for Images {
+    async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
+        let deadline = Instant::now() + self.timeout;
+        if let Some(digest) = self.resolve_in_cluster(image, deadline).await {
+            return Ok(digest);
+        }
+        self.resolve_at_registry(image, deadline).await
+    }
+
+    async fn resolve_base_image(&self, image: &str) -> Result<String, Failure> {
+        let deadline = Instant::now() + self.timeout;
+        if let Some(digest) = self.resolve_in_cluster(image, deadline).await {
+            return Ok(digest);
+        }
+        let lookup = self.resolve_at_registry(image, deadline);
+        self.base_digests.resolve(image, lookup).await
     }
 
     async fn resolve_local_image(&self, image: &str) -> Result<Vec<String>, Failure> {

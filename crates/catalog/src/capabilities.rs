@@ -18,6 +18,14 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// it up, or the registry failed.
     async fn resolve_image(&self, image: &str) -> Result<String, Failure>;
 
+    /// The same for the base image of a zip runtime, whose digest may be that of an earlier lookup at the registry.
+    ///
+    /// # Errors
+    /// Those of [`Capabilities::resolve_image`].
+    async fn resolve_base_image(&self, image: &str) -> Result<String, Failure> {
+        self.resolve_image(image).await
+    }
+
     /// The digests of an image that this node's engine has, and that no registry credential of the node can have put there. The
     /// first is the one to store. Empty for all other references.
     ///

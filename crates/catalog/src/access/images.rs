@@ -89,7 +89,9 @@ impl Catalog {
 
     /// Resolves an image reference to the digest that a function of a space runs.
     pub(crate) async fn resolve_image(&self, space: &Space, image: &str) -> Result<String, Error> {
-        let resolved = if self.uses_private_images(space).await? {
+        let resolved = if self.access.base_images.contains(image) {
+            self.cluster.resolve_base_image(image).await
+        } else if self.uses_private_images(space).await? {
             self.cluster.resolve_image(image).await
         } else if let Some(name) = self.name_for_all(image).await? {
             self.cluster.resolve_image(&name).await

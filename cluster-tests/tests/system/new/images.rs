@@ -66,8 +66,10 @@ async fn base_image(sandbox: &Sandbox, from: &str, base: &str, programs: &[Scrip
          RUN [\"/busybox\", \"--install\", \"-s\", \"/bin\"]\n\
          ENV PATH=/usr/bin:/bin\n\
          COPY hello /hello\n\
+         COPY certificates /etc/ssl/certs/ca-certificates.crt\n\
          COPY bin /bin/\n"
     );
+    std::fs::write(dir.join("certificates"), "roots").expect("write a file");
     std::fs::write(dir.join("Dockerfile"), dockerfile).expect("write a file");
     for (name, script) in programs {
         let path = dir.join("bin").join(name);
@@ -182,14 +184,31 @@ async fn images_contain_dependencies_and_all_sources() {
         let answer = user.stdout("", up).await;
         assert!(answer.contains("\"hello\":\"Ada\""), "{answer}");
         let image = &sandbox.stored("greet").await["provider"]["image"];
-        // Images of compiled functions contain one file.
+        // Images of compiled functions have one layer.
         let count = layers(&engine, image).await.len();
         assert_eq!(
             count == 1,
             language != "python",
             "{language}: {count} layers"
         );
+        if language != "python" {
+            check_certificates_and_tmp(&sandbox, shell, image).await;
+        }
         let greet = user.dir.join("greet");
         std::fs::remove_dir_all(greet).expect("remove a directory");
     }
+}
+
+/// Copies the root certificates to `/tmp`, as the user of the image.
+async fn check_certificates_and_tmp(sandbox: &Sandbox, shell: &str, image: &Value) {
+    let dir = tempfile::tempdir_in(sandbox.dir()).expect("make a directory");
+    let image = image.as_str().expect("it is text");
+    let dockerfile = format!(
+        "FROM {image}\n\
+         COPY --from={shell} /busybox /busybox\n\
+         RUN [\"/busybox\", \"cp\", \"/etc/ssl/certs/ca-certificates.crt\", \"/tmp/copy\"]\n"
+    );
+    std::fs::write(dir.path().join("Dockerfile"), dockerfile).expect("write a file");
+    let context = dir.path().to_string_lossy();
+    Engine::suite().docker(&["build", &context]).await;
 }

@@ -19,7 +19,14 @@ const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Directories of dependencies and results of builds. Hidden ones, such as `.git` and `.hearth`, are ignored as well.
 const IGNORED_DIRS: [&str; 4] = ["hearth-data", "target", "node_modules", "__pycache__"];
 /// Endings of files that programs write while they run.
-const IGNORED_ENDINGS: [&str; 5] = ["log", "tmp", "pyc", "db", "sqlite"];
+const IGNORED_ENDINGS: &str = "log tmp pyc pid db sqlite sqlite3";
+/// Endings of files that people edit, also while a deployment runs.
+const SOURCE_ENDINGS: &str =
+    "c cc cjs cpp cs css go h html java js jsx kt mjs mod php py rb rs sh sql toml ts tsx";
+/// After changes during this many deployments in a row, a file counts as written by the function or its build.
+const OUTPUT_WRITES: u32 = 2;
+/// The same for a source file. It stays watched between deployments.
+const SOURCE_WRITES: u32 = 5;
 
 /// The files of a directory, without those that are hidden, or ignored by `.gitignore`.
 #[derive(Debug, Clone, Default)]
@@ -31,6 +38,14 @@ struct File {
     len: u64,
     /// The hash of its contents.
     hash: u64,
+    /// During how many deployments in a row it has changed.
+    writes: u32,
+}
+
+impl File {
+    fn is_output(&self, path: &Path) -> bool {
+        self.writes >= OUTPUT_WRITES && !is_source(path)
+    }
 }
 
 impl Files {
@@ -56,19 +71,21 @@ impl Files {
             let path = entry.into_path();
             let (modified, len) = (metadata.modified().ok(), metadata.len());
             let known = before.0.get(&path);
+            let writes = known.map_or(0, |file| file.writes);
             let known = known.filter(|file| (file.modified, file.len) == (modified, len));
             let hash = known.map_or_else(|| hash(&path, modified, len), |file| file.hash);
             let file = File {
                 modified,
                 len,
                 hash,
+                writes,
             };
             Some((path, file))
         });
         Self(files.collect())
     }
 
-    /// The first file whose contents are not those of `before`, or that exists only in one of both.
+    /// The first file whose contents are not those of `before`, or that exists only in one of both. Outputs do not count.
     pub(super) fn first_change<'a>(&'a self, before: &'a Self) -> Option<&'a Path> {
         let differs = |one: &Self, path: &PathBuf, file: &File| {
             one.0.get(path).is_none_or(|other| other.hash != file.hash)
@@ -76,17 +93,45 @@ impl Files {
         let changed = self
             .0
             .iter()
-            .find(|(path, file)| differs(before, path, file));
-        let removed = || before.0.keys().find(|path| !self.0.contains_key(*path));
-        let path = changed.map(|(path, _)| path).or_else(removed)?;
+            .find(|(path, file)| !file.is_output(path) && differs(before, path, file));
+        let removed = || {
+            before
+                .0
+                .iter()
+                .find(|(path, file)| !file.is_output(path) && !self.0.contains_key(*path))
+        };
+        let (path, _) = changed.or_else(removed)?;
         Some(path)
     }
 
-    /// Adds the files that exist only in `later`.
-    pub(super) fn add_new(&mut self, later: &Self) {
+    /// Takes over what a deployment has caused, given the files after it: new files, removed ones that are no sources, and changes
+    /// that come with each deployment. Other changes may be edits, and remain. Returns the files to tell the user about.
+    pub(super) fn accept_outputs(&mut self, later: &Self) -> Vec<PathBuf> {
+        self.0
+            .retain(|path, _| later.0.contains_key(path) || is_source(path));
+        let mut ignored = Vec::new();
         for (path, file) in &later.0 {
-            self.0.entry(path.clone()).or_insert(*file);
+            let Some(known) = self.0.get_mut(path) else {
+                self.0.insert(path.clone(), File { writes: 1, ..*file });
+                continue;
+            };
+            if known.is_output(path) {
+                continue;
+            }
+            known.writes = if known.hash == file.hash {
+                0
+            } else {
+                known.writes + 1
+            };
+            if known.is_output(path) || known.writes >= SOURCE_WRITES {
+                *known = File {
+                    writes: known.writes,
+                    ..*file
+                };
+                ignored.push(path.clone());
+            }
         }
+        ignored
     }
 
     /// Waits until files of a directory differ from these, and no more changes follow. Returns the files, and one that has changed.
@@ -109,14 +154,25 @@ impl Files {
 }
 
 fn is_ignored(entry: &DirEntry) -> bool {
-    let is_one_of = |name: Option<&OsStr>, names: &[&str]| {
-        name.and_then(OsStr::to_str)
-            .is_some_and(|name| names.contains(&name))
-    };
-    match entry.file_type().is_some_and(|kind| kind.is_dir()) {
-        true => is_one_of(Some(entry.file_name()), &IGNORED_DIRS),
-        false => is_one_of(entry.path().extension(), &IGNORED_ENDINGS),
+    if entry.file_type().is_some_and(|kind| kind.is_dir()) {
+        let name = entry.file_name().to_str();
+        return name.is_some_and(|name| IGNORED_DIRS.contains(&name));
     }
+    has_ending(entry.path(), IGNORED_ENDINGS)
+}
+
+fn is_source(path: &Path) -> bool {
+    has_ending(path, SOURCE_ENDINGS)
+        || path.ends_with("Dockerfile")
+        || path.ends_with("requirements.txt")
+        || path.ends_with("package.json")
+}
+
+/// What follows a hyphen does not count, as in SQLite's `data.db-wal`.
+fn has_ending(path: &Path, endings: &str) -> bool {
+    let ending = path.extension().and_then(OsStr::to_str);
+    let ending = ending.and_then(|ending| ending.split('-').next());
+    endings.split(' ').any(|known| Some(known) == ending)
 }
 
 /// The hash of a file's contents. One that is too large, or was removed meanwhile, has that of its size and time.
@@ -171,8 +227,57 @@ mod tests {
             "dist/function",
             "lib/dist/function",
             "access.log",
+            "db.sqlite3",
+            "db.sqlite3-wal",
         ] {
             check(dir, path, "one", false);
+        }
+    }
+
+    /// Counts the deployments until the files are quiet, if each one writes to a file.
+    fn count_deployments(dir: &Path, files: &mut Files, written: &str) -> u32 {
+        for count in 1..10 {
+            let text = std::fs::read_to_string(dir.join(written)).unwrap_or_default();
+            write(dir, written, &format!("{text} row"));
+            let deployed = Files::read_blocking(dir, files);
+            files.accept_outputs(&deployed);
+            let now = Files::read_blocking(dir, files);
+            let is_quiet = now.first_change(files).is_none();
+            *files = now;
+            if is_quiet {
+                return count;
+            }
+        }
+        panic!("{written} causes deployments for ever");
+    }
+
+    #[test]
+    fn file_that_function_writes_stops_causing_deployments() {
+        for (written, exists, deployments, is_watched) in [
+            ("notes.json", false, [1, 1], false),
+            ("notes.json", true, [2, 1], false),
+            ("report.html", true, [SOURCE_WRITES, 1], true),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let dir = dir.path();
+            if exists {
+                write(dir, written, "old");
+            }
+            let mut files = Files::read_blocking(dir, &Files::default());
+            for expected in deployments {
+                assert_eq!(
+                    count_deployments(dir, &mut files, written),
+                    expected,
+                    "{written}"
+                );
+            }
+            write(dir, written, "written between deployments");
+            let after = Files::read_blocking(dir, &files);
+            assert_eq!(
+                after.first_change(&files).is_some(),
+                is_watched,
+                "{written}"
+            );
         }
     }
 
@@ -184,7 +289,7 @@ mod tests {
         let mut before = Files::read_blocking(dir, &Files::default());
         write(dir, "go.sum", "made by the build");
         let built = Files::read_blocking(dir, &before);
-        before.add_new(&built);
+        before.accept_outputs(&built);
         assert_eq!(built.first_change(&before), None);
         std::fs::remove_file(dir.join("main.go")).unwrap();
         let after = Files::read_blocking(dir, &before);

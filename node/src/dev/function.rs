@@ -83,9 +83,14 @@ impl Deployments {
                 Ok(()) => print_line("deployed; waiting for changes"),
                 Err(error) => print_line(&format!("not deployed: {error:#}; waiting for changes")),
             }
-            // What a build adds, such as a lock file, is not a change that needs another one.
+            // What the build or the function writes, such as a lock file or a database, is not a change that needs a deployment.
             let built = Files::read(dir, &files).await;
-            files.add_new(&built);
+            for path in files.accept_outputs(&built) {
+                let path = path.strip_prefix(dir).unwrap_or(&path).display();
+                print_line(&format!(
+                    "ignoring {path}, which changes during each deployment"
+                ));
+            }
             let (changed, path) = files.changed(dir).await;
             files = changed;
             let path = path.strip_prefix(dir).unwrap_or(&path);

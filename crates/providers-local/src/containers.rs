@@ -137,7 +137,7 @@ pub(crate) fn environment(
 }
 
 /// Removes those of the node's variables for the `lambda` contract that the function's own image sets, in `NAME=VALUE` entries.
-pub(crate) fn keep_image_variables(
+pub(crate) fn prefer_image_variables(
     function: &Function,
     variables: &mut Vec<(&'static str, String)>,
     image_env: &[String],

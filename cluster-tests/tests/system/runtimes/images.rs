@@ -268,7 +268,7 @@ async fn registry_that_is_down_does_not_mean_not_found() {
     let fixture = Fixture::start(&[("native", false), ("engine", true)]).await;
     let record =
         json!({"functionId": "f", "type": "container", "provider": {"image": fixture.image}});
-    let check = async |status| {
+    let check = async |status: u16| {
         for node in fixture.sandbox.nodes() {
             let path = "/v1/spaces/default/functions";
             let answer = node.config(Method::POST, path, Some(&record)).await;

@@ -56,7 +56,7 @@ impl Store {
                 let lease = self
                     .add_layer(diff_id, Box::pin(download), unpacked)
                     .await?;
-                self.keep_finished(&lease);
+                self.record_finished_layer(&lease);
                 Ok::<_, Error>(lease)
             });
         }
@@ -72,7 +72,7 @@ impl Store {
         Ok(self.commit(vec![image]).await?.remove(0))
     }
 
-    fn keep_finished(&self, layer: &LayerLease) {
+    fn record_finished_layer(&self, layer: &LayerLease) {
         let mut state = self.0.state.lock();
         state
             .finished

@@ -18,7 +18,7 @@ use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
 use super::{Docker, diagnostics, image, lambda, logs, name, sandbox};
 use crate::containers::{
-    PORT_DEFAULT, keep_image_variables, micros, package, port, start_failed, start_timeout_error,
+    PORT_DEFAULT, micros, package, port, prefer_image_variables, start_failed, start_timeout_error,
 };
 use crate::contract::exit::out_of_memory;
 use crate::contract::lambda::Server;
@@ -148,7 +148,7 @@ pub(super) async fn create(
         let variables = api.as_ref().map(|server| {
             let lambda = &shared.setup.lambda;
             let mut variables = lambda.variables(&spec.function, server.address());
-            keep_image_variables(&spec.function, &mut variables, &image_env);
+            prefer_image_variables(&spec.function, &mut variables, &image_env);
             variables
         });
         let published = match network.route {

@@ -15,7 +15,8 @@ use super::spares::{self, Spare};
 use super::{Native, start_error};
 use crate::callers::InstanceToken;
 use crate::containers::{
-    SECRETS_DIR, environment, keep_image_variables, micros, package, provider, start_timeout_error,
+    SECRETS_DIR, environment, micros, package, prefer_image_variables, provider,
+    start_timeout_error,
 };
 use crate::contract::lambda::Server;
 use crate::{Error, LaunchSpec};
@@ -64,7 +65,7 @@ async fn create_and_start(
     let variables = api.as_ref().map(|api| {
         let mut variables = setup.lambda.variables(function, api.address());
         let image_env = image.config.env().as_deref().unwrap_or_default();
-        keep_image_variables(function, &mut variables, image_env);
+        prefer_image_variables(function, &mut variables, image_env);
         variables
     });
     let env = environment(

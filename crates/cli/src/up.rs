@@ -249,7 +249,7 @@ async fn register(
     let says = |text: &str| failure.message.contains(text);
     Err(if says("--allow-process") {
         failure.hint("use a node on this machine that allows local commands: `hearth dev`, or `hearth node --allow-process`")
-    } else if says("image") && says("not found") {
+    } else if says("image") && (says("not found") || says("cannot be fetched now")) {
         failure.hint("only this machine's engine has the image; push it to a registry that the nodes use with --push REGISTRY/NAME")
     } else if says("already registered") || says("changed meanwhile") || says("not found") {
         failure.hint("somebody else changed the function during the build; check it with `hearth function get`, and run this command again")

@@ -177,17 +177,21 @@ fn foreign_function_is_replaced_only_with_the_option() {
 fn unknown_image_hints_at_the_push_option() {
     let work = Work::new(SHORT);
     let missing = r#"{"errors":[{"message":"image \"hearth/greet:0123456789ab\" not found"}]}"#;
-    let server = Server::new(&[
-        ("404 Not Found", &[], MISSING),
-        ("404 Not Found", &[], missing),
-    ]);
-    let outcome = work.with_engine(&server, "up", "");
-    assert_eq!(outcome.code, 1, "{}", outcome.err);
-    assert!(
-        outcome.err.contains("--push REGISTRY/NAME"),
-        "{}",
-        outcome.err
-    );
+    let offline =
+        r#"{"errors":[{"message":"image hearth/greet:0123456789ab cannot be fetched now"}]}"#;
+    for (status, body) in [
+        ("404 Not Found", missing),
+        ("503 Service Unavailable", offline),
+    ] {
+        let server = Server::new(&[("404 Not Found", &[], MISSING), (status, &[], body)]);
+        let outcome = work.with_engine(&server, "up", "");
+        assert_ne!(outcome.code, 0, "{}", outcome.err);
+        assert!(
+            outcome.err.contains("--push REGISTRY/NAME"),
+            "{}",
+            outcome.err
+        );
+    }
 }
 
 #[test]

@@ -65,6 +65,12 @@ def invoke(name, payload):
     return json.load(client.invoke(FunctionName=name, Payload=json.dumps(payload))["Payload"])
 
 
+def function_error(name):
+    answer = client.invoke(FunctionName=name)
+    assert answer["FunctionError"] == "Unhandled", answer
+    return json.load(answer["Payload"])["errorType"]
+
+
 def pages(operation, member, **members):
     found = client.get_paginator(operation).paginate(**members, PaginationConfig={"PageSize": 1})
     return [item for page in found for item in page[member]]
@@ -99,7 +105,9 @@ def custom_runtime():
     check("new code runs", invoke("custom", "cat data"), "new")
     check("a version keeps its code", invoke("custom:1", "cat data"), "old")
     create("empty", code)
-    refused("ServiceException", "Runtime.InvalidEntrypoint", invoke, "empty", "")
+    check("no bootstrap", function_error("empty"), "Runtime.InvalidEntrypoint")
+    create("exits", archive({"bootstrap": "#!/bin/sh\nexit 0"}))
+    check("an exit during the start", function_error("exits"), "Runtime.ExitError")
 
 
 def managed_runtimes():
@@ -112,6 +120,13 @@ def managed_runtimes():
     check("Python", invoke("managed", 1), [1, 7, "AWS_Lambda_python3.12"])
     configure("managed", Runtime="nodejs20.x", Handler="index.run")
     check("Node.js", invoke("managed", 2), [2, 8, "AWS_Lambda_nodejs20.x"])
+    for name, source, variables, expected in [
+        ("import", "import absent", {}, "Runtime.ImportModuleError"),
+        ("exit", "import os\ndef handler(event, context): os._exit(0)", {}, "Runtime.ExitError"),
+        ("wrapper", "", {"AWS_LAMBDA_EXEC_WRAPPER": "/opt/absent"}, "Runtime.ExitError"),
+    ]:
+        create(name, archive({"app.py": source}), Runtime="python3.12", Environment={"Variables": variables})
+        check(f"a failing {name}", function_error(name), expected)
 
 
 def refusals():

@@ -7,7 +7,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from common import ROLE, archive, check, create, hearth, instances, invoke, log, refused, until
+from common import ROLE, archive, check, create, hearth, instances, invoke, log, until
 
 APP = """
 import os, time
@@ -78,7 +78,10 @@ def replaced(name, variables, why, **members):
 
 def failed_start():
     create(hearth, "broken", APP, Layers=layer("broken", {"extensions/broken": "#!/bin/sh\necho no licence >&2\nexit 3"}))
-    refused("ServiceException", "its extension broken exited (Extension.Crash): no licence", hearth.invoke, FunctionName="broken")
+    answer = hearth.invoke(FunctionName="broken")
+    error = json.load(answer["Payload"])
+    check("a failed start", (answer["FunctionError"], error["errorType"]), ("Unhandled", "Extension.Crash"))
+    assert "its extension broken exited (Extension.Crash): no licence" in error["errorMessage"], error
 
 
 def image():

@@ -25,6 +25,7 @@ use crate::context::Context;
 use crate::function_request::{FunctionRequest, Qualified};
 use crate::log_tail::{self, LOG_RESULT};
 use crate::name::{Named, invalid};
+use crate::runtime_error;
 
 /// How the call is made: `RequestResponse`, `Event` or `DryRun`.
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
@@ -136,7 +137,7 @@ pub(crate) async fn invoke(
         }
         Kind::RequestResponse => {
             check_size(&request.payload, shared.lambda.payload_max.as_u64())?;
-            let mut response = run(shared, request, &fields).await?;
+            let mut response = run(&context, request, &fields).await?;
             let version = called.executed_version();
             response.headers_mut().insert(EXECUTED_VERSION, version);
             if wants_log {
@@ -323,10 +324,12 @@ fn client_context(fields: &HeaderMap) -> Result<Option<(String, Bytes)>, Error> 
 }
 
 async fn run(
-    shared: &Shared,
+    context: &Context,
     mut request: invoker::Request,
     fields: &HeaderMap,
 ) -> Result<Response, Error> {
+    let shared: &Shared = &context.shared;
+    let is_lambda = request.call.is_some();
     let begun = Instant::now();
     let span = open_span(shared, &mut request, fields);
     let outcome = shared.node.invoke(request).instrument(span.clone()).await;
@@ -339,10 +342,10 @@ async fn run(
         Ok(completed) if completed.reply.body.expect_whole().len() > answer_bytes_max(shared) => {
             let mut fields = HeaderMap::new();
             shared.describe(&mut fields, &completed);
-            Ok(unhandled(fields, &answer_too_large(shared)))
+            Ok(unhandled(fields, answer_too_large(shared).to_string()))
         }
         Ok(completed) => Ok(succeeded(shared, completed)),
-        Err(failed) => failure(shared, *failed),
+        Err(failed) => failure(context, *failed, is_lambda),
     }
 }
 
@@ -387,11 +390,13 @@ fn succeeded(shared: &Shared, completed: Completed) -> Response {
 }
 
 /// Answers a failed call. If the function itself failed, AWS's call succeeds; other failures are errors of the service.
-fn failure(shared: &Shared, failed: Failed) -> Result<Response, Error> {
+fn failure(context: &Context, failed: Failed, is_lambda: bool) -> Result<Response, Error> {
+    let shared: &Shared = &context.shared;
     let mut fields = HeaderMap::new();
     describe_failed(&mut fields, &failed);
     let failure = failed.failure;
-    if !is_of_function(&failure) {
+    let of_runtime = runtime_error::to_object(&failure, &context.id).filter(|_| is_lambda);
+    if of_runtime.is_none() && !is_of_function(&failure) {
         tracing::debug!(code = %failure.code, component = %failure.component, message = failure.message, "invocation failed");
         return Err(Error::from(failure).with_fields(fields));
     }
@@ -399,17 +404,17 @@ fn failure(shared: &Shared, failed: Failed) -> Result<Response, Error> {
     fields.insert(headers::NODE, headers::text(node));
     let error = format!("{};{}", failure.code, failure.component);
     fields.insert(headers::ERROR, headers::text(&error));
-    let error = match error_type(&failure) {
-        ANSWER_TOO_LARGE => answer_too_large(shared),
-        kind => json!({"errorMessage": failure.message, "errorType": kind}),
-    };
-    Ok(unhandled(fields, &error))
+    let error = of_runtime.unwrap_or_else(|| match error_type(&failure) {
+        ANSWER_TOO_LARGE => answer_too_large(shared).to_string(),
+        kind => json!({"errorMessage": failure.message, "errorType": kind}).to_string(),
+    });
+    Ok(unhandled(fields, error))
 }
 
 /// The answer for a function that failed without reporting an error itself.
-fn unhandled(mut fields: HeaderMap, error: &serde_json::Value) -> Response {
+fn unhandled(mut fields: HeaderMap, error: String) -> Response {
     fields.insert(FUNCTION_ERROR, UNHANDLED);
-    answer(fields, headers::JSON, Body::from(error.to_string()))
+    answer(fields, headers::JSON, Body::from(error))
 }
 
 /// Adds headers that say where a failed call went, how long it took, and how its rate limit stands.

@@ -29,6 +29,7 @@ mod qualified;
 mod record;
 mod request;
 mod routes;
+mod runtime_error;
 mod sent;
 mod stream;
 mod tags;

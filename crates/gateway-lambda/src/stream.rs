@@ -27,8 +27,8 @@ use tracing::Instrument;
 use crate::context::Context;
 use crate::function_request::{FunctionRequest, Qualified};
 use crate::invoke::{self, EXECUTED_VERSION, FUNCTION_ERROR};
-use crate::log_tail;
 use crate::name::Named;
+use crate::{log_tail, runtime_error};
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("application/vnd.amazon.eventstream");
 
@@ -83,6 +83,7 @@ pub(crate) async fn invoke(
         return Ok(invoke::dry_run_answer());
     }
     let call = request.call.take().map(Arc::unwrap_or_clone);
+    let is_lambda = call.is_some();
     request.call = Some(Arc::new(Call {
         answer: AnswerRule::Whole,
         may_stream: true,
@@ -99,6 +100,7 @@ pub(crate) async fn invoke(
         context,
         named,
         wants_log,
+        is_lambda,
     };
     let mut response_fields = HeaderMap::new();
     let body = match outcome {
@@ -125,10 +127,11 @@ pub(crate) async fn invoke(
         Err(failed) => {
             note_failure(&span, failed.failure.code);
             invoke::describe_failed(&mut response_fields, &failed);
-            if !invoke::is_of_function(&failed.failure) {
+            let of_runtime = end.runtime_error(&failed.failure);
+            if of_runtime.is_none() && !invoke::is_of_function(&failed.failure) {
                 return Err(Error::from(failed.failure).with_fields(response_fields));
             }
-            let failure = error_type_and_message(&failed.failure);
+            let failure = error_type_and_message(&failed.failure, &end);
             frames(ReplyBody::default(), Some(failure), end)
         }
     };
@@ -155,7 +158,10 @@ fn parse_error_object(text: String) -> (String, String) {
 }
 
 /// The type and message of a failure, for the last frame.
-fn error_type_and_message(failure: &Failure) -> (String, String) {
+fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
+    if let Some(object) = end.runtime_error(failure) {
+        return parse_error_object(object);
+    }
     if let Some(answered) = &failure.answered
         && serde_json::from_str::<serde_json::Value>(&answered.said)
             .is_ok_and(|error| error["errorType"].is_string())
@@ -174,9 +180,15 @@ struct End {
     context: Context,
     named: Named,
     wants_log: bool,
+    /// Whether the function has the contract `lambda`.
+    is_lambda: bool,
 }
 
 impl End {
+    fn runtime_error(&self, failure: &Failure) -> Option<String> {
+        runtime_error::to_object(failure, &self.context.id).filter(|_| self.is_lambda)
+    }
+
     async fn frame(&self, failed: Option<(String, String)>) -> Bytes {
         let mut payload = json!({});
         if let Some((kind, details)) = failed {
@@ -211,7 +223,7 @@ fn frames(body: ReplyBody, failed: Option<(String, String)>, end: End) -> Body {
                 }
                 Some(Err(failure)) => (
                     Bytes::new(),
-                    Rest::End(Some(error_type_and_message(&failure))),
+                    Rest::End(Some(error_type_and_message(&failure, &end))),
                 ),
                 None => (Bytes::new(), Rest::End(failed)),
             },

@@ -41,6 +41,16 @@ pub enum Error {
         /// The same without the output.
         cause: String,
     },
+    /// Like [`Error::NotReady`], of a Lambda function whose own code or configuration is the reason.
+    #[error("the instance did not start: {why}")]
+    InitFailed {
+        /// What happened, with the end of the instance's output.
+        why: String,
+        /// The same without the output.
+        cause: String,
+        /// AWS's error object in JSON, if there is one.
+        object: Option<String>,
+    },
     /// The instance or endpoint accepted no connection, or is ejected; nothing ran.
     #[error("the function cannot be reached: {why}")]
     Unreachable {
@@ -157,7 +167,9 @@ impl Error {
     /// The message without the end of the function's output, for the function's logs, which have that output.
     pub fn without_output(&self) -> String {
         match self {
-            Self::NotReady { cause, .. } => Self::StartFailed { why: cause.clone() }.to_string(),
+            Self::NotReady { cause, .. } | Self::InitFailed { cause, .. } => {
+                Self::StartFailed { why: cause.clone() }.to_string()
+            }
             error => error.to_string(),
         }
     }
@@ -169,6 +181,7 @@ impl Error {
             Self::ImageUnavailable { .. } => ErrorCode::EngineUnavailable,
             Self::ImageNotFound { .. } => ErrorCode::ImageNotFound,
             Self::StartFailed { .. } | Self::NotReady { .. } => ErrorCode::StartFailed,
+            Self::InitFailed { .. } => ErrorCode::StartFailed,
             Self::Unreachable { .. } | Self::Refused { .. } => ErrorCode::Unreachable,
             Self::StillWorking => ErrorCode::Unreachable,
             Self::PayloadTooLarge { .. } => ErrorCode::PayloadTooLarge,
@@ -187,6 +200,7 @@ impl Error {
         match self {
             Self::EngineUnavailable { .. } | Self::ImageNotFound { .. } => Component::Provider,
             Self::StartFailed { .. } | Self::NotReady { .. } => Component::Provider,
+            Self::InitFailed { .. } => Component::Provider,
             Self::Unreachable { .. } | Self::ImageUnavailable { .. } => Component::Provider,
             Self::Forbidden { .. } | Self::Refused { .. } => Component::Provider,
             Self::PayloadTooLarge { .. } | Self::PayloadRefused { .. } => Component::Provider,
@@ -203,6 +217,7 @@ impl Error {
         match self {
             Self::EngineUnavailable { .. } | Self::ImageNotFound { .. } => Effect::Refused,
             Self::StartFailed { .. } | Self::NotReady { .. } => Effect::Refused,
+            Self::InitFailed { .. } => Effect::Refused,
             Self::Unreachable { .. } | Self::ImageUnavailable { .. } => Effect::Refused,
             Self::Forbidden { .. } | Self::Busy { .. } | Self::StillWorking => Effect::Refused,
             Self::Refused { .. } | Self::Throttled { .. } => Effect::Refused,
@@ -240,6 +255,15 @@ impl From<&Error> for Failure {
                 ..
             } => Self {
                 answered: Some(Box::new(answered.clone())),
+                ..failure
+            },
+            Error::InitFailed { cause, object, .. } => Self {
+                answered: Some(Box::new(Answered {
+                    // As for an error of its handler.
+                    status: 500,
+                    said: object.as_ref().unwrap_or(cause).clone(),
+                    retry_after_ms: None,
+                })),
                 ..failure
             },
             _ => failure,

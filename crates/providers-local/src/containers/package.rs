@@ -9,6 +9,7 @@ use protocol::function::{ContainerProvider, Provider};
 use protocol::package::Package;
 
 use super::Setup;
+use crate::contract::lambda::invalid_entrypoint;
 use crate::{Error, LaunchSpec};
 
 const CODE_DIR: &str = "/var/task";
@@ -97,8 +98,8 @@ fn find_bootstrap(unpacked: &Unpacked) -> Result<String, Error> {
     match dirs.find(|dir| dir.source.join("bootstrap").is_file()) {
         Some(dir) => Ok(format!("{}/bootstrap", dir.target)),
         // The text is AWS's.
-        None => Err(Error::StartFailed {
-            why: "Runtime.InvalidEntrypoint: Couldn't find valid bootstrap(s): [/var/task/bootstrap /opt/bootstrap]".to_owned(),
-        }),
+        None => Err(invalid_entrypoint(
+            "Couldn't find valid bootstrap(s): [/var/task/bootstrap /opt/bootstrap]",
+        )),
     }
 }

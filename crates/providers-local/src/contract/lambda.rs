@@ -41,6 +41,7 @@ pub(crate) use self::access::InstanceAccess;
 use self::connection::Writer;
 #[cfg(feature = "docker")]
 pub(crate) use self::extensions::{EXTENSIONS_MAX, ExtensionProcess};
+pub(crate) use self::function_error::invalid_entrypoint;
 use self::next::NextHead;
 use self::report::{Report, Status};
 pub(crate) use self::server::Server;

@@ -74,7 +74,7 @@ pub(super) async fn start(
     let began = Instant::now();
     if let Err(error) = wait_until_ready(docker, spec, (&id, &server), until).await {
         guard.remove().await;
-        return Err(error);
+        return Err(server.classify_failed_start(error));
     }
     phases.ready = Some(micros(began));
     let broken = server.broken();

@@ -59,20 +59,18 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
     instance.supervise(native, started.container, started.output)?;
     let kill_on_drop = instance.kill.clone().drop_guard();
     let until = ready_until(Instant::from_std(spec.deadline.instant()));
-    let ready = match api {
-        Some(api) => wait_for_runtime(native, function, &instance, api, until).await,
-        None => {
-            wait_for_port(
-                native,
-                function,
-                &instance,
-                started.socket_diagnostics,
-                until,
-            )
-            .await
-        }
+    let invoke = match api {
+        Some(api) => wait_for_runtime(native, function, &instance, api, until).await?,
+        None => wait_for_port(
+            native,
+            function,
+            &instance,
+            started.socket_diagnostics,
+            until,
+        )
+        .await
+        .map_err(|why| start_failed(function, &why, &instance.output_tail()))?,
     };
-    let invoke = ready.map_err(|why| start_failed(function, &why, &instance.output_tail()))?;
     instance.register(native)?;
     kill_on_drop.disarm();
     phases.ready = Some(micros(began));
@@ -108,14 +106,18 @@ async fn wait_for_runtime(
     instance: &Instance,
     mut api: Server,
     until: Instant,
-) -> Result<Arc<dyn Invoke>, String> {
+) -> Result<Arc<dyn Invoke>, Error> {
     let tasks = &native.0.setup.tasks;
     api.serve(function, Arc::clone(&instance.end), tasks);
-    tokio::select! {
+    let ready = tokio::select! {
         biased;
-        ready = api.ready() => ready?,
-        why = instance.wait_for_exit() => return Err(why),
-        () = tokio::time::sleep_until(until) => return Err(api.describe_init_timeout()),
+        ready = api.ready() => ready,
+        why = instance.wait_for_exit() => Err(why),
+        () = tokio::time::sleep_until(until) => Err(api.describe_init_timeout()),
+    };
+    if let Err(why) = ready {
+        let error = start_failed(function, &why, &instance.output_tail());
+        return Err(api.classify_failed_start(error));
     }
     let (broken, end, kill) = (
         api.broken(),

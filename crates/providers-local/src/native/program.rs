@@ -18,7 +18,7 @@ use crate::containers::{
     SECRETS_DIR, environment, micros, package, prefer_image_variables, provider,
     start_timeout_error,
 };
-use crate::contract::lambda::Server;
+use crate::contract::lambda::{Server, invalid_entrypoint};
 use crate::{Error, LaunchSpec};
 
 /// A program that was started, with what it needs while it runs.
@@ -86,7 +86,16 @@ async fn create_and_start(
         let started = spare.sandbox.into_inner().start(program, limits);
         started.map(|started| DropInBackground::new(started, &tasks))
     });
-    let started = started.await.map_err(start_error)?.into_inner();
+    let started = started.await.map_err(|error| match error {
+        // The init process advises this field if the program is missing.
+        container::Error::Init(why)
+            if contract == Contract::Lambda && why.contains("provider.command") =>
+        {
+            invalid_entrypoint(&why)
+        }
+        error => start_error(error),
+    });
+    let started = started?.into_inner();
     phases.start = Some(micros(began));
     Ok(StartedProgram {
         started,

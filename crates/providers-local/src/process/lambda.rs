@@ -43,13 +43,14 @@ pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<Launch
             end = wait(&mut state, |state| state.exit_code.is_some()) => Err(end),
         }
     });
+    let failed = |error| server.classify_failed_start(error);
     match ready.await {
         Ok(Ok(Ok(()))) => {}
-        Ok(Ok(Err(why))) => return Err(starting.kill_with_error(why).await),
-        Ok(Err(end)) => return Err(starting.into_start_error(&end).await),
+        Ok(Ok(Err(why))) => return Err(failed(starting.kill_with_error(why).await)),
+        Ok(Err(end)) => return Err(failed(starting.into_start_error(&end).await)),
         Err(_) => {
             let why = server.describe_init_timeout();
-            return Err(starting.kill_with_error(why).await);
+            return Err(failed(starting.kill_with_error(why).await));
         }
     }
     let ready_us = micros(began);

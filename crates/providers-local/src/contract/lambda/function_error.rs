@@ -7,6 +7,7 @@ use protocol::Answered;
 use protocol::Reply;
 use protocol::invocation::{AnswerRule, Body};
 use serde::Deserialize;
+use serde_json::json;
 
 use crate::Error;
 
@@ -42,6 +43,9 @@ const STATUS: u16 = 500;
 
 /// How many bytes of an error object an error quotes: the head that carries it between nodes has 128 KiB, and contains it twice.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
+
+/// How many characters of an error's message its description quotes.
+const DESCRIPTION_CHARS_MAX: usize = 2048;
 
 impl FunctionError {
     pub(super) fn new(error_type: Option<String>, body: Bytes) -> Self {
@@ -83,6 +87,19 @@ impl FunctionError {
         }
     }
 
+    /// The error object in JSON. One that is too large, or no object, is replaced by its type and description.
+    pub(super) fn to_object(&self) -> String {
+        let text = error_text(&self.body);
+        let parsed = serde_json::from_str::<Object>(&text);
+        if text.starts_with('{') && parsed.is_ok() {
+            return text;
+        }
+        let whole: Object = serde_json::from_slice(&self.body).unwrap_or_default();
+        let error_type = whole.error_type.as_deref().or(self.error_type.as_deref());
+        let error_type = format!("{:.256}", error_type.unwrap_or("Runtime.Unknown"));
+        json!({"errorType": error_type, "errorMessage": describe(self)}).to_string()
+    }
+
     /// The call's error, with the error object up to `MESSAGE_BYTES_MAX`.
     pub(super) fn into_error(self) -> Error {
         let text = error_text(&self.body);
@@ -108,11 +125,23 @@ pub(super) fn describe(error: &FunctionError) -> String {
     let message = object
         .error_message
         .unwrap_or_else(|| error_text(&error.body));
-    match (error_type, message.is_empty()) {
+    let line = match (error_type, message.is_empty()) {
         (Some(error_type), true) => error_type,
         (Some(error_type), false) => format!("{error_type}: {message}"),
         (None, true) => "it gave no reason".to_owned(),
         (None, false) => message,
+    };
+    line.chars().take(DESCRIPTION_CHARS_MAX).collect()
+}
+
+/// The error of a function whose runtime has no program to start.
+pub(crate) fn invalid_entrypoint(message: &str) -> Error {
+    let error_type = "Runtime.InvalidEntrypoint";
+    let why = format!("{error_type}: {message}");
+    Error::InitFailed {
+        cause: why.clone(),
+        why,
+        object: Some(json!({"errorType": error_type, "errorMessage": message}).to_string()),
     }
 }
 
@@ -146,6 +175,23 @@ mod tests {
         check(Some("Runtime.X"), "", "Runtime.X");
         check(None, "", "it gave no reason");
         check(None, r#"{"errorMessage":"m"}"#, "m");
+    }
+
+    #[test]
+    fn error_object_is_valid_json_of_limited_size() {
+        let object = r#"{"errorType":"E","errorMessage":"m","stackTrace":["a"]}"#;
+        assert_eq!(error(None, object).to_object(), object);
+        let large = json!({"errorType": "E", "errorMessage": "m".repeat(MESSAGE_BYTES_MAX)});
+        for (error, error_type) in [
+            (error(Some("Runtime.X"), "no json"), "Runtime.X"),
+            (error(None, "[]"), "Runtime.Unknown"),
+            (FunctionError::new(None, large.to_string().into()), "E"),
+        ] {
+            let text = error.to_object();
+            assert!(text.len() < MESSAGE_BYTES_MAX);
+            let object: serde_json::Value = serde_json::from_str(&text).unwrap();
+            assert_eq!(object["errorType"], error_type);
+        }
     }
 
     #[test]

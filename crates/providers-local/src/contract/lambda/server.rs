@@ -15,9 +15,9 @@ use super::extensions::EXTENSIONS_MAX;
 use super::shared::Shared;
 use super::telemetry::Source;
 use super::{Instance, InstanceAccess, Lambda, connection};
-use crate::AnswerLimits;
 use crate::contract::InstanceExit;
 use crate::output::{InstanceLog, RunningInvocations};
+use crate::{AnswerLimits, Error};
 
 /// The Runtime API of one instance. It stops when this is dropped, or the result of [`Server::into_instance`].
 #[derive(Debug)]
@@ -155,6 +155,18 @@ impl Server {
     /// The reason, if the runtime reports that it cannot start, or breaks the protocol, or if an extension fails.
     pub(crate) async fn ready(&self) -> Result<(), String> {
         self.shared.wait_for_init().await
+    }
+
+    /// Attributes the error of an instance that ran and did not become ready to its function.
+    pub(crate) fn classify_failed_start(&self, error: Error) -> Error {
+        match error {
+            Error::NotReady { why, cause } => Error::InitFailed {
+                why,
+                cause,
+                object: self.shared.init_error.get().cloned(),
+            },
+            other => other,
+        }
     }
 
     /// Converts the server into the instance that it serves.

@@ -29,6 +29,8 @@ pub(super) struct Shared {
     function: String,
     /// Set when the runtime asks for its first invocation, or reports why it cannot.
     pub(super) ready: SetOnce<Result<(), String>>,
+    /// The error object with which the runtime reported that.
+    pub(super) init_error: SetOnce<String>,
     /// The instance's address. Requests from others are refused.
     pub(super) caller: SetOnce<IpAddr>,
     /// Whether a request from another address was logged as a warning.
@@ -117,6 +119,7 @@ impl Shared {
             state: Mutex::new(State::new(slots)),
             function: format!("{}/{}", function.space, function.function_id),
             ready: SetOnce::new(),
+            init_error: SetOnce::new(),
             caller: SetOnce::new(),
             has_warned: AtomicBool::new(false),
             broken: CancellationToken::new(),

@@ -74,6 +74,8 @@ impl Connection {
         };
         let error = FunctionError::new(request.error_type(), body);
         let why = format!("its runtime failed to initialise: {}", describe(&error));
+        // Set first, since the start ends with the next line.
+        let _ = self.shared.init_error.set(error.to_object());
         let response = match self.shared.fail_init(why) {
             true => Response::Accepted,
             false => Response::refused(

@@ -173,6 +173,11 @@ async fn init_error_is_accepted_only_before_the_first_request() {
     let expected =
         "its runtime failed to initialise: Runtime.ImportModuleError: no module named app";
     assert_eq!(why, expected);
+    let cause = why.clone();
+    let error = server.classify_failed_start(Error::NotReady { why, cause });
+    let failure = protocol::Failure::from(&error);
+    assert_eq!(failure.code, ErrorCode::StartFailed);
+    assert_eq!(failure.answered.unwrap().said, object);
     runtime
         .post("init/error", "", object)
         .await

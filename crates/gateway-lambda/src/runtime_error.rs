@@ -1,0 +1,121 @@
+//! AWS's error objects for a Lambda function that failed outside its handler: it did not initialise, or its runtime exited.
+//!
+//! On AWS such a call succeeds, with a function error. Clients repeat a call that fails with 5xx, and would run the handler again.
+
+use protocol::{Component, ErrorCode, Failure, InvocationId};
+use serde_json::json;
+
+const EXIT_ERROR: &str = "Runtime.ExitError";
+
+/// The error object, in JSON, for the failure of a function with the contract `lambda`; `None` for other kinds of failures.
+pub(crate) fn to_object(failure: &Failure, id: &InvocationId) -> Option<String> {
+    let (error_type, message) = match (failure.code, &failure.answered) {
+        // A start has an answer only if the function is the reason: its error object, or else the cause.
+        (ErrorCode::StartFailed, Some(answered)) if answered.said.starts_with('{') => {
+            return Some(answered.said.clone());
+        }
+        (ErrorCode::StartFailed, Some(answered)) => classify_start(&answered.said),
+        (ErrorCode::FunctionFailed | ErrorCode::Interrupted | ErrorCode::MalformedAnswer, None)
+            if failure.component == Component::Function =>
+        {
+            classify_exit(&failure.message)?
+        }
+        _ => return None,
+    };
+    let message = format!("RequestId: {id} Error: {message}");
+    Some(json!({"errorType": error_type, "errorMessage": message}).to_string())
+}
+
+fn classify_start(cause: &str) -> (&'static str, String) {
+    classify_exit(cause).unwrap_or_else(|| {
+        let error_type = if cause.contains(" in time") {
+            "Sandbox.Timedout"
+        } else if cause.starts_with("its extension") {
+            "Extension.InitError"
+        } else {
+            "Runtime.Unknown"
+        };
+        (error_type, cause.to_owned())
+    })
+}
+
+/// Reads the cause from its description, which nodes of all versions send. The texts for exit codes are AWS's.
+fn classify_exit(cause: &str) -> Option<(&'static str, String)> {
+    for (mark, error_type) in [
+        ("(Extension.Crash)", "Extension.Crash"),
+        ("over limits.memoryMb", "Runtime.OutOfMemory"),
+        ("out of disk space", EXIT_ERROR),
+    ] {
+        if cause.contains(mark) {
+            return Some((error_type, cause.to_owned()));
+        }
+    }
+    let (_, rest) = cause.split_once("exit code ")?;
+    let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
+    let message = match digits.parse::<u8>().ok()? {
+        0 => "Runtime exited without providing a reason".to_owned(),
+        code => format!("Runtime exited with error: exit status {code}"),
+    };
+    Some((EXIT_ERROR, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{Answered, Effect};
+    use serde_json::Value;
+
+    use super::*;
+
+    fn of_run(code: ErrorCode, message: &str) -> Failure {
+        Failure::new(code, Component::Function, Effect::Interrupted, message)
+    }
+
+    fn of_start(said: Option<&str>) -> Failure {
+        let answered = said.map(|said| Answered {
+            status: 500,
+            said: said.to_owned(),
+            retry_after_ms: None,
+        });
+        let (code, message) = (ErrorCode::StartFailed, "its output has exit code 9");
+        Failure {
+            answered: answered.map(Box::new),
+            ..Failure::new(code, Component::Provider, Effect::Refused, message)
+        }
+    }
+
+    fn object(failure: &Failure) -> Option<Value> {
+        let text = to_object(failure, &"id".parse().unwrap())?;
+        Some(serde_json::from_str(&text).unwrap())
+    }
+
+    #[test]
+    fn failures_of_the_runtime_have_aws_error_types() {
+        let start = |said| of_start(Some(said));
+        let died = |message| of_run(ErrorCode::FunctionFailed, message);
+        let lost = |message| of_run(ErrorCode::Interrupted, message);
+        for (failure, expected) in [
+            (start(r#"{"errorType":"KeyError"}"#), "KeyError"),
+            (start("exit code 127"), EXIT_ERROR),
+            (start("it did not ask in time"), "Sandbox.Timedout"),
+            (start("its extension a failed: b"), "Extension.InitError"),
+            (start("a exited (Extension.Crash)"), "Extension.Crash"),
+            (died("ended with exit code 3"), EXIT_ERROR),
+            (died("over limits.memoryMb of 9 MiB"), "Runtime.OutOfMemory"),
+            (lost("ended with exit code 137"), EXIT_ERROR),
+        ] {
+            assert_eq!(object(&failure).unwrap()["errorType"], expected);
+        }
+        assert_eq!(
+            object(&lost("ended with exit code 0")).unwrap()["errorMessage"],
+            "RequestId: id Error: Runtime exited without providing a reason"
+        );
+    }
+
+    #[test]
+    fn failures_of_the_node_are_no_function_errors() {
+        assert_eq!(object(&of_start(None)), None);
+        for message in ["the instance was stopped", "ended with exit code -1"] {
+            assert_eq!(object(&of_run(ErrorCode::Interrupted, message)), None);
+        }
+    }
+}

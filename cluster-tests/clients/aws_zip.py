@@ -104,6 +104,8 @@ def custom_runtime():
     client.update_function_code(FunctionName="custom", ZipFile=shell(data="new"))
     check("new code runs", invoke("custom", "cat data"), "new")
     check("a version keeps its code", invoke("custom:1", "cat data"), "old")
+    create("linked", archive({"bootstrap": "-> /opt/bootstrap", "data": "-> ../../opt/shared"}), Layers=[first])
+    check("links resolve in the container", invoke("linked", "cat data"), "1")
     create("empty", code)
     check("no bootstrap", function_error("empty"), "Runtime.InvalidEntrypoint")
     create("exits", archive({"bootstrap": "#!/bin/sh\nexit 0"}))
@@ -133,7 +135,7 @@ def refusals():
     """The node has limits of 100 KiB for uploads and 1 MiB unpacked."""
     refused(INVALID, "Could not unzip", create, "f", b"no archive")
     refused(INVALID, '"../outside"', create, "f", archive({"../outside": ""}))
-    refused(INVALID, "a link from", layer, "l", {"link": "-> ../outside"})
+    refused(INVALID, "as a directory and as a file or link", layer, "l", {"link": "-> ../outside", "link/file": ""})
     refused(INVALID, "smaller than 1048576 bytes", create, "f", shell(large=bytes(2 << 20)))
     for size in [110_000, 500_000]:
         refused("RequestEntityTooLargeException", "packages.upload_max", create, "f", bytes(size))

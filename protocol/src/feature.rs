@@ -20,11 +20,13 @@ pub enum Feature {
     WebhookHeaders,
     /// A schedule skips slots while its last run has not ended.
     ScheduleOverlap,
+    /// A zip archive has a link that leaves it.
+    OutsideLinks,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::DiskLimit,
         Self::LoopLimit,
         Self::ImportedAccessKey,
@@ -33,6 +35,7 @@ impl Feature {
         Self::EventTypeSeparators,
         Self::WebhookHeaders,
         Self::ScheduleOverlap,
+        Self::OutsideLinks,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -46,6 +49,7 @@ impl Feature {
             Self::EventTypeSeparators => "eventType.separators",
             Self::WebhookHeaders => "provider.headers",
             Self::ScheduleOverlap => "schedule.overlap",
+            Self::OutsideLinks => "package.outsideLinks",
         }
     }
 

@@ -1,12 +1,11 @@
-//! Zip archives: one that passes the check unpacks, within its limits, and neither it nor its links leave the directory.
+//! Zip archives: one that passes the check unpacks, within its limits, and writes nothing outside the directory. Its links may lead anywhere.
 //!
 //! An input is `raw:` and an archive, or has a line `TYPE NAME CONTENT` for each entry: `d` is a directory, `l` a link, `s` a stored
 //! file, `c` a second name for the bytes of a file, and others are compressed files. A line `-` begins the next layer.
 
-use std::fs;
 use std::io::{Cursor, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Component, Path};
+use std::path::Path;
 
 use packages::test_util;
 use zip::result::ZipResult;
@@ -35,7 +34,8 @@ const SEEDS: &[(bool, &str)] = &[
     (true, "8 é zip64"),
     (true, "s lib/a 1|l dir lib|l a/up ..|-|s dir/a 2|l lib a/up"),
     (false, "l a ../outside|s a/file new"),
-    (false, "l a .|l b a/.."),
+    (true, "l a .|l b a/.."),
+    (true, "l a ../outside|-|s a/file new"),
     (false, "s a {500*x}|c b a|c c a"),
     (false, "f a {20001*x}"),
     (false, "s {12*a/}b"),
@@ -81,18 +81,8 @@ fn check(input: &[u8]) -> bool {
 
 fn check_tree(root: &Path, bytes_max: u64, files_max: usize) {
     let (files, mut bytes) = (list_files(root), 0);
-    let real_root = root.canonicalize().expect("the directory exists");
-    for (path, file) in &files {
-        if file.is_symlink() {
-            let target = fs::read_link(path).expect("it is a link");
-            let levels_up = target.components().filter(|it| *it == Component::ParentDir);
-            let depth = path.iter().count() - root.iter().count();
-            let is_inside = target.is_relative() && levels_up.count() < depth;
-            let leads_out = path
-                .canonicalize()
-                .is_ok_and(|it| !it.starts_with(&real_root));
-            assert!(is_inside && !leads_out, "{path:?} links to {target:?}");
-        } else {
+    for (_, file) in &files {
+        if !file.is_symlink() {
             let mode = file.mode();
             assert!(
                 matches!(mode, 0o040_755 | 0o100_755 | 0o100_644),

@@ -31,6 +31,17 @@ pub(crate) fn require_features(
 }
 
 impl Catalog {
+    /// Checks that all nodes support the features.
+    ///
+    /// # Errors
+    /// Names the nodes that lack one.
+    pub fn require_features(
+        &self,
+        features: impl IntoIterator<Item = Feature>,
+    ) -> Result<(), crate::Error> {
+        Ok(require_features(&*self.cluster, features)?)
+    }
+
     /// Checks the features that a record begins to use. One that has a feature stays changeable when an earlier version joins.
     pub(crate) fn require_new_features<R: Record>(
         &self,

@@ -74,10 +74,12 @@ impl Code {
                 )));
             }
         };
-        checked.map(Self::Zip).map_err(|error| match error {
+        let checked = checked.map_err(|error| match error {
             packages::Error::Invalid(why) => refuse(format!("{within}{member}: {why}")),
             error => error.into(),
-        })
+        })?;
+        context.catalog().require_features(checked.feature())?;
+        Ok(Self::Zip(checked))
     }
 
     pub(crate) fn reference(&self) -> CodeReference {

@@ -1,4 +1,6 @@
-//! Reads zip archives, and refuses those that are damaged, too large, or lead out of their directory. All functions block.
+//! Reads zip archives, and refuses those that are damaged, too large, or have paths out of their directory. All functions block.
+//!
+//! A link may have any target. Only a container resolves it: the node follows no link of an archive.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -8,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use config::settings::PackagesSettings;
+use protocol::Feature;
 use protocol::package::{Archive, Digest};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OwnedSemaphorePermit;
@@ -33,6 +36,7 @@ const HEADER_LEN_MIN: usize = 46;
 pub struct CheckedArchive {
     pub(crate) archive: Archive,
     pub(crate) bytes: Bytes,
+    pub(crate) has_outside_link: bool,
     /// Limits how many are in memory.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
@@ -51,15 +55,19 @@ impl CheckedArchive {
     /// Decompresses every file, since the sizes that an archive declares may be false.
     pub(crate) fn new(bytes: Bytes, settings: &PackagesSettings) -> Result<Self, Error> {
         check_directory(&bytes, settings.files_max)?;
-        let mut paths = HashMap::new();
+        let (mut paths, mut has_outside_link) = (HashMap::new(), false);
         let bytes_max = settings.unpacked_max.as_u64();
         let unpacked_size = walk(Cursor::new(&bytes), bytes_max, |path, content| {
             add_path(&mut paths, path, matches!(content, Content::Directory))?;
             if paths.len() > settings.files_max {
                 return Err(too_many_files(settings.files_max));
             }
-            if let Content::File { reader, .. } = content {
-                io::copy(reader, &mut io::sink()).map_err(unreadable)?;
+            match content {
+                Content::File { reader, .. } => {
+                    io::copy(reader, &mut io::sink()).map_err(unreadable)?;
+                }
+                Content::Link(target) => has_outside_link |= !stays_inside(path, target),
+                Content::Directory => {}
             }
             Ok(())
         })?;
@@ -76,6 +84,7 @@ impl CheckedArchive {
         Ok(Self {
             archive,
             bytes,
+            has_outside_link,
             permit: None,
         })
     }
@@ -83,6 +92,11 @@ impl CheckedArchive {
     /// Its digest and sizes.
     pub fn archive(&self) -> Archive {
         self.archive
+    }
+
+    /// What a node must support to unpack it.
+    pub fn feature(&self) -> Option<Feature> {
+        self.has_outside_link.then_some(Feature::OutsideLinks)
     }
 }
 
@@ -193,8 +207,8 @@ fn relative_path(name: &str, is_dir: bool) -> Result<PathBuf, Error> {
     )))
 }
 
-/// `..` may only begin a target. There it climbs real directories, whereas after a name it could climb from another link's target.
-fn check_link(path: &Path, target: &str) -> Result<(), Error> {
+/// At the beginning of a target, `..` climbs real directories, whereas after a name it could climb from another link's target.
+fn stays_inside(path: &Path, target: &str) -> bool {
     let parts = Path::new(target)
         .components()
         .filter(|part| *part != Component::CurDir);
@@ -202,15 +216,18 @@ fn check_link(path: &Path, target: &str) -> Result<(), Error> {
         .clone()
         .take_while(|part| *part == Component::ParentDir)
         .count();
-    let is_inside = levels_up < path.iter().count()
+    levels_up < path.iter().count()
         && parts
             .skip(levels_up)
-            .all(|part| matches!(part, Component::Normal(_)));
-    if is_inside && (1..=PATH_LEN_MAX).contains(&target.len()) && !target.contains('\0') {
+            .all(|part| matches!(part, Component::Normal(_)))
+}
+
+fn check_link(path: &Path, target: &str) -> Result<(), Error> {
+    if (1..=PATH_LEN_MAX).contains(&target.len()) && !target.contains('\0') {
         return Ok(());
     }
     Err(Error::Invalid(format!(
-        "the archive has a link from {path:?} to {target:?}, expected a relative target within the archive, with \"..\" only at its beginning"
+        "the archive has a link from {path:?} to {target:?}, expected a target of 1 to {PATH_LEN_MAX} bytes without NUL"
     )))
 }
 

@@ -95,7 +95,12 @@ fn complete(
 
 fn find_bootstrap(unpacked: &Unpacked) -> Result<String, Error> {
     let mut dirs = mounts(Some(unpacked)).into_iter();
-    match dirs.find(|dir| dir.source.join("bootstrap").is_file()) {
+    // A link is not followed: its target is a path of the container.
+    let has_bootstrap = |dir: &ReadOnlyDir| {
+        let found = dir.source.join("bootstrap").symlink_metadata();
+        found.is_ok_and(|found| !found.is_dir())
+    };
+    match dirs.find(has_bootstrap) {
         Some(dir) => Ok(format!("{}/bootstrap", dir.target)),
         // The text is AWS's.
         None => Err(invalid_entrypoint(

@@ -40,17 +40,13 @@ fn check(bytes: Bytes) -> Result<CheckedArchive, Error> {
 #[test]
 fn archives_that_escape_or_exceed_limits_are_refused() {
     let long = "x".repeat(256);
-    let cases: [(&[(&str, &str)], &str); 15] = [
+    let cases: [(&[(&str, &str)], &str); 11] = [
         (&[], "non-empty"),
         (&[("../a", "")], "the path \"../a\""),
         (&[("a/../../b", "")], "a relative path"),
         (&[("/a", "")], "a relative path"),
         (&[(".", "")], "a relative path"),
         (&[(&long, "")], "255 between slashes"),
-        (&[("a", "-> /b")], "a link from \"a\" to \"/b\""),
-        (&[("a", "-> ..")], "a link"),
-        (&[("././a/b", "-> ../../c")], "a link"),
-        (&[("a", "-> ."), ("b", "-> a/..")], "a link from \"b\""),
         (&[("a", "-> ")], "a link"),
         (&[("a", "-> ."), ("a/b", "-> ..")], "\"a\" as a directory"),
         (&[("a/b", ""), ("a", "")], "\"a\" as a directory"),
@@ -61,6 +57,34 @@ fn archives_that_escape_or_exceed_limits_are_refused() {
         let error = check(zip(entries)).unwrap_err().to_string();
         assert!(error.contains(expected), "{entries:?}: {error}");
     }
+}
+
+#[test]
+fn links_may_leave_the_archive_once_all_nodes_unpack_them() {
+    for (name, target, is_outside) in [
+        ("a/b", "-> ../c", false),
+        ("a", "-> /opt/nodejs", true),
+        ("a", "-> ..", true),
+        ("././a/b", "-> ../../c", true),
+        ("b", "-> a/..", true),
+    ] {
+        let feature = check(zip(&[(name, target)])).unwrap().feature();
+        assert_eq!(feature.is_some(), is_outside, "{name} {target}");
+    }
+}
+
+#[test]
+fn nothing_is_written_through_a_link_that_leaves_the_archive() {
+    let [root, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let dir = format!("-> {}", outside.path().display());
+    let file = format!("{dir}/file");
+    let first = zip(&[("dir", &dir), ("file", &file), ("kept", &dir)]);
+    for archive in [first, zip(&[("dir/a", "2"), ("file", "2")])] {
+        unpack(Cursor::new(archive), 5000, root.path()).unwrap();
+    }
+    assert_eq!(outside.path().read_dir().unwrap().count(), 0);
+    let kept = root.path().join("kept").read_link().unwrap();
+    assert_eq!(kept, outside.path());
 }
 
 #[test]

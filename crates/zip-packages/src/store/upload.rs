@@ -57,6 +57,7 @@ impl Packages {
             archive,
             bytes,
             permit: _permit,
+            ..
         } = checked;
         // The record comes first, since it leads to all that an interrupted upload leaves.
         let record = self.put_record(space, archive).await?;

@@ -276,7 +276,8 @@ def errors():
     says = "1048577 byte payload is too large for the Event invocation type (limit 1048576 bytes)"
     refused("one for the queue is smaller", "RequestEntityTooLargeException", 413, says, "invoke", **name, InvocationType="Event", Payload=b'"' + b"x" * 1048575 + b'"')
     for function in ["worker", "raw"]:
-        answer, told = invoke({"x": "x" * 6291440}, function)
+        # The function echoes each of these characters as six bytes.
+        answer, told = invoke(None, function, Payload=json.dumps({"x": "é" * 1048593}, ensure_ascii=False).encode())
         check(f"an answer of {function} that is too large is its error", (answer["StatusCode"], answer["FunctionError"], told["errorType"]), (200, "Unhandled", "Function.ResponseSizeTooLarge"))
         assert told["errorMessage"].startswith("Response payload size exceeded maximum allowed payload size ("), told
     refused("a name that is none", "ValidationException", 400, "functionName", "get_function", FunctionName="a:b:c")

@@ -24,9 +24,9 @@ section! {
         /// Maximum size of the request line and all headers of a request, from 4 to 256 KiB. A request may have at most 100 headers.
         #[serde(with = "size")]
         pub head_max: ByteSize = ByteSize::kib(64),
-        /// Maximum size of a function's response that is not streamed.
+        /// Maximum size of a function's response that is not streamed. The default is that of AWS Lambda: 6 MiB and 100 bytes.
         #[serde(with = "size")]
-        pub answer_max: ByteSize = ByteSize::mib(6),
+        pub answer_max: ByteSize = ByteSize::b(6_291_556),
         /// Maximum size of a streamed response.
         #[serde(with = "size")]
         pub stream_max: ByteSize = ByteSize::gib(1),

@@ -209,6 +209,21 @@ async fn payload_up_to_aws_limit_is_accepted() {
 }
 
 #[tokio::test]
+async fn answer_of_aws_full_size_is_passed_on() {
+    let largest = 6 * 1024 * 1024 + 100;
+    let sandbox = Sandbox::with(|settings| {
+        // The node echoes the payload.
+        settings.limits.body_max = bytesize::ByteSize::mib(7);
+        settings.lambda.payload_max = bytesize::ByteSize::mib(7);
+    });
+    let record = br#"{"functionId":"hello","type":"http","provider":{"url":"http://a.example/b"}}"#;
+    let hello = Function::parse("default", None, record).unwrap();
+    *sandbox.node.registry.lock() = Arc::new(registry([hello], []));
+    let answer = send(&sandbox, Call::post(INVOKE, text(largest))).await;
+    assert_eq!((answer.status, answer.text().len()), (200, largest));
+}
+
+#[tokio::test]
 async fn too_large_answer_is_function_error() {
     let sandbox = Sandbox::with(|settings| {
         settings.lambda.answer_max = bytesize::ByteSize::b(10);

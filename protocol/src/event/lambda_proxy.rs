@@ -18,6 +18,7 @@ mod fields;
 mod stream;
 
 pub use answer::{Answer, Malformed};
+pub use apigateway_v2::decode_url_answer;
 pub use stream::HeadReader;
 
 /// What AWS puts where an API has no route or no stage.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway_core::{AnswerBody, Error, Shared, qualified};
 use http::{HeaderMap, Method, Response};
-use protocol::event::lambda_proxy::{Answer, Format, HeadReader, IamCaller};
+use protocol::event::lambda_proxy::{Answer, Format, HeadReader, IamCaller, decode_url_answer};
 use protocol::event::{DEFAULT_DATA_TYPE, Encoded, Payload};
 use protocol::function::Contract;
 use protocol::function_url::InvokeMode;
@@ -129,7 +129,7 @@ async fn respond(
             "the answer has {bytes} bytes, expected at most {bytes_max} (lambda.answer_max)"
         )));
     }
-    let answer = Format::ApigatewayV2.decode(&body, content_type);
+    let answer = decode_url_answer(&body, content_type);
     to_response(
         answer.map_err(|why| Error::malformed_answer(&why, node))?,
         node,

@@ -127,14 +127,30 @@ pub(super) fn encode(request: &Request<'_>) -> Bytes {
 /// # Errors
 /// When it has a `statusCode` but is not a valid response object.
 pub(super) fn decode(answer: &Bytes, content_type: Option<&str>) -> Result<Answer, Malformed> {
+    decode_with_default(answer, content_type, DEFAULT_TYPE)
+}
+
+/// Reads the answer to a request of a function URL. It differs from that of an HTTP API in its default media type.
+///
+/// # Errors
+/// When it has a `statusCode` but is not a valid response object.
+pub fn decode_url_answer(answer: &Bytes, content_type: Option<&str>) -> Result<Answer, Malformed> {
+    decode_with_default(answer, content_type, "application/json")
+}
+
+fn decode_with_default(
+    answer: &Bytes,
+    content_type: Option<&str>,
+    default_type: &str,
+) -> Result<Answer, Malformed> {
     if let Some(mut reader) = HeadReader::for_type(content_type) {
         let answer = reader.push(answer)?.ok_or_else(|| reader.incomplete())?;
-        return Ok(answer.with_default_type(DEFAULT_TYPE));
+        return Ok(answer.with_default_type(default_type));
     }
     if let Ok(members) = serde_json::from_slice::<Members<'_>>(answer)
         && members.contains_key("statusCode")
     {
-        return Ok(Answer::of_members(members)?.with_default_type(DEFAULT_TYPE));
+        return Ok(Answer::of_members(members)?.with_default_type(default_type));
     }
     let (body, content_type) = match serde_json::from_slice::<&RawValue>(answer) {
         // A JSON string is the body, without its quotes.

@@ -269,6 +269,14 @@ fn answers_without_a_status_code_are_the_body() {
 }
 
 #[test]
+fn default_type_of_a_function_url_is_json() {
+    let answer = Bytes::from_static(br#"{"statusCode":200,"body":"text"}"#);
+    let headers = super::decode_url_answer(&answer, None).unwrap().headers;
+    let expected = ("content-type".to_owned(), "application/json".to_owned());
+    assert_eq!(headers, [expected]);
+}
+
+#[test]
 fn answers_with_a_status_code_are_response_objects() {
     decodes_to(
         r#"{"cookies":["cookie1","cookie2"],"isBase64Encoded":true,"statusCode":201,"headers":{"headername":"headervalue"},"body":"SGVsbG8="}"#,

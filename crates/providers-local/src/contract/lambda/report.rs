@@ -230,6 +230,8 @@ impl Shared {
         });
         self.log_line(id, format!("END RequestId: {id}"));
         self.log_line(id, line);
+        self.telemetry
+            .publish("platform.end", || json!({"requestId": id}));
         self.telemetry.publish("platform.report", || {
             let mut metrics = json!({
                 "durationMs": duration_ms,

@@ -34,6 +34,8 @@ pub(super) enum ExtensionPath {
     /// `init/error` and `exit/error`.
     Error,
     Telemetry,
+    /// The predecessor of the Telemetry API.
+    Logs,
     /// The init process of a container announces an extension.
     Process,
     /// The init process waits until all extensions have registered.
@@ -85,6 +87,7 @@ impl ExtensionPath {
                 (Self::Error, "POST")
             }
             "/2022-07-01/telemetry" => (Self::Telemetry, "PUT"),
+            "/2020-08-15/logs" => (Self::Logs, "PUT"),
             "/hearth/extension/process" => (Self::Process, "POST"),
             "/hearth/extension/registered" => (Self::Registered, "POST"),
             _ => return None,
@@ -148,6 +151,8 @@ mod tests {
         check("POST", &format!("{root}/init/error"), &Path::InitError);
         check("GET", &format!("{root}/restore/next"), &Path::Restore);
         check("POST", &format!("{root}/restore/error"), &Path::Restore);
+        let logs = Path::Extension(ExtensionPath::Logs);
+        check("PUT", "/2020-08-15/logs", &logs);
         for unknown in [
             "/",
             "",

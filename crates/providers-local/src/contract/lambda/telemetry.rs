@@ -1,4 +1,5 @@
-//! The Telemetry API of 2022-07-01: buffers the events and the output of one instance for the extensions that subscribe to them.
+//! The Telemetry API of 2022-07-01 and the Logs API of 2020-08-15: buffers the events and the output of one instance for the
+//! extensions that subscribe to them.
 
 mod deliver;
 mod subscription;
@@ -31,7 +32,8 @@ pub(super) struct Telemetry {
 #[derive(Debug, Default)]
 struct State {
     subscribers: Vec<Arc<Subscriber>>,
-    backlog: Vec<(Source, String)>,
+    /// Source, type and JSON of each event.
+    backlog: Vec<(Source, &'static str, String)>,
     backlog_bytes: usize,
     is_initialised: bool,
 }
@@ -73,23 +75,24 @@ impl Telemetry {
             return None;
         }
         let record = json!({"name": name, "state": "Subscribed", "types": subscription.types});
+        let announcement = subscription.schema.subscription_event();
         let subscriber = Arc::new(Subscriber {
             name,
             subscription,
             buffer: watch::Sender::default(),
         });
-        for (source, event) in &state.backlog {
-            subscriber.push(*source, event);
+        for (source, event_type, event) in &state.backlog {
+            subscriber.push(*source, event_type, event);
         }
         state.subscribers.push(Arc::clone(&subscriber));
         self.is_unused.store(false, Ordering::Release);
         drop(state);
-        self.publish("platform.telemetrySubscription", || record);
+        self.publish(announcement, || record);
         Some(subscriber)
     }
 
     /// Publishes an event of the platform. Its record is built only if somebody may want it.
-    pub(super) fn publish(&self, event_type: &str, record: impl FnOnce() -> Value) {
+    pub(super) fn publish(&self, event_type: &'static str, record: impl FnOnce() -> Value) {
         self.publish_from(Source::Platform, event_type, record);
     }
 
@@ -123,25 +126,30 @@ impl Telemetry {
         }
     }
 
-    fn publish_from(&self, source: Source, event_type: &str, record: impl FnOnce() -> Value) {
+    fn publish_from(
+        &self,
+        source: Source,
+        event_type: &'static str,
+        record: impl FnOnce() -> Value,
+    ) {
         if self.is_unused.load(Ordering::Acquire) {
             return;
         }
         let event = render(event_type, &record());
         let mut state = self.state.lock();
         for subscriber in &state.subscribers {
-            subscriber.push(source, &event);
+            subscriber.push(source, event_type, &event);
         }
         if !state.is_initialised && state.backlog_bytes + event.len() <= BACKLOG_BYTES_MAX {
             state.backlog_bytes += event.len();
-            state.backlog.push((source, event));
+            state.backlog.push((source, event_type, event));
         }
     }
 }
 
 impl Subscriber {
-    fn push(&self, source: Source, event: &str) {
-        if self.subscription.types.contains(&source) {
+    fn push(&self, source: Source, event_type: &str, event: &str) {
+        if self.subscription.types.contains(&source) && self.subscription.schema.has(event_type) {
             self.buffer
                 .send_modify(|buffer| buffer.push(event.to_owned()));
         }
@@ -209,6 +217,42 @@ fn render(event_type: &str, record: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn subscribers_get_only_the_events_of_their_api() {
+        let body = |version: &str| {
+            let to = json!({"protocol": "TCP", "port": 1});
+            json!({"schemaVersion": version, "types": ["platform"], "destination": to}).to_string()
+        };
+        for (parsed, expected) in [
+            (
+                Subscription::parse(body("2022-12-13").as_bytes()),
+                "initStart telemetrySubscription start runtimeDone",
+            ),
+            (
+                Subscription::parse_logs(body("2021-03-18").as_bytes()),
+                "logsSubscription start runtimeDone end",
+            ),
+            (
+                Subscription::parse_logs(body("2020-08-15").as_bytes()),
+                "logsSubscription start end",
+            ),
+        ] {
+            let telemetry = Telemetry::default();
+            telemetry.publish("platform.initStart", || json!({}));
+            let subscriber = telemetry.subscribe("a".into(), parsed.unwrap()).unwrap();
+            for event_type in ["platform.start", "platform.runtimeDone", "platform.end"] {
+                telemetry.publish(event_type, || json!({}));
+            }
+            let type_of = |event: &String| {
+                let event: Value = serde_json::from_str(event).unwrap();
+                event["type"].as_str().unwrap().replace("platform.", "")
+            };
+            let buffer = subscriber.buffer.borrow();
+            let types: Vec<_> = buffer.events.iter().map(type_of).collect();
+            assert_eq!(types.join(" "), expected);
+        }
+    }
 
     #[test]
     fn overflow_and_failed_deliveries_are_reported_as_dropped() {

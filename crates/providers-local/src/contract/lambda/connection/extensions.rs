@@ -61,7 +61,12 @@ impl Connection {
                 shared.end_extension(&name, &format!("failed: {error}"));
                 Response::Accepted
             }
-            (ExtensionPath::Telemetry, Ok((_, name))) => self.subscribe(name, &body),
+            (ExtensionPath::Telemetry, Ok((_, name))) => {
+                self.subscribe(name, Subscription::parse(&body))
+            }
+            (ExtensionPath::Logs, Ok((_, name))) => {
+                self.subscribe(name, Subscription::parse_logs(&body))
+            }
         };
         self.respond(&response).await
     }
@@ -97,8 +102,8 @@ impl Connection {
         })
     }
 
-    fn subscribe(&self, name: String, body: &[u8]) -> Response {
-        let subscription = match Subscription::parse(body) {
+    fn subscribe(&self, name: String, parsed: Result<Subscription, String>) -> Response {
+        let subscription = match parsed {
             Ok(subscription) => subscription,
             Err(why) => return Response::refused(StatusCode::BAD_REQUEST, "ValidationError", why),
         };

@@ -7,6 +7,7 @@ use url::{Position, Url};
 
 #[derive(Debug)]
 pub(crate) struct Subscription {
+    pub(super) schema: Schema,
     pub(super) types: Vec<Source>,
     pub(super) items_max: usize,
     pub(super) bytes_max: usize,
@@ -15,6 +16,16 @@ pub(crate) struct Subscription {
     pub(super) port: u16,
     /// The method and the path; none for lines over TCP.
     pub(super) request: Option<String>,
+}
+
+/// The set of events that a subscriber knows. Some extensions abort at others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Schema {
+    Telemetry,
+    /// The Logs API in its first version, 2020-08-15.
+    Logs,
+    /// The Logs API from 2021-03-18 on.
+    LogsWithRuntimeDone,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
@@ -54,6 +65,16 @@ enum Destination {
 }
 
 impl Subscription {
+    /// Parses a request to the Logs API, which has the same members.
+    pub(crate) fn parse_logs(body: &[u8]) -> Result<Self, String> {
+        let members: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+        let schema = match members["schemaVersion"].as_str() {
+            None | Some("" | "2020-08-15") => Schema::Logs,
+            Some(_) => Schema::LogsWithRuntimeDone,
+        };
+        Self::parse(body).map(|parsed| Self { schema, ..parsed })
+    }
+
     pub(crate) fn parse(body: &[u8]) -> Result<Self, String> {
         let body: Body = serde_json::from_slice(body).map_err(|error| error.to_string())?;
         if !(1..=3).contains(&body.types.len()) {
@@ -71,6 +92,7 @@ impl Subscription {
             30_000,
         )?;
         Ok(Self {
+            schema: Schema::Telemetry,
             types: body.types,
             items_max: in_range(
                 "maxItems",
@@ -88,6 +110,28 @@ impl Subscription {
             port,
             request,
         })
+    }
+}
+
+impl Schema {
+    pub(super) fn has(self, event_type: &str) -> bool {
+        match event_type {
+            "platform.initStart"
+            | "platform.initRuntimeDone"
+            | "platform.initReport"
+            | "platform.telemetrySubscription" => self == Self::Telemetry,
+            "platform.end" | "platform.logsSubscription" => self != Self::Telemetry,
+            "platform.runtimeDone" => self != Self::Logs,
+            _ => true,
+        }
+    }
+
+    /// The type of the event that announces a subscription.
+    pub(super) fn subscription_event(self) -> &'static str {
+        match self {
+            Self::Telemetry => "platform.telemetrySubscription",
+            Self::Logs | Self::LogsWithRuntimeDone => "platform.logsSubscription",
+        }
     }
 }
 

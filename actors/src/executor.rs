@@ -343,7 +343,8 @@ impl Incarnation {
                 key,
                 registered,
                 reservation,
-            } => self.start(key, registered, reservation),
+                is_for_min,
+            } => self.start(key, registered, reservation, is_for_min),
             Action::Stop {
                 kind,
                 id,
@@ -384,6 +385,7 @@ impl Incarnation {
         key: InstanceKey,
         registered: Arc<Registered>,
         reservation: budget::Reservation,
+        is_for_min: bool,
     ) {
         let actor = self.mailbox.clone();
         let deadline =
@@ -409,6 +411,7 @@ impl Incarnation {
                             key,
                             secrets,
                             deadline,
+                            is_for_min,
                         };
                         launch.start(spec).await
                     }

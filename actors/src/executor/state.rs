@@ -38,6 +38,8 @@ pub(super) enum Action {
         key: InstanceKey,
         registered: Arc<Registered>,
         reservation: Reservation,
+        /// Whether the cluster has fewer instances than `scaling.min` without it.
+        is_for_min: bool,
     },
     /// Remove an instance; its share of the budget, if it had one, is returned when it is gone.
     Stop {

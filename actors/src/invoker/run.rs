@@ -208,6 +208,7 @@ impl Invoker {
             key: registered.key,
             secrets,
             deadline,
+            is_for_min: false,
         };
         let (phases, result) = launch.run(spec, invocation).instrument(span).await;
         invocation.trace = caller_trace;

@@ -27,6 +27,8 @@ pub struct LaunchSpec {
     pub secrets: Arc<Secrets>,
     /// By when the instance must be ready.
     pub deadline: Deadline,
+    /// Whether it is one of the instances that `scaling.min` keeps running.
+    pub is_for_min: bool,
 }
 
 /// An instance that is ready.

@@ -184,7 +184,9 @@ impl State {
             ));
             return actions;
         }
-        for _ in 0..wanted {
+        let present = pool.status().open.saturating_add(coming);
+        let present = present.saturating_add(placement.instances(key));
+        for started in 0..wanted {
             let Some(entry) = self.entries.get_mut(&key) else {
                 break;
             };
@@ -207,10 +209,12 @@ impl State {
             entry.demand.ahead = entry.demand.ahead.saturating_sub(1);
             self.starting.push((key, space.clone()));
             let registered = Arc::clone(&entry.registered);
+            let is_for_min = present.saturating_add(started) < registered.function.scaling().min;
             actions.push(Action::Start {
                 key,
                 registered,
                 reservation,
+                is_for_min,
             });
         }
         actions

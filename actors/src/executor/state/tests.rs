@@ -256,6 +256,19 @@ async fn one_start_serves_all_its_slots() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_starts_up_to_min_are_marked_as_such() {
+    let record = function(json!({"scaling": {"min": 1}}));
+    let mut fixture = StateFixture::new(&[&record]);
+    fixture.wait(&record, 2).await;
+    let actions = fixture.check_pool(&record, &HOME);
+    let marks = actions.iter().filter_map(|action| match action {
+        Action::Start { is_for_min, .. } => Some(*is_for_min),
+        _ => None,
+    });
+    assert_eq!(marks.collect::<Vec<_>>(), [true, false]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_home_node_keeps_min_instances() {
     let record = function(json!({"scaling": {"min": 2, "idleSeconds": 1}}));
     let mut fixture = StateFixture::new(&[&record]);

@@ -61,6 +61,8 @@ pub struct Lambda {
     next_timeout: Duration,
     request_timeout: Duration,
     spare_connections: usize,
+    /// Why an instance is started, by AWS's name; see [`Lambda::for_start`].
+    initialization_type: &'static str,
 }
 
 /// A running instance.
@@ -112,6 +114,7 @@ impl Lambda {
             next_timeout: settings.next_timeout,
             request_timeout: settings.request_timeout,
             spare_connections: settings.spare_connections,
+            initialization_type: "on-demand",
         }
     }
 }

@@ -35,7 +35,8 @@ pub(super) async fn listen(
         bridge.ok_or_else(|| failed("its network has no gateway to listen at".to_owned()))?;
     let setup = &docker.shared.setup;
     let (limits, stop) = (setup.answer_limits, &setup.stop);
-    let bound = Server::bind(*gateway, &spec.function, &setup.lambda, limits, stop).await;
+    let lambda = setup.lambda.for_start(spec);
+    let bound = Server::bind(*gateway, &spec.function, &lambda, limits, stop).await;
     bound.map_err(|error| {
         failed(format!(
             "listening for its runtime at {gateway}, the gateway of its network: {error}"

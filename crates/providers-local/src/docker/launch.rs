@@ -146,8 +146,7 @@ pub(super) async fn create(
             Contract::Http | Contract::Stdio => None,
         };
         let variables = api.as_ref().map(|server| {
-            let lambda = &shared.setup.lambda;
-            let mut variables = lambda.variables(&spec.function, server.address());
+            let mut variables = server.variables(&spec.function);
             prefer_image_variables(&spec.function, &mut variables, &image_env);
             variables
         });

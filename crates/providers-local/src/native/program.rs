@@ -57,13 +57,13 @@ async fn create_and_start(
     let spare = spares::take(native, Network::of(function), &image, package.clone()).await?;
     let token = issue_token(native, function, &spare);
     let api = (contract == Contract::Lambda)
-        .then(|| listen(native, function, &spare))
+        .then(|| listen(native, spec, &spare))
         .transpose()?;
     phases.create = Some(micros(began));
 
     let began = Instant::now();
     let variables = api.as_ref().map(|api| {
-        let mut variables = setup.lambda.variables(function, api.address());
+        let mut variables = api.variables(function);
         let image_env = image.config.env().as_deref().unwrap_or_default();
         prefer_image_variables(function, &mut variables, image_env);
         variables
@@ -118,15 +118,15 @@ fn issue_token(native: &Native, function: &Function, spare: &Spare) -> Option<In
 }
 
 /// As on AWS, the Runtime API is on the container's own loopback interface. So it needs no rule in the firewall.
-fn listen(native: &Native, function: &Function, spare: &Spare) -> Result<Server, Error> {
+fn listen(native: &Native, spec: &LaunchSpec, spare: &Spare) -> Result<Server, Error> {
     let setup = &native.0.setup;
     let listener = spare.sandbox.listen().map_err(start_error)?;
     listener.set_nonblocking(true).map_err(start_error)?;
     let server = listener.try_into().and_then(|listener| {
         Server::new(
             listener,
-            function,
-            &setup.lambda,
+            &spec.function,
+            &setup.lambda.for_start(spec),
             setup.answer_limits,
             &setup.stop,
         )

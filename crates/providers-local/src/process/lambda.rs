@@ -19,14 +19,15 @@ pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<Launch
     let (setup, function) = (&process.shared.setup, &spec.function);
     let local = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let (limits, stop) = (setup.answer_limits, &setup.stop);
-    let bound = Server::bind(local, function, &setup.lambda, limits, stop).await;
+    let lambda = setup.lambda.for_start(spec);
+    let bound = Server::bind(local, function, &lambda, limits, stop).await;
     let mut server = bound.map_err(|error| Error::StartFailed {
         why: format!("listening for its runtime: {error}"),
     })?;
     server.set_instance_address(local);
     let end = Arc::new(InstanceExit::default());
     server.serve(function, Arc::clone(&end), &setup.tasks);
-    let variables = setup.lambda.variables(function, server.address());
+    let variables = server.variables(function);
     let starting = StartingInstance::new(process, spec, &variables, until).await?;
     let began = Instant::now();
     let mut state = starting.handle.state();

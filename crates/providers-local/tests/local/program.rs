@@ -59,6 +59,7 @@ pub(crate) fn spec(function: &Arc<Function>) -> LaunchSpec {
         key: function.instance_key(|_| None),
         secrets: Arc::default(),
         deadline: within(Duration::from_secs(20)),
+        is_for_min: false,
     }
 }
 

@@ -8,6 +8,7 @@ use protocol::version::LATEST;
 use protocol::{Function, FunctionId};
 
 use super::Lambda;
+use crate::LaunchSpec;
 
 /// Where the images of AWS have a function's code and their runtime.
 const TASK_ROOT: &str = "/var/task";
@@ -17,6 +18,15 @@ const RUNTIME_DIR: &str = "/var/runtime";
 const ZONE: &str = ":UTC";
 
 impl Lambda {
+    /// The settings for one start. Provisioned concurrency is the `scaling.min` of a version.
+    pub(crate) fn for_start(&self, spec: &LaunchSpec) -> Self {
+        let mut lambda = self.clone();
+        if spec.is_for_min && spec.function.version.is_some() {
+            lambda.initialization_type = "provisioned-concurrency";
+        }
+        lambda
+    }
+
     /// The ARN of a function; the qualifier is a version or an alias.
     pub(crate) fn arn(&self, id: &FunctionId, qualifier: Option<&str>) -> String {
         let Self {
@@ -49,7 +59,10 @@ impl Lambda {
             ),
             ("AWS_LAMBDA_LOG_GROUP_NAME", format!("/aws/lambda/{id}")),
             ("AWS_LAMBDA_LOG_STREAM_NAME", log_stream(&version)),
-            ("AWS_LAMBDA_INITIALIZATION_TYPE", "on-demand".to_owned()),
+            (
+                "AWS_LAMBDA_INITIALIZATION_TYPE",
+                self.initialization_type.to_owned(),
+            ),
             ("AWS_REGION", self.region.clone()),
             ("AWS_DEFAULT_REGION", self.region.clone()),
             ("LAMBDA_TASK_ROOT", TASK_ROOT.to_owned()),
@@ -58,6 +71,10 @@ impl Lambda {
         // If it is set at all, a runtime forks, or asks from several tasks at once.
         if slots > 1 {
             variables.push(("AWS_LAMBDA_MAX_CONCURRENCY", slots.to_string()));
+        }
+        // A zip package has the name of its runtime there.
+        if matches!(function.provider, Provider::Container(_)) && function.package().is_none() {
+            variables.push(("AWS_EXECUTION_ENV", "AWS_Lambda_Image".to_owned()));
         }
         debug_assert!(
             variables
@@ -153,6 +170,7 @@ mod tests {
             ("AWS_DEFAULT_REGION", "eu-central-1"),
             ("LAMBDA_TASK_ROOT", "/var/task"),
             ("LAMBDA_RUNTIME_DIR", "/var/runtime"),
+            ("AWS_EXECUTION_ENV", "AWS_Lambda_Image"),
             ("TZ", ":UTC"),
             ("_HANDLER", "app.handler"),
         ] {
@@ -175,6 +193,32 @@ mod tests {
         }));
         assert_eq!(env["AWS_LAMBDA_FUNCTION_VERSION"], "7");
         assert!(env["AWS_LAMBDA_LOG_STREAM_NAME"].contains("/[7]"));
+    }
+
+    #[test]
+    fn instances_that_a_version_keeps_running_are_provisioned() {
+        for (version, is_for_min, expected) in [
+            (Some(7), true, "provisioned-concurrency"),
+            (Some(7), false, "on-demand"),
+            (None, true, "on-demand"),
+        ] {
+            let record = json!({
+                "space": "default", "functionId": "f", "version": version, "type": "process",
+                "provider": {"command": ["/bootstrap"], "contract": "lambda"},
+            });
+            let function: Function = serde_json::from_value(record).unwrap();
+            let spec = LaunchSpec {
+                key: function.instance_key(|_| None),
+                function: function.into(),
+                secrets: std::sync::Arc::default(),
+                deadline: protocol::Deadline::at(tokio::time::Instant::now().into_std()),
+                is_for_min,
+            };
+            let api = SocketAddr::from(([127, 0, 0, 1], 9001));
+            let env = lambda().for_start(&spec).variables(&spec.function, api);
+            let variable = ("AWS_LAMBDA_INITIALIZATION_TYPE", expected.to_owned());
+            assert!(env.contains(&variable), "{env:?}");
+        }
     }
 
     #[test]

@@ -131,7 +131,7 @@ impl Reports {
 impl Shared {
     pub(super) fn report_init_start(&self) {
         self.telemetry.publish("platform.initStart", || {
-            json!({"initializationType": "on-demand", "phase": "init", "functionName": self.name, "functionVersion": self.version})
+            json!({"initializationType": self.lambda.initialization_type, "phase": "init", "functionName": self.name, "functionVersion": self.version})
         });
     }
 
@@ -139,8 +139,7 @@ impl Shared {
         let duration = self.created_at.elapsed();
         self.reports.pending.lock().init_duration = Some(duration);
         self.measure_memory();
-        let mut record =
-            json!({"initializationType": "on-demand", "phase": "init", "status": Status::Success});
+        let mut record = json!({"initializationType": self.lambda.initialization_type, "phase": "init", "status": Status::Success});
         self.telemetry
             .publish("platform.initRuntimeDone", || record.clone());
         for extension in self.extensions.end_init() {

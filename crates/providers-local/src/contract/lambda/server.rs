@@ -74,6 +74,11 @@ impl Server {
         self.address
     }
 
+    /// The variables that AWS sets for an instance.
+    pub(crate) fn variables(&self, function: &Function) -> Vec<(&'static str, String)> {
+        self.shared.lambda.variables(function, self.address)
+    }
+
     /// Sets the instance's address. Requests wait for it, and those from other addresses are refused.
     pub(crate) fn set_instance_address(&self, address: IpAddr) {
         let _ = self.shared.caller.set(address);

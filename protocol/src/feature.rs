@@ -22,11 +22,15 @@ pub enum Feature {
     ScheduleOverlap,
     /// A zip archive has a link that leaves it.
     OutsideLinks,
+    /// A function names the user of its containers.
+    SandboxUser,
+    /// A function has its own limit of processes and threads.
+    ThreadLimit,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::DiskLimit,
         Self::LoopLimit,
         Self::ImportedAccessKey,
@@ -36,6 +40,8 @@ impl Feature {
         Self::WebhookHeaders,
         Self::ScheduleOverlap,
         Self::OutsideLinks,
+        Self::SandboxUser,
+        Self::ThreadLimit,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -50,6 +56,8 @@ impl Feature {
             Self::WebhookHeaders => "provider.headers",
             Self::ScheduleOverlap => "schedule.overlap",
             Self::OutsideLinks => "package.outsideLinks",
+            Self::SandboxUser => "sandbox.user",
+            Self::ThreadLimit => "limits.threads",
         }
     }
 

@@ -23,6 +23,7 @@ mod headers;
 mod hops;
 mod parse;
 mod schema;
+mod user;
 
 pub use aws::{
     AwsCredentials, AwsFirehoseProvider, AwsKinesisProvider, AwsLambdaProvider, AwsSqsProvider,
@@ -35,6 +36,7 @@ pub use headers::{HeaderSource, SecretHeader};
 pub use hops::LAMBDA_HOPS_MAX;
 pub use parse::Invalid;
 pub(crate) use parse::{check_delivery, check_retry_on};
+pub use user::LAMBDA_USER;
 
 /// A registered function. A field that was not set is absent from answers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -183,6 +185,10 @@ pub struct LimitsSpec {
     /// limits them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_mb: Option<u32>,
+    /// Processes and threads of a container; the node's `docker.pids_max` when absent. It gets at most the higher of that and
+    /// `lambda.threads_max`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub threads: Option<u32>,
     /// Milliseconds that a run may take once it has the payload: 30000 when absent, 900000 for `awslambda`, 5000 for other remote types.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u32>,
@@ -278,6 +284,9 @@ pub struct SandboxSpec {
     /// Whether the instance reaches the network; true when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<bool>,
+    /// Who runs the program of a container: `USER` or `USER:GROUP`, as names or numbers. The image's user when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
 }
 
 /// The effective limits of a function.
@@ -395,7 +404,9 @@ impl Record for Function {
             .webhook()
             .is_some_and(|webhook| !webhook.headers.is_empty());
         let headers = has_headers.then_some(Feature::WebhookHeaders);
-        [disk, hops, retry_on, separators, headers]
+        let user = self.user().map(|_| Feature::SandboxUser);
+        let threads = self.threads().map(|_| Feature::ThreadLimit);
+        [disk, hops, retry_on, separators, headers, user, threads]
             .into_iter()
             .flatten()
             .collect()
@@ -503,6 +514,11 @@ impl Function {
         }
     }
 
+    /// `limits.threads`, if it is set.
+    pub fn threads(&self) -> Option<u32> {
+        self.limits.as_ref()?.threads
+    }
+
     /// The effective scaling.
     pub fn scaling(&self) -> Scaling {
         let spec = self.scaling.clone().unwrap_or_default();
@@ -570,6 +586,12 @@ impl Function {
         });
         if let Some(disk_mb) = limits.disk_mb {
             shape["diskMb"] = disk_mb.into();
+        }
+        if let Some(threads) = self.threads() {
+            shape["threads"] = threads.into();
+        }
+        if let Some(user) = self.user() {
+            shape["user"] = user.into();
         }
         let secrets = self.secrets();
         if !secrets.is_empty() {

@@ -45,6 +45,8 @@ section! {
         /// Maximum `MemorySize` that a client may set.
         #[serde(with = "size")]
         pub memory_max: ByteSize = ByteSize::gib(10),
+        /// Maximum `limits.threads` that a container gets, unless `docker.pids_max` is higher.
+        pub threads_max: u32 = 1024,
         /// Maximum number of items in a list response.
         pub page_len_max: usize = 50,
         /// Domain of function URLs. The events listener serves each URL at `ID.DOMAIN`.
@@ -81,7 +83,7 @@ impl LambdaSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("lambda", self: next_timeout, request_timeout, spare_connections);
         above_zero!("lambda", self: payload_max, event_payload_max, answer_max, clock_skew_max, log_wait, page_len_max);
-        above_zero!("lambda", self: timeout_max, memory_max);
+        above_zero!("lambda", self: timeout_max, memory_max, threads_max);
         self.check_urls()?;
         let is_account =
             self.account_id.len() == 12 && self.account_id.bytes().all(|b| b.is_ascii_digit());

@@ -123,6 +123,10 @@ fn detach_from_node() -> io::Result<()> {
 fn confine(start: &Start, mounts: KernelMounts, hostname: &str) -> Result<Command, Error> {
     let program = &start.program;
     // The image chooses these paths and their symbolic links, so they are used while /proc, /sys and /dev are still missing.
+    if let Some(entry) = &program.passwd_entry {
+        // A number needs no entry, so the program can run without it.
+        let _ = user::add_entry("/etc/passwd", entry);
+    }
     let user = User::look_up(&program.user)?;
     root::complete(program)?;
     mounts.attach()?;

@@ -16,6 +16,8 @@ pub struct Program {
     pub working_dir: String,
     /// `USER` or `USER:GROUP`, as names or numbers; root if empty.
     pub user: String,
+    /// A line that is added to `/etc/passwd`, unless that has its id.
+    pub passwd_entry: Option<String>,
     /// The capabilities that it keeps, such as `NET_RAW`, or `ALL`.
     pub capabilities: Vec<String>,
     /// Whether it reads the container's standard input rather than `/dev/null`.

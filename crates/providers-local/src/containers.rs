@@ -8,6 +8,7 @@ pub(crate) mod package;
 pub(crate) mod reference;
 #[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod registry;
+pub(crate) mod user;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -99,6 +100,15 @@ pub(crate) fn port(function: &Function) -> u16 {
         Provider::Container(container) => container.port.unwrap_or(PORT_DEFAULT),
         _ => PORT_DEFAULT,
     }
+}
+
+/// The most processes and threads of an instance.
+pub(crate) fn pids_max(setup: &Setup, function: &Function) -> i64 {
+    let default = setup.settings.pids_max;
+    let allowed = default.max(setup.lambda.threads_max.into());
+    function
+        .threads()
+        .map_or(default, |threads| allowed.min(threads.into()))
 }
 
 /// The variables that the node adds to those of the image, as `NAME=VALUE`. Of two with one name, the later counts.

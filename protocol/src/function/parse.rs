@@ -136,6 +136,7 @@ impl Function {
         function.check_ranges()?;
         function.check_lambda()?;
         function.check_freeze()?;
+        function.check_user()?;
         Ok((function, unknown))
     }
 
@@ -180,6 +181,8 @@ impl Function {
             // 6 MiB is the minimum of the container engine.
             check_range("limits.memoryMb", limits.memory_mb, 6, 1_048_576)?;
             check_range("limits.diskMb", limits.disk_mb, 1, 16_777_216)?;
+            // The upper bound is the highest process id of Linux.
+            check_range("limits.threads", limits.threads, 8, 4_194_304)?;
             check_range("limits.timeoutMs", limits.timeout_ms, 1, 86_400_000)?;
             check_range("limits.concurrency", limits.concurrency, 1, 10_000)?;
             check_range("limits.bodyBytes", limits.body_bytes, 1, 1_073_741_824)?;

@@ -53,6 +53,7 @@ fn from_options(
             memory_mb: args.memory_mb,
             cpus: args.cpus,
             disk_mb: args.disk_mb,
+            threads: None,
             timeout_ms: args.timeout_ms,
             concurrency: args.concurrency,
             body_bytes: args.body_bytes,
@@ -81,6 +82,7 @@ fn from_options(
             read_only_root: args.read_only_root.then_some(true),
             capabilities: (!args.capability.is_empty()).then(|| args.capability.clone()),
             network: args.no_network.then_some(false),
+            user: None,
         }),
         event_format: args.event_format.map(|format| match format {
             EventFormat::Envelope => function::EventFormat::Envelope,

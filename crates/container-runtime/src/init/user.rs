@@ -1,7 +1,7 @@
 //! Finds the user of a container in `/etc/passwd` and `/etc/group` of its image. The C library's lookup would load code from there.
 
-use std::fs::File;
-use std::io::Read;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 use crate::Error;
@@ -51,6 +51,19 @@ impl User {
                 .to_owned(),
         })
     }
+}
+
+/// Appends a line to a table that lacks its id. A link or a pipe in the table's place is left alone.
+pub(super) fn add_entry(path: &str, line: &str) -> io::Result<()> {
+    let found = Path::new(path).symlink_metadata();
+    let table = read(path);
+    let is_known = entries(line).any(|(id, _)| entries(&table).any(|(known, _)| known == id));
+    if is_known || found.is_ok_and(|found| !found.is_file()) {
+        return Ok(());
+    }
+    let mut file = OpenOptions::new().append(true).create(true).open(path)?;
+    let is_ended = table.is_empty() || table.ends_with('\n');
+    writeln!(file, "{}{line}", if is_ended { "" } else { "\n" })
 }
 
 /// A number is always an id, even if an entry has it as its name.
@@ -114,6 +127,18 @@ mod tests {
             let found = (user.uid, user.gid, &user.groups[..], &user.home[..]);
             assert_eq!(found, (uid, groups[0], groups, home), "{spec}");
         }
+    }
+
+    #[test]
+    fn entry_is_added_unless_its_id_is_known() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("passwd");
+        let path = path.to_str().unwrap();
+        std::fs::write(path, PASSWD).unwrap();
+        for line in ["other:x:1000:1::/:", "new:x:993:990::/home/new:"] {
+            add_entry(path, line).unwrap();
+        }
+        assert_eq!(read(path), format!("{PASSWD}\nnew:x:993:990::/home/new:\n"));
     }
 
     #[test]

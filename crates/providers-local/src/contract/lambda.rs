@@ -61,6 +61,7 @@ pub struct Lambda {
     next_timeout: Duration,
     request_timeout: Duration,
     spare_connections: usize,
+    pub(crate) threads_max: u32,
     /// Why an instance is started, by AWS's name; see [`Lambda::for_start`].
     initialization_type: &'static str,
 }
@@ -114,6 +115,7 @@ impl Lambda {
             next_timeout: settings.next_timeout,
             request_timeout: settings.request_timeout,
             spare_connections: settings.spare_connections,
+            threads_max: settings.threads_max,
             initialization_type: "on-demand",
         }
     }

@@ -14,7 +14,7 @@ use protocol::function::Contract;
 
 use super::{Docker, name, reach};
 use crate::callers::InstanceToken;
-use crate::containers::{SECRETS_DIR, environment, port, provider};
+use crate::containers::{SECRETS_DIR, environment, pids_max, port, provider};
 use crate::secrets::SecretDir;
 use crate::{Error, LaunchSpec};
 
@@ -39,6 +39,8 @@ pub(super) struct ContainerParameters<'a> {
     pub(super) secrets: Option<&'a SecretDir>,
     /// The directories of its code and layers.
     pub(super) directories: Vec<ReadOnlyDir>,
+    /// A file that replaces `/etc/passwd` of its image.
+    pub(super) passwd: Option<&'a Path>,
     /// The environment variables of its contract.
     pub(super) variables: Vec<(&'static str, String)>,
 }
@@ -74,12 +76,14 @@ pub(super) fn body(
         .map(|dir| mount(&dir.source, &dir.target))
         .collect();
     mounts.extend(parameters.secrets.map(|dir| mount(dir.path(), SECRETS_DIR)));
+    mounts.extend(parameters.passwd.map(|file| mount(file, "/etc/passwd")));
     let is_stdio = contract == Contract::Stdio;
     Ok(ContainerCreateBody {
         image: Some(parameters.image),
         entrypoint: (!container.entrypoint.is_empty()).then(|| container.entrypoint.clone()),
         cmd: (!container.command.is_empty()).then(|| container.command.clone()),
         working_dir: container.working_directory.clone(),
+        user: function.user().map(str::to_owned),
         env: Some(env),
         labels: Some(labels),
         exposed_ports: parameters.published.map(|_| vec![reach::port_name(port)]),
@@ -100,7 +104,7 @@ pub(super) fn body(
     })
 }
 
-/// A read-only mount of a directory of the node.
+/// A read-only mount of a directory or file of the node.
 fn mount(source: &Path, target: &str) -> Mount {
     Mount {
         target: Some(target.into()),
@@ -153,7 +157,7 @@ fn host_config(
         // Equal to `memory`: no swap.
         memory_swap: Some(memory_bytes),
         nano_cpus: Some(nano_cpus),
-        pids_limit: Some(docker.shared.setup.settings.pids_max),
+        pids_limit: Some(pids_max(&docker.shared.setup, function)),
         cap_drop: Some(vec!["ALL".into()]),
         cap_add: Some(capabilities),
         security_opt: Some(vec!["no-new-privileges".into()]),

@@ -17,6 +17,7 @@ use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
 use super::{Docker, diagnostics, image, lambda, logs, name, sandbox};
+use crate::containers::user::{passwd_entry, passwd_file};
 use crate::containers::{
     PORT_DEFAULT, micros, package, port, prefer_image_variables, start_failed, start_timeout_error,
 };
@@ -134,6 +135,15 @@ pub(super) async fn create(
     let mut guard = Guard::new(docker, &name);
     let files = &spec.secrets.files;
     guard.secrets = shared.setup.secrets.make(&name, files, Readers::Any)?;
+    // Only the base image of a package is known to have no users that its program needs.
+    let passwd = if unpacked.is_some() && passwd_entry(&spec.function).is_some() {
+        let file = passwd_file(&shared.setup).await;
+        Some(file.map_err(|error| Error::StartFailed {
+            why: format!("writing its /etc/passwd in node.data_dir: {error}"),
+        })?)
+    } else {
+        None
+    };
     let mut is_retry = false;
     let (id, instance_token, api, route, sandbox) = loop {
         let network = network(docker, spec, contract, &image).await?;
@@ -167,6 +177,7 @@ pub(super) async fn create(
             instance_token: instance_token.as_ref(),
             secrets: guard.secrets.as_ref(),
             directories: package::mounts(unpacked.as_ref()),
+            passwd: passwd.as_deref(),
             variables: variables.unwrap_or_default(),
         };
         let body = body(docker, spec, contract, parameters)?;

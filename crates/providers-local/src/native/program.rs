@@ -14,8 +14,9 @@ use super::networks::Network;
 use super::spares::{self, Spare};
 use super::{Native, start_error};
 use crate::callers::InstanceToken;
+use crate::containers::user::passwd_entry;
 use crate::containers::{
-    SECRETS_DIR, environment, micros, package, prefer_image_variables, provider,
+    SECRETS_DIR, environment, micros, package, pids_max, prefer_image_variables, provider,
     start_timeout_error,
 };
 use crate::contract::lambda::{Server, invalid_entrypoint};
@@ -77,7 +78,7 @@ async fn create_and_start(
     let limits = Limits {
         memory_bytes: u64::from(function.limits().memory_mb) << 20,
         cpus: function.limits().cpus,
-        pids_max: setup.settings.pids_max.unsigned_abs(),
+        pids_max: pids_max(setup, function).unsigned_abs(),
     };
     let mut program = program(spec, &image.config, env, limits)?;
     program.extensions_api = api.as_ref().map(Server::address);
@@ -148,12 +149,14 @@ fn program(
         .working_directory
         .clone()
         .or_else(|| image.working_dir().clone());
+    let user = spec.function.user().or_else(|| image.user().as_deref());
     let files = spec.secrets.files.iter();
     Ok(Program {
         args: arguments(record, image),
         env: image.env().iter().flatten().cloned().chain(env).collect(),
         working_dir: working_dir.unwrap_or_default(),
-        user: image.user().clone().unwrap_or_default(),
+        user: user.unwrap_or_default().to_owned(),
+        passwd_entry: passwd_entry(&spec.function).map(str::to_owned),
         capabilities: sandbox.capabilities,
         reads_stdin: record.contract == Some(Contract::Stdio),
         volumes: image.volumes().clone().unwrap_or_default(),

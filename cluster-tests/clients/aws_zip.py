@@ -99,6 +99,9 @@ def custom_runtime():
     check("layers merge in order", invoke("custom", "tool; cat /opt/shared dir/link"), "tool2old")
     variables = "echo $PWD $LAMBDA_TASK_ROOT $_HANDLER $AWS_EXECUTION_ENV $AWS_LAMBDA_LOG_FORMAT"
     check("variables", invoke("custom", variables), "/var/task /var/task app.handler JSON")
+    check("the user", invoke("custom", "echo $(id -u) $(id -g) $(whoami)"), "993 990 sbx_user1051")
+    threads = "cat /sys/fs/cgroup/pids.max /sys/fs/cgroup/pids/pids.max 2>/dev/null"
+    check("the limit of threads", invoke("custom", threads), "1024")
     for path in ["/var/task/data", "/opt/new"]:
         check(f"{path} is read-only", invoke("custom", f"touch {path}"), f"touch: {path}: Read-only file system")
     client.update_function_code(FunctionName="custom", ZipFile=shell(data="new"))

@@ -45,6 +45,8 @@ section! {
         /// Maximum `MemorySize` that a client may set.
         #[serde(with = "size")]
         pub memory_max: ByteSize = ByteSize::gib(10),
+        /// Give functions that are created through the Lambda API the defaults of AWS: a user who is not root, a processor for each 1,769 MB, 1,024 threads, and three attempts for asynchronous calls. With `false` they get those of other functions.
+        pub aws_defaults: bool = true,
         /// Maximum `limits.threads` that a container gets, unless `docker.pids_max` is higher.
         pub threads_max: u32 = 1024,
         /// Maximum number of items in a list response.

@@ -204,7 +204,11 @@ impl Cgroup {
         // The files about swap exist only if the kernel accounts for it.
         match self {
             Self::V1(_) => {
-                self.write("cpu.cfs_quota_us", quota_us)?;
+                match self.write("cpu.cfs_quota_us", quota_us) {
+                    // Version 1 refuses a quota above that of a parent, whose quota then applies.
+                    Err(error) if error.kind() == ErrorKind::InvalidInput => {}
+                    written => written?,
+                }
                 self.write("memory.limit_in_bytes", limits.memory_bytes)?;
                 if_exists(self.write("memory.memsw.limit_in_bytes", limits.memory_bytes))
             }

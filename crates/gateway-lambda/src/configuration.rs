@@ -135,7 +135,7 @@ impl Changes {
             function.limits.get_or_insert_default().timeout_ms = Some(seconds.saturating_mul(1000));
         }
         if let Some(mb) = self.memory_mb {
-            function.limits.get_or_insert_default().memory_mb = Some(mb);
+            crate::defaults::set_memory(function, mb);
         }
         if let Some(image) = &self.image {
             image.apply(function)?;

@@ -12,6 +12,7 @@ mod concurrency;
 mod configuration;
 mod context;
 mod controls;
+mod defaults;
 mod deploy;
 mod download;
 mod event_invoke;

@@ -98,6 +98,7 @@ async fn new_function(context: &Context, sent: &mut Sent) -> Result<(Function, C
     let mut function = parse(context, &record)?;
     changes.apply(&mut function)?;
     function.set_hops_max(LAMBDA_HOPS_MAX);
+    crate::defaults::apply(context, &mut function);
     configuration::note_change(&mut function);
     Ok((validate(context, function)?, code))
 }

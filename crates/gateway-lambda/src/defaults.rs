@@ -1,0 +1,109 @@
+//! AWS's defaults for functions that are created through this API. They are written into the record, so stored functions keep theirs.
+
+use protocol::function::LAMBDA_USER;
+use protocol::{Feature, Function};
+
+use crate::context::Context;
+
+/// The metadata entry of a function that got the defaults.
+const MARK: &str = "aws:defaults";
+
+/// These values are from <https://docs.aws.amazon.com/lambda/latest/dg/gettingstarted-limits.html>.
+const MEMORY_MB_PER_CPU: f64 = 1769.0;
+const THREADS: u32 = 1024;
+
+/// AWS repeats a failed asynchronous call twice.
+const ATTEMPTS: u32 = 3;
+
+/// Writes the defaults into a new function, unless `lambda.aws_defaults` is off.
+pub(crate) fn apply(context: &Context, function: &mut Function) {
+    if context.shared.lambda.aws_defaults {
+        write(function, |feature| {
+            context.catalog().require_features([feature]).is_ok()
+        });
+    }
+}
+
+/// Sets the memory. The processors follow it, if the function got the defaults and its owner has not chosen their number.
+pub(crate) fn set_memory(function: &mut Function, memory_mb: u32) {
+    let before = function.limits();
+    let follows = has_defaults(function) && (before.cpus - cpus(before.memory_mb)).abs() < 1e-6;
+    let limits = function.limits.get_or_insert_default();
+    limits.memory_mb = Some(memory_mb);
+    if follows {
+        limits.cpus = Some(cpus(memory_mb));
+    }
+}
+
+/// Whether the function got the defaults when it was created.
+pub(crate) fn has_defaults(function: &Function) -> bool {
+    let metadata = function.metadata.as_ref();
+    metadata.is_some_and(|metadata| metadata.contains_key(MARK))
+}
+
+/// The client did not ask for a default, so one that some node lacks is left out rather than refused.
+fn write(function: &mut Function, is_supported: impl Fn(Feature) -> bool) {
+    let memory_mb = function.limits().memory_mb;
+    let limits = function.limits.get_or_insert_default();
+    limits.cpus = Some(cpus(memory_mb));
+    if is_supported(Feature::ThreadLimit) {
+        limits.threads = Some(THREADS);
+    }
+    if is_supported(Feature::SandboxUser) {
+        function.sandbox.get_or_insert_default().user = Some(LAMBDA_USER.to_owned());
+    }
+    function.delivery.get_or_insert_default().attempts = Some(ATTEMPTS);
+    let metadata = function.metadata.get_or_insert_default();
+    metadata.insert(MARK.to_owned(), "1".to_owned());
+}
+
+/// In hundredths, which JSON keeps exactly. Small functions get a whole processor, unlike on AWS.
+fn cpus(memory_mb: u32) -> f64 {
+    let hundredths = (f64::from(memory_mb) * 100.0 / MEMORY_MB_PER_CPU).round();
+    (hundredths / 100.0).clamp(1.0, 1024.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::Record;
+    use serde_json::json;
+
+    use super::*;
+
+    fn function(memory_mb: u32) -> Function {
+        let body = json!({"type": "container", "provider": {"image": "a"}, "limits": {"memoryMb": memory_mb}});
+        Function::parse("default", Some("f"), body.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn new_function_gets_aws_defaults() {
+        for (memory_mb, cpus) in [(128, 1.0), (3538, 2.0), (10_240, 5.79)] {
+            let mut function = function(memory_mb);
+            write(&mut function, |_| true);
+            assert_eq!(function.limits().cpus, cpus);
+            assert_eq!(function.threads(), Some(1024));
+            assert_eq!(function.user(), Some("993:990"));
+            assert_eq!(function.delivery.unwrap().attempts, Some(3));
+        }
+    }
+
+    #[test]
+    fn defaults_need_no_feature_that_a_node_lacks() {
+        let mut function = function(128);
+        write(&mut function, |_| false);
+        assert!(function.features().is_empty());
+    }
+
+    #[test]
+    fn only_default_processors_follow_the_memory() {
+        let [stored, mut new, mut chosen] = [128; 3].map(function);
+        write(&mut new, |_| true);
+        write(&mut chosen, |_| true);
+        chosen.limits.get_or_insert_default().cpus = Some(0.5);
+        for (mut function, cpus) in [(stored, 1.0), (new, 2.0), (chosen, 0.5)] {
+            set_memory(&mut function, 3538);
+            let limits = function.limits();
+            assert_eq!((limits.memory_mb, limits.cpus), (3538, cpus));
+        }
+    }
+}

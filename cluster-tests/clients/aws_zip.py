@@ -180,6 +180,9 @@ def configuration():
     create("f", code, **members)
     for waiter in ["exists", "active", "active_v2", "updated", "updated_v2"]:
         client.get_waiter(f"function_{waiter}").wait(FunctionName="f", WaiterConfig={"MaxAttempts": 1})
+    refused("ResourceNotFoundException", "EventInvokeConfig", client.get_function_event_invoke_config, FunctionName="f")
+    delivery = client.put_function_event_invoke_config(FunctionName="f", MaximumEventAgeInSeconds=60)
+    check("the default of retries stays", delivery["MaximumRetryAttempts"], 2)
     client.update_function_code(FunctionName="f", ZipFile=shell(), DryRun=True)
     found = client.get_function(FunctionName="f")
     members |= {"PackageType": "Zip", "Runtime": "provided.al2023", "Handler": "app.handler", "CodeSha256": digest, "CodeSize": len(code)}

@@ -35,8 +35,12 @@ pub(crate) fn set_memory(function: &mut Function, memory_mb: u32) {
     }
 }
 
-/// Whether the function got the defaults when it was created.
-pub(crate) fn has_defaults(function: &Function) -> bool {
+/// `delivery.attempts` of the function while it has no event invoke configuration.
+pub(crate) fn attempts(function: &Function) -> Option<u32> {
+    has_defaults(function).then_some(ATTEMPTS)
+}
+
+fn has_defaults(function: &Function) -> bool {
     let metadata = function.metadata.as_ref();
     metadata.is_some_and(|metadata| metadata.contains_key(MARK))
 }

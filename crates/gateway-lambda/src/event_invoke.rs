@@ -83,6 +83,7 @@ fn to_json(context: &Context, stored: &Versioned<Function>) -> Option<Value> {
     let mut rest = delivery.clone();
     clear(&mut rest);
     let modified = configuration::delivery_modified(function);
+    rest.attempts = crate::defaults::attempts(function);
     if rest == delivery && modified.is_none() {
         return None;
     }
@@ -128,7 +129,10 @@ async fn set(
     edit: impl Fn(&mut DeliverySpec),
 ) -> Result<Versioned<Function>, Error> {
     let edit = |function: &mut Function| {
-        edit(function.delivery.get_or_insert_default());
+        let default_attempts = crate::defaults::attempts(function);
+        let delivery = function.delivery.get_or_insert_default();
+        edit(delivery);
+        delivery.attempts = delivery.attempts.or(default_attempts);
         configuration::note_delivery(function, is_set);
         Ok(())
     };

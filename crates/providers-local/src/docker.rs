@@ -23,6 +23,7 @@ mod network;
 mod reach;
 mod run;
 mod sandbox;
+mod tmp;
 mod watch;
 
 use std::collections::{BTreeMap, HashSet};

@@ -16,7 +16,7 @@ use super::body::{ContainerParameters, body};
 use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
-use super::{Docker, diagnostics, image, lambda, logs, name, sandbox};
+use super::{Docker, diagnostics, image, lambda, logs, name, sandbox, tmp};
 use crate::containers::user::{passwd_entry, passwd_file};
 use crate::containers::{
     PORT_DEFAULT, micros, package, port, prefer_image_variables, start_failed, start_timeout_error,
@@ -219,6 +219,12 @@ pub(super) async fn create(
     let has_sandbox = sandbox.is_some();
     if let Some(sandbox) = sandbox {
         shared.instances.set_sandbox(&id, sandbox);
+    }
+    // Base images have such a directory, and with a read-only root it is a mount.
+    let function = &spec.function;
+    let is_lambda_image = contract == Contract::Lambda && function.package().is_none();
+    if is_lambda_image && function.user().is_some() && !function.sandbox().read_only_root {
+        Box::pin(tmp::open_to_all(docker, &id)).await?;
     }
     Ok(Created {
         id,

@@ -10,6 +10,7 @@ import json
 import os
 import stat
 import sys
+import time
 import zipfile
 
 import boto3
@@ -132,6 +133,17 @@ def managed_runtimes():
     ]:
         create(name, archive({"app.py": source}), Runtime="python3.12", Environment={"Variables": variables})
         check(f"a failing {name}", function_error(name), expected)
+
+
+def bytecode():
+    source = "import os, shared\ndef handler(event, context): return [os.path.exists(path) for path in (__cached__, shared.__cached__)]"
+    code = archive({"app.py": source, "template.py": "{% no Python %}"})
+    create("compiled", code, Runtime="python3.12", Layers=[layer("sources", {"python/shared.py": ""})])
+    check("the first start has only the sources", invoke("compiled", 0), [False, False])
+    deadline = time.monotonic() + 60
+    while invoke("compiled", 0) != [True, True]:
+        assert time.monotonic() < deadline, "no start had bytecode"
+        configure("compiled", Environment={"Variables": {"START": str(time.monotonic())}})
 
 
 def refusals():

@@ -1,5 +1,7 @@
 //! What the runtimes of functions of type `container` share: the engine and the native runtime.
 
+#[cfg(any(feature = "docker", feature = "native"))]
+pub(crate) mod bytecode;
 pub(crate) mod credentials;
 pub(crate) mod disk;
 pub(crate) mod firewall;

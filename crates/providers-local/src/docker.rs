@@ -46,9 +46,9 @@ use self::name::labels;
 use self::network::Networks;
 use self::reach::EngineLocation;
 use self::sandbox::Spares;
-use crate::containers::Setup;
 use crate::containers::firewall::Firewall;
 use crate::containers::registry::registry_options;
+use crate::containers::{Setup, bytecode};
 use crate::watchers::Watchers;
 use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
 
@@ -164,7 +164,10 @@ impl Docker {
 #[async_trait]
 impl Launch for Docker {
     async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
-        launch::start(self, spec).await
+        let function = Arc::clone(&spec.function);
+        let launched = launch::start(self, spec).await?;
+        bytecode::compile_in_background(self, &self.shared.setup, &function);
+        Ok(launched)
     }
 
     async fn run(

@@ -30,7 +30,7 @@ use self::images::Images;
 use self::instance::Instance;
 use self::networks::{Network, Networks};
 use self::spares::Spares;
-use crate::containers::Setup;
+use crate::containers::{Setup, bytecode};
 use crate::watchers::Watchers;
 use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
 
@@ -143,7 +143,9 @@ impl Native {
 #[async_trait]
 impl Launch for Native {
     async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
-        launch::start(self, &spec).await
+        let launched = launch::start(self, &spec).await?;
+        bytecode::compile_in_background(self, &self.0.setup, &spec.function);
+        Ok(launched)
     }
 
     async fn run(

@@ -16,4 +16,4 @@ pub use error::Error;
 pub use record::{ArchiveRecord, archives_of};
 pub use remote::{ObjectStore, Peers};
 pub use runtimes::{base_image, base_images};
-pub use store::{Args, Packages, Unpacked};
+pub use store::{Args, Compiler, Packages, Tree, Unpacked};

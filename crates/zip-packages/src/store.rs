@@ -16,6 +16,7 @@ use crate::directory::{Directory, entry_name};
 use crate::record::decode;
 use crate::{ArchiveRecord, Error, ObjectStore, Peers};
 
+mod bytecode;
 mod fetch;
 mod peers;
 mod sweep;
@@ -24,6 +25,7 @@ mod tests;
 mod trees;
 mod upload;
 
+pub use bytecode::{Compiler, Tree};
 pub use trees::Unpacked;
 
 /// How many archives a node receives at once from users, and how many from peers or the bucket. Each is in memory meanwhile.
@@ -63,6 +65,7 @@ struct Shared {
     boot_id: String,
     uploads: Arc<Semaphore>,
     fetches: Semaphore,
+    compilations: bytecode::Compilations,
 }
 
 impl Packages {
@@ -74,6 +77,7 @@ impl Packages {
             boot_id: std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default(),
             uploads: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             fetches: Semaphore::new(TRANSFERS_MAX),
+            compilations: bytecode::Compilations::default(),
             args,
         }))
     }

@@ -63,6 +63,13 @@ async fn long_native_runtime_runs_python_and_nodejs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn long_both_runtimes_compile_python_packages() {
+    for runtime in ["native", "engine"] {
+        run_steps(runtime, &["bytecode"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn bad_deployments_store_nothing_and_good_ones_are_returned() {
     let builder = one_node()
         .env("HEARTH_PACKAGES__UPLOAD_MAX", "100KiB")

@@ -12,8 +12,8 @@ use super::Setup;
 use crate::contract::lambda::invalid_entrypoint;
 use crate::{Error, LaunchSpec};
 
-const CODE_DIR: &str = "/var/task";
-const LAYERS_DIR: &str = "/opt";
+pub(super) const CODE_DIR: &str = "/var/task";
+pub(super) const LAYERS_DIR: &str = "/opt";
 
 /// The variables that AWS sets unless the function does. The runtime of the base image adds the search paths of its language.
 const DEFAULT_VARIABLES: [(&str, &str); 3] = [
@@ -44,6 +44,7 @@ pub(crate) async fn prepare<'a>(
     let packages = packages.ok_or_else(|| failed("this node stores no zip archives".to_owned()))?;
     let unpacked = Box::pin(packages.unpack(&spec.function.space, package)).await;
     let unpacked = unpacked.map_err(|error| failed(format!("unpacking its code: {error}")))?;
+    let unpacked = packages.with_bytecode(&spec.function, unpacked);
     let mut spec = spec.clone();
     if let Provider::Container(container) = &mut Arc::make_mut(&mut spec.function).provider {
         complete(container, package, &unpacked)?;

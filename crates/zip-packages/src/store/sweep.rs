@@ -130,6 +130,10 @@ impl Packages {
             for layer in self.list::<LayerVersion>(space).await? {
                 in_use.archives.insert(file_name(space, &layer.content));
             }
+            for function in &functions {
+                let copies = self.compiled_trees(function).into_iter();
+                in_use.trees.extend(copies.map(|copy| copy.name));
+            }
             for tree in functions
                 .iter()
                 .filter_map(Function::package)

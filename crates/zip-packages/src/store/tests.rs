@@ -291,3 +291,46 @@ async fn archives_outlast_a_wiped_store_until_the_operator_ends_that() {
     node.sweep(4).await;
     assert_eq!(node.counts(), [0, 0]);
 }
+
+/// Returns one archive, and counts its calls.
+#[derive(Clone)]
+struct FakeCompiler(Bytes, Arc<Mutex<u32>>);
+
+#[async_trait]
+impl Compiler for FakeCompiler {
+    async fn compile(&self, _: Tree) -> Result<Vec<Bytes>, String> {
+        *self.1.lock() += 1;
+        Ok(vec![self.0.clone()])
+    }
+}
+
+fn on_image(package: &Package, digest: &str) -> protocol::Function {
+    let provider = json!({"image": "base", "digest": digest, "package": package});
+    let record =
+        json!({"space": space(), "functionId": "f", "type": "container", "provider": provider});
+    serde_json::from_value(record).unwrap()
+}
+
+#[tokio::test]
+async fn bytecode_is_compiled_once_for_an_archive_and_an_image() {
+    for (path, is_used) in [("__pycache__/app.pyc", true), ("../app.pyc", false)] {
+        let [node] = nodes(&PackagesSettings::default());
+        let (packages, package) = (&node.packages, node.upload("source").await.unwrap());
+        let function = on_image(&package, "sha256:1");
+        let compiler = FakeCompiler(zip(&[(path, "compiled")]), Arc::default());
+        let tasks = &packages.0.args.tasks;
+        tasks.close();
+        for _ in 0..2 {
+            packages.compile_in_background(&function, compiler.clone());
+            packages.compile_in_background(&function, compiler.clone());
+            tasks.wait().await;
+        }
+        assert_eq!(*compiler.1.lock(), 1);
+        let original = packages.unpack(&space(), &package).await.unwrap();
+        let used = packages.with_bytecode(&function, original.clone());
+        assert_eq!(fs::read(used.code().join("app")).unwrap(), b"source");
+        assert_eq!(used.code().join(path).exists(), is_used, "{path}");
+        let other = packages.with_bytecode(&on_image(&package, "sha256:2"), original.clone());
+        assert_eq!(other.code(), original.code());
+    }
+}

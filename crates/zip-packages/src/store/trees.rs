@@ -15,8 +15,8 @@ use crate::directory::{Lease, entry_name};
 /// The directories of a package. They are not removed while this exists.
 #[derive(Debug, Clone)]
 pub struct Unpacked {
-    code: Arc<Lease>,
-    layers: Option<Arc<Lease>>,
+    pub(super) code: Arc<Lease>,
+    pub(super) layers: Option<Arc<Lease>>,
 }
 
 impl Unpacked {

@@ -253,6 +253,7 @@ def lambdas():
     check("and what its client says of itself", told["client"], {"a": "b"})
     check("and the id of the request", told["request"], answer["ResponseMetadata"]["RequestId"])
     check("and its ARN", told["arn"].split(":")[-2:], ["function", "raw"])
+    check("with the qualifier of the call", invoke({}, "raw:$LATEST")[1]["arn"].split(":")[-2:], ["raw", "$LATEST"])
     answer, told = invoke({"fail": True}, "raw")
     check("its error is what it raised", (answer["FunctionError"], told["errorType"], told["errorMessage"]), ("Unhandled", "ValueError", "asked to fail"))
     stream = call("invoke_with_response_stream", FunctionName="raw", Payload=b'{"n": 6}')["EventStream"]

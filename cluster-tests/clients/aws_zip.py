@@ -201,7 +201,9 @@ def configuration():
     check("all that was sent is returned", {name: found["Configuration"][name] for name in members}, members)
     check("the code downloads", requests.get(found["Code"]["Location"], timeout=30).content, code)
     cleared = configure("f", KMSKeyArn="", VpcConfig={"SubnetIds": []}, LoggingConfig={"LogFormat": "Text"})
-    check("empty members remove", [cleared.get(name) for name in ["KMSKeyArn", "VpcConfig", "Environment"]], [None, None, members["Environment"]])
+    no_vpc = {"SubnetIds": [], "SecurityGroupIds": [], "VpcId": "", "Ipv6AllowedForDualStack": False}
+    check("empty members remove", [cleared.get(name) for name in ["KMSKeyArn", "VpcConfig", "Environment"]], [None, no_vpc, members["Environment"]])
+    check("an empty environment is returned", configure("f", Environment={"Variables": {}})["Environment"], {"Variables": {}})
     refused(INVALID, "packageType Zip", client.update_function_code, FunctionName="f", ImageUri="a:1")
     refused("ResourceConflictException", "already exist", create, "f")
     client.publish_version(FunctionName="f", CodeSha256=digest)

@@ -8,7 +8,9 @@ from common import check, create, hearth, instances, invoke, read, refused, unti
 F = {"FunctionName": "f"}
 LIVE = F | {"Qualifier": "live"}
 ARN = "arn:aws:lambda:us-east-1:000000000000:function:f"
-size = create(hearth, "f", "def handler(event, context): return 1", Publish=True)["CodeSize"]
+created = create(hearth, "f", "def handler(event, context): return 1", Publish=True)
+check("a new function's ARN has no version", (created["FunctionArn"], created["Version"]), (ARN, "1"))
+size = created["CodeSize"]
 hearth.update_function_configuration(**F, Description="second")
 hearth.publish_version(**F)
 hearth.create_alias(**F, Name="live", FunctionVersion="1", RoutingConfig={"AdditionalVersionWeights": {"2": 0.3}})

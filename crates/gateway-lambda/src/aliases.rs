@@ -80,10 +80,7 @@ fn alias_name(text: &str) -> Result<AliasName, Error> {
 
 /// The full name of an alias, for errors.
 fn qualified(named: &Named, name: &AliasName) -> Named {
-    Named {
-        id: named.id.clone(),
-        qualifier: Some(Qualifier::Alias(name.clone())),
-    }
+    Named::new(named.id.clone(), Some(Qualifier::Alias(name.clone())))
 }
 
 fn alias_json(context: &Context, stored: &Versioned<Alias>) -> Value {
@@ -111,7 +108,7 @@ fn alias_json(context: &Context, stored: &Versioned<Alias>) -> Value {
     request_body = Value,
     responses(
         (status = 201, description = "The alias", body = Value),
-        (status = 404, description = "There is no such function"),
+        (status = 404, description = "There is no such function or version"),
         (status = 409, description = "There is an alias of that name"),
     ),
 )]
@@ -294,8 +291,8 @@ pub(crate) async fn list(
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), ("alias" = String, Path, description = "The alias")),
     responses(
-        (status = 204, description = "Removed"),
-        (status = 404, description = "There is no such alias"),
+        (status = 204, description = "Removed, or there was none"),
+        (status = 404, description = "There is no such function"),
     ),
 )]
 pub(crate) async fn delete(
@@ -307,9 +304,10 @@ pub(crate) async fn delete(
     let name = alias_name(&alias)?;
     let catalog = context.catalog();
     let (space, id) = (context.space.as_str(), named.id.as_str());
-    let deleted = catalog.delete_alias(space, id, name.as_str(), None).await;
-    let alias = qualified(&named, &name);
-    deleted.map_err(|error| refused(error, &context, &alias))?;
-    super::attached::forget(&context, &alias).await?;
+    match catalog.delete_alias(space, id, name.as_str(), None).await {
+        Ok(()) | Err(catalog::Error::Version(VersionError::AliasNotFound { .. })) => {}
+        Err(error) => return Err(refused(error, &context, &named)),
+    }
+    super::attached::forget(&context, &qualified(&named, &name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -15,7 +15,7 @@ pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<F
     if named.qualifier.is_some() {
         qualified::find(context, named).await?;
     }
-    record::read(context, &unqualified(named)).await
+    record::read(context, &named.unqualified()).await
 }
 
 /// Changes the current record of a function, if the named version or alias exists.
@@ -29,7 +29,7 @@ pub(crate) async fn change(
         qualified::find(context, named).await?;
     }
     let options = (Image::Keep, revision_id);
-    record::change(context, &unqualified(named), options, edit)
+    record::change(context, &named.unqualified(), options, edit)
         .await
         .map(drop)
 }
@@ -41,7 +41,7 @@ pub(crate) async fn forget(context: &Context, named: &Named) -> Result<(), Error
         Attached::Provisioned,
         Attached::RuntimeUpdates,
     ];
-    let (function, qualifier) = (unqualified(named), named.qualifier.as_ref());
+    let (function, qualifier) = (named.unqualified(), named.qualifier.as_ref());
     let stored = read(context, &function).await?;
     if kinds
         .iter()
@@ -62,11 +62,4 @@ pub(crate) async fn forget(context: &Context, named: &Named) -> Result<(), Error
 pub(crate) fn arn(context: &Context, named: &Named) -> String {
     let qualifier = named.qualifier.as_ref().map(ToString::to_string);
     context.arn(&named.id, qualifier.as_deref())
-}
-
-fn unqualified(named: &Named) -> Named {
-    Named {
-        id: named.id.clone(),
-        qualifier: None,
-    }
 }

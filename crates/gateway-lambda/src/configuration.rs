@@ -22,6 +22,8 @@ const AWS_PREFIX: &str = "aws:";
 const ROLE: &str = "aws:role";
 const DESCRIPTION: &str = "aws:description";
 const MODIFIED: &str = "aws:lastModified";
+/// Set while the last `Environment` that a client sent is empty: AWS then returns it.
+const EMPTY_ENVIRONMENT: &str = "aws:emptyEnvironment";
 const DELIVERY_MODIFIED: &str = "aws:eventInvokeConfigLastModified";
 
 /// AWS's limit of tags for one function or mapping.
@@ -143,6 +145,9 @@ impl Changes {
         self.package.apply(function)?;
         set_metadata(function, ROLE, self.role.as_deref());
         set_metadata(function, DESCRIPTION, self.description.as_deref());
+        let is_empty = self.env.as_ref().map(BTreeMap::is_empty);
+        let marker = is_empty.map(|is_empty| if is_empty { "true" } else { "" });
+        set_metadata(function, EMPTY_ENVIRONMENT, marker);
         let mut env = self.env.clone().unwrap_or_else(|| environment(function));
         self.stored.apply(function);
         env.extend(stored::log_variables(function));
@@ -311,7 +316,7 @@ pub(crate) fn to_json(context: &Context, stored: &Versioned<Function>) -> Map<St
             .map(|(name, value)| (name.to_owned(), value)),
     );
     let env = environment(function);
-    if !env.is_empty() {
+    if !env.is_empty() || metadata(EMPTY_ENVIRONMENT).is_some() {
         fields.insert("Environment".to_owned(), json!({"Variables": env}));
     }
     fields

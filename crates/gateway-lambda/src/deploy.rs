@@ -30,10 +30,7 @@ async fn publish_stored(
     context: &Context,
     stored: &Versioned<Function>,
 ) -> Result<Map<String, Value>, Error> {
-    let named = Named {
-        id: stored.record.function_id.clone(),
-        qualifier: None,
-    };
+    let named = Named::new(stored.record.function_id.clone(), None);
     let is_unchanged = |latest: &Versioned<Function>| match latest.revision == stored.revision {
         true => Ok(()),
         false => Err(changed_meanwhile()),
@@ -169,22 +166,16 @@ pub(crate) async fn get(
     // Tags and reserved concurrency belong to the function, not to a version.
     let latest = match named.qualifier {
         None => qualified.stored.clone(),
-        Some(_) => {
-            read(
-                &context,
-                &Named {
-                    qualifier: None,
-                    ..named
-                },
-            )
-            .await?
-        }
+        Some(_) => read(&context, &named.unqualified()).await?,
     };
     let mut response = json!({
         "Configuration": qualified.configuration(&context),
         "Code": code,
-        "Tags": configuration::tags(&latest.record),
     });
+    let tags = configuration::tags(&latest.record);
+    if !tags.is_empty() {
+        response["Tags"] = tags.into();
+    }
     let limits = latest.record.limits.as_ref();
     if let Some(max) = limits.and_then(|limits| limits.concurrent) {
         response["Concurrency"] = json!({"ReservedConcurrentExecutions": max});
@@ -220,7 +211,7 @@ pub(crate) async fn get_configuration(
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
     responses(
-        (status = 204, description = "Removed"),
+        (status = 204, description = "Removed, or the function has no such version"),
         (status = 404, description = "There is no such function"),
         (status = 409, description = "Another record uses it"),
     ),

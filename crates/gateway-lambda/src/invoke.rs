@@ -191,8 +191,7 @@ pub(crate) fn find(context: &Context, named: &Named, fields: &HeaderMap) -> Resu
 impl Context {
     /// The error for a function or version that does not exist.
     pub(crate) fn not_found(&self, named: &Named) -> Error {
-        let qualifier = named.qualifier.as_ref().map(ToString::to_string);
-        let arn = self.arn(&named.id, qualifier.as_deref());
+        let arn = self.arn(&named.id, named.sent_qualifier().as_deref());
         Error::aws(
             AwsKind::ResourceNotFound,
             format!("Function not found: {arn}"),
@@ -288,11 +287,12 @@ pub(crate) fn request(
     })
 }
 
-/// The ARN with the alias that a client called: the instance itself only knows its version.
+/// The ARN with the alias or `$LATEST` that a client called: the instance itself only knows its version.
 fn invoked_by_alias(shared: &Shared, named: &Named) -> Option<(String, Bytes)> {
-    let Some(Qualifier::Alias(alias)) = &named.qualifier else {
+    if matches!(named.qualifier, Some(Qualifier::Version(_))) {
         return None;
-    };
+    }
+    let alias = named.sent_qualifier()?;
     let (region, account) = (&shared.lambda.region, &shared.lambda.account_id);
     let arn = format!(
         "arn:aws:lambda:{region}:{account}:function:{}:{alias}",

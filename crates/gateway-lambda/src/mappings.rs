@@ -112,7 +112,7 @@ pub(crate) async fn list(
         all.retain(|mapping| mapping.queue.to_string() == queue);
     }
     if let Some(name) = filter.function {
-        let Named { id, qualifier } = Named::read(&name, None)?;
+        let Named { id, qualifier, .. } = Named::read(&name, None)?;
         all.retain(|mapping| {
             mapping.function_id == id && (qualifier.is_none() || mapping.qualifier == qualifier)
         });
@@ -237,10 +237,7 @@ async fn check_function_and_queue(
     context: &Context,
     mapping: &EventSourceMapping,
 ) -> Result<(), Error> {
-    let named = Named {
-        id: mapping.function_id.clone(),
-        qualifier: mapping.qualifier.clone(),
-    };
+    let named = Named::new(mapping.function_id.clone(), mapping.qualifier.clone());
     let function = qualified::find(context, &named).await;
     let function = function.map_err(|error| match error.code() {
         protocol::ErrorCode::FunctionNotFound => invalid_value(format!(

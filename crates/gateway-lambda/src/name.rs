@@ -9,9 +9,30 @@ pub(crate) struct Named {
     pub(crate) id: FunctionId,
     /// A version or an alias. `None` is the function as it is now.
     pub(crate) qualifier: Option<Qualifier>,
+    /// Whether the client wrote `$LATEST`, which ARNs in the response repeat.
+    pub(crate) names_latest: bool,
 }
 
 impl Named {
+    pub(crate) fn new(id: FunctionId, qualifier: Option<Qualifier>) -> Self {
+        Self {
+            id,
+            qualifier,
+            names_latest: false,
+        }
+    }
+
+    /// The function itself, without the version or alias.
+    pub(crate) fn unqualified(&self) -> Self {
+        Self::new(self.id.clone(), None)
+    }
+
+    /// The qualifier as the client wrote it.
+    pub(crate) fn sent_qualifier(&self) -> Option<String> {
+        let latest = self.names_latest.then_some(&Qualifier::Latest);
+        self.qualifier.as_ref().or(latest).map(ToString::to_string)
+    }
+
     /// Parses a name in a path: `f`, `123456789012:function:f`, `eu-central-1:123456789012:function:f` or
     /// `arn:aws:lambda:eu-central-1:123456789012:function:f`, each with or without `:qualifier`, and the `Qualifier` of the
     /// query. Any account and region are accepted.
@@ -60,11 +81,12 @@ impl Named {
             None => None,
             Some(text) => {
                 let read = text.parse::<Qualifier>();
-                Some(read.map_err(|_| invalid("qualifier", text, QUALIFIERS))?)
+                Some(read.map_err(|_| unknown_qualifier(name, text))?)
             }
         };
         Ok(Self {
             id,
+            names_latest: qualifier == Some(Qualifier::Latest),
             qualifier: qualifier.filter(|qualifier| *qualifier != Qualifier::Latest),
         })
     }
@@ -84,6 +106,16 @@ pub(crate) fn invalid(field: &str, value: &str, expected: &str) -> Error {
     )
 }
 
+/// The error for a qualifier that no version or alias can have. AWS looks up those that match its pattern, such as `0` or `$latest`.
+fn unknown_qualifier(name: &str, text: &str) -> Error {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"$-_".contains(&byte);
+    if (1..=128).contains(&text.len()) && text.bytes().all(is_allowed) {
+        let message = format!("Function not found: {name}:{text}");
+        return Error::aws(AwsKind::ResourceNotFound, message);
+    }
+    invalid("qualifier", text, QUALIFIERS)
+}
+
 fn is_region(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     text.contains('-') && text.bytes().all(is_plain)
@@ -99,9 +131,12 @@ mod tests {
 
     fn check(text: &str, query: Option<&str>, expected: Option<(&str, Option<&str>)>) {
         let read = Named::read(text, query).ok();
-        let expected = expected.map(|(id, qualifier)| Named {
-            id: id.parse().unwrap(),
-            qualifier: qualifier.map(|text| text.parse().unwrap()),
+        let read = read.map(|named| (named.id, named.qualifier));
+        let expected: Option<(FunctionId, Option<Qualifier>)> = expected.map(|(id, qualifier)| {
+            (
+                id.parse().unwrap(),
+                qualifier.map(|text| text.parse().unwrap()),
+            )
         });
         assert_eq!(read, expected, "{text} {query:?}");
     }

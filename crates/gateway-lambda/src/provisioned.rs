@@ -166,11 +166,7 @@ pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Erro
         Ok(())
     };
     // Also for a version or an alias that another API has deleted.
-    let function = Named {
-        id: named.id.clone(),
-        qualifier: None,
-    };
-    attached::change(&context, &function, None, edit).await?;
+    attached::change(&context, &named.unqualified(), None, edit).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

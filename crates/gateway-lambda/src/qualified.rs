@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use catalog::{VersionError, Versioned};
 use gateway_core::Error;
+use protocol::version::LATEST;
 use protocol::{Function, PublishedVersion, Qualifier};
 use serde_json::{Map, Value, json};
 
@@ -18,8 +19,8 @@ pub(crate) struct QualifiedFunction {
     pub(crate) stored: Versioned<Function>,
     /// The description of the version.
     description: Option<String>,
-    /// The alias that it was found by.
-    alias: Option<String>,
+    /// The qualifier that it was found by.
+    qualifier: Option<String>,
     /// When it was published.
     published_at: Option<SystemTime>,
 }
@@ -29,7 +30,7 @@ impl QualifiedFunction {
         Self {
             stored,
             description: None,
-            alias: None,
+            qualifier: None,
             published_at: None,
         }
     }
@@ -41,7 +42,7 @@ impl QualifiedFunction {
                 record: Arc::new(version.record.function.clone()),
                 revision: version.revision,
             },
-            alias: None,
+            qualifier: None,
             published_at: Some(UNIX_EPOCH + Duration::from_millis(version.record.published_at_ms)),
         }
     }
@@ -56,9 +57,18 @@ impl QualifiedFunction {
             let moment = configuration::time(moment);
             fields.insert("LastModified".to_owned(), json!(moment));
         }
-        if let Some(alias) = &self.alias {
-            let arn = context.arn(&self.stored.record.function_id, Some(alias));
+        if let Some(qualifier) = &self.qualifier {
+            let arn = context.arn(&self.stored.record.function_id, Some(qualifier));
             fields.insert("FunctionArn".to_owned(), json!(arn));
+        }
+        fields
+    }
+
+    /// The configuration in a list of versions, where each ARN has a qualifier.
+    pub(crate) fn listed_version(&self, context: &Context) -> Map<String, Value> {
+        let (mut fields, record) = (self.configuration(context), &self.stored.record);
+        if record.version.is_none() {
+            fields["FunctionArn"] = context.arn(&record.function_id, Some(LATEST)).into();
         }
         fields
     }
@@ -71,28 +81,26 @@ impl QualifiedFunction {
 pub(crate) async fn find(context: &Context, named: &Named) -> Result<QualifiedFunction, Error> {
     let (space, id) = (context.space.as_str(), named.id.as_str());
     let catalog = context.catalog();
+    let missing = |error| refused(error, context, named);
     let version = match &named.qualifier {
-        None | Some(Qualifier::Latest) => {
-            let stored = read(context, named).await?;
-            return Ok(QualifiedFunction::latest(stored));
+        None | Some(Qualifier::Latest) => None,
+        Some(Qualifier::Version(version)) => Some(*version),
+        Some(Qualifier::Alias(name)) => {
+            let alias = catalog.alias(space, id, name.as_str()).await;
+            Some(alias.map_err(missing)?.record.target.version)
         }
-        Some(Qualifier::Version(version)) => catalog.version(space, id, *version).await,
-        Some(Qualifier::Alias(name)) => match catalog.alias(space, id, name.as_str()).await {
-            Ok(alias) => {
-                let version = alias.record.target.version;
-                let version = catalog.version(space, id, version).await;
-                let function = version.map(QualifiedFunction::of_version);
-                let alias = Some(name.to_string());
-                return function
-                    .map(|function| QualifiedFunction { alias, ..function })
-                    .map_err(|error| refused(error, context, named));
-            }
-            Err(error) => Err(error),
-        },
     };
-    version
-        .map(QualifiedFunction::of_version)
-        .map_err(|error| refused(error, context, named))
+    let function = match version {
+        None => QualifiedFunction::latest(read(context, &named.unqualified()).await?),
+        Some(version) => {
+            let version = catalog.version(space, id, version).await;
+            QualifiedFunction::of_version(version.map_err(missing)?)
+        }
+    };
+    Ok(QualifiedFunction {
+        qualifier: named.sent_qualifier(),
+        ..function
+    })
 }
 
 /// Converts a catalog's error. A missing function, version or alias becomes AWS's "not found" error.
@@ -102,6 +110,10 @@ pub(crate) fn refused(error: catalog::Error, context: &Context, named: &Named) -
         | catalog::Error::Version(
             VersionError::NotFound { .. } | VersionError::AliasNotFound { .. },
         ) => context.not_found(named),
+        catalog::Error::Version(VersionError::Unknown { version, .. }) => {
+            let qualifier = Some(Qualifier::Version(version));
+            context.not_found(&Named::new(named.id.clone(), qualifier))
+        }
         error => error.into(),
     }
 }

@@ -4,7 +4,7 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
-use catalog::Versioned;
+use catalog::{VersionError, Versioned};
 use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
 use protocol::version::LATEST;
@@ -118,7 +118,7 @@ pub(crate) async fn list(
     let (versions, next) = page.select(all, name, context.page_len_max())?;
     let versions: Vec<_> = versions
         .iter()
-        .map(|function| function.configuration(&context))
+        .map(|function| function.listed_version(&context))
         .collect();
     Ok(Json(json!({"Versions": versions, "NextMarker": next})))
 }
@@ -131,10 +131,10 @@ pub(crate) fn sort_key(function: &Function) -> String {
     }
 }
 
-/// Removes a version.
+/// Removes a version, if it exists.
 ///
 /// # Errors
-/// When there is none, or an alias uses it.
+/// When there is no such function, or an alias uses the version.
 pub(crate) async fn delete(
     context: &Context,
     named: &Named,
@@ -142,8 +142,10 @@ pub(crate) async fn delete(
 ) -> Result<(), Error> {
     let catalog = context.catalog();
     let deleted = catalog.delete_version(context.space.as_str(), named.id.as_str(), version);
-    deleted
-        .await
-        .map_err(|error| refused(error, context, named))?;
-    attached::forget(context, named).await
+    match deleted.await {
+        Ok(()) | Err(catalog::Error::Version(VersionError::NotFound { .. })) => {
+            attached::forget(context, named).await
+        }
+        Err(error) => Err(refused(error, context, &named.unqualified())),
+    }
 }

@@ -33,7 +33,7 @@ const OBJECTS: [(&str, &[(&str, Shape)]); 6] = [
     ),
     ("DeadLetterConfig", &[("TargetArn", Shape::Text)]),
     (
-        "VpcConfig",
+        VPC,
         &[
             ("SubnetIds", Shape::Texts),
             ("SecurityGroupIds", Shape::Texts),
@@ -55,9 +55,10 @@ const OBJECTS: [(&str, &[(&str, Shape)]); 6] = [
 ];
 const LOGGING: &str = "LoggingConfig";
 const STORAGE: &str = "EphemeralStorage";
+const VPC: &str = "VpcConfig";
 const KMS_KEY: &str = "KMSKeyArn";
 
-/// The members that a client sent. Each replaces the stored one; an empty one removes it.
+/// The members that a client sent. Each replaces the stored one; an empty one removes it, but AWS returns an empty `VpcConfig`.
 #[derive(Debug, Default)]
 pub(super) struct StoredMembers(Vec<(&'static str, Value)>);
 
@@ -80,7 +81,11 @@ impl StoredMembers {
             if member == LOGGING {
                 complete_log_levels(&mut fields)?;
             }
-            members.push((member, fields.into()));
+            let mut value = Value::from(fields);
+            if member == VPC && is_empty(&value) {
+                value = json!({"SubnetIds": [], "SecurityGroupIds": [], "VpcId": "", "Ipv6AllowedForDualStack": false});
+            }
+            members.push((member, value));
         }
         Ok(Self(members))
     }
@@ -93,7 +98,7 @@ impl StoredMembers {
                 let size = value["Size"].as_u64().and_then(|size| size.try_into().ok());
                 function.limits.get_or_insert_default().disk_mb = size;
             }
-            let text = if is_limit || is_empty(value) {
+            let text = if is_limit || (is_empty(value) && *member != VPC) {
                 String::new()
             } else {
                 value.to_string()

@@ -59,10 +59,12 @@ pub(crate) async fn create(context: Context, body: Bytes) -> Result<Response, Er
         Err(catalog::Error::Exists { .. }) => return Err(exists()),
         stored => stored?,
     };
-    let response = match should_publish {
+    let mut response = match should_publish {
         true => publish_stored(&context, &stored).await?,
         false => configuration::to_json(&context, &stored),
     };
+    // Unlike other operations that publish, this one returns the ARN without the version.
+    response.insert("FunctionArn".to_owned(), context.arn(&id, None).into());
     Ok((StatusCode::CREATED, Json(response)).into_response())
 }
 

@@ -52,14 +52,9 @@ pub(crate) async fn list(
     }
     all.sort_by_cached_key(marker);
     let (functions, next) = page.select(all, marker, context.page_len_max())?;
-    let describe = |function: &QualifiedFunction| {
-        let (mut fields, record) = (function.configuration(&context), &function.stored.record);
-        if with_versions && record.version.is_none() {
-            fields["FunctionArn"] = context
-                .arn(&record.function_id, Some(protocol::version::LATEST))
-                .into();
-        }
-        fields
+    let describe = |function: &QualifiedFunction| match with_versions {
+        true => function.listed_version(&context),
+        false => function.configuration(&context),
     };
     let functions: Vec<_> = functions.iter().map(describe).collect();
     Ok(Json(json!({"Functions": functions, "NextMarker": next})))

@@ -176,6 +176,7 @@ impl Target {
                 Ok(Named {
                     id,
                     qualifier: None,
+                    ..
                 }) => Some(Self::Function(id)),
                 _ => None,
             },

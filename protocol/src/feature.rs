@@ -26,11 +26,13 @@ pub enum Feature {
     SandboxUser,
     /// A function has its own limit of processes and threads.
     ThreadLimit,
+    /// An alias stands for `$LATEST`.
+    LatestAlias,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::DiskLimit,
         Self::LoopLimit,
         Self::ImportedAccessKey,
@@ -42,6 +44,7 @@ impl Feature {
         Self::OutsideLinks,
         Self::SandboxUser,
         Self::ThreadLimit,
+        Self::LatestAlias,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -58,6 +61,7 @@ impl Feature {
             Self::OutsideLinks => "package.outsideLinks",
             Self::SandboxUser => "sandbox.user",
             Self::ThreadLimit => "limits.threads",
+            Self::LatestAlias => "alias.latest",
         }
     }
 

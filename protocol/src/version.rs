@@ -13,6 +13,7 @@ use crate::function::Function;
 use crate::id::{AliasName, FunctionId, InvalidId, Space};
 use crate::record::Record;
 
+mod latest;
 mod parse;
 #[cfg(test)]
 mod tests;
@@ -102,9 +103,10 @@ pub struct Alias {
     /// The owner's description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Where its calls go.
-    #[serde(flatten)]
-    pub target: Target,
+    /// Where its calls go; `None` is the record that can still be changed.
+    #[serde(flatten, with = "latest")]
+    #[schema(value_type = Target)]
+    pub target: Option<Target>,
     /// The target that got all calls before; a rollback returns to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Target>,
@@ -123,6 +125,10 @@ impl Record for Alias {
     fn id(&self) -> String {
         Self::id_of(self.function_id.as_str(), self.name.as_str())
     }
+
+    fn features(&self) -> Vec<crate::Feature> {
+        Vec::from_iter(self.target.is_none().then_some(crate::Feature::LatestAlias))
+    }
 }
 
 /// Where the calls of an alias go.
@@ -131,6 +137,7 @@ impl Record for Alias {
 #[schema(as = AliasTarget)]
 pub struct Target {
     /// The version that gets all remaining calls.
+    #[schema(schema_with = latest::schema)]
     pub version: Version,
     /// Other versions, each with its share of the calls, from 0 to 1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -346,13 +353,20 @@ impl Alias {
         format!("{function_id}/{name}")
     }
 
-    /// Changes the target. A rollback returns to the last target that got all calls. When there is none, it returns to the own
-    /// version of the replaced target.
-    pub fn set_target(&mut self, target: Target) {
+    /// The published versions that it names, each once.
+    pub fn versions(&self) -> impl Iterator<Item = Version> {
+        self.target.iter().flat_map(Target::versions)
+    }
+
+    /// Changes the target. A rollback returns to the last published target that got all calls. When there is none, it returns to
+    /// the own version of the replaced target.
+    pub fn set_target(&mut self, target: Option<Target>) {
         if target == self.target {
             return;
         }
-        let before = std::mem::replace(&mut self.target, target);
+        let Some(before) = std::mem::replace(&mut self.target, target) else {
+            return;
+        };
         self.previous = match (before.is_split(), self.previous.take()) {
             (true, Some(previous)) => Some(previous),
             (true, None) => Some(Target::all_to(before.version)),
@@ -360,15 +374,16 @@ impl Alias {
         };
     }
 
-    /// Returns to the target that got all calls before; a second rollback undoes the first. False when there is none.
+    /// Returns to the target that got all calls before; a second rollback undoes the first, unless that left `$LATEST`. False when
+    /// there is none.
     #[must_use]
     pub fn roll_back(&mut self) -> bool {
-        let before = match (self.previous.take(), self.target.is_split()) {
+        let before = match (self.previous.take(), &self.target) {
             (Some(previous), _) => previous,
-            (None, true) => Target::all_to(self.target.version),
-            (None, false) => return false,
+            (None, Some(target)) if target.is_split() => Target::all_to(target.version),
+            (None, _) => return false,
         };
-        self.previous = Some(std::mem::replace(&mut self.target, before));
+        self.previous = self.target.replace(before);
         true
     }
 }

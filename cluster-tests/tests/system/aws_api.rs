@@ -191,7 +191,7 @@ async fn function_of_other_cluster_is_called_as_lambda() {
     };
     for (id, name, qualifier) in [
         ("name", "raw", ""),
-        ("latest", "raw:$LATEST", ""),
+        ("latest", "raw:$LATEST", ":$LATEST"),
         ("version", "raw:1", ":1"),
         ("alias", "raw:prod", ":prod"),
         (

@@ -36,7 +36,9 @@ impl Catalog {
         alias: Alias,
         expected: Expected,
     ) -> Result<Written<Alias>, Error> {
-        alias.target.check().map_err(VersionError::Invalid)?;
+        if let Some(target) = &alias.target {
+            target.check().map_err(VersionError::Invalid)?;
+        }
         protocol::version::check_description(alias.description.as_deref())
             .map_err(VersionError::Invalid)?;
         let (space, id) = (alias.space.as_str(), alias.function_id.as_str());
@@ -55,6 +57,7 @@ impl Catalog {
                 (None, _) => self.check_room_for_alias(space, id).await?,
                 _ => {}
             }
+            self.require_new_features(&alias, before.as_ref().map(|before| &*before.record))?;
             let mut next = match &before {
                 Some(before) => Alias::clone(&before.record),
                 None => Alias {
@@ -67,7 +70,7 @@ impl Catalog {
                 next.set_target(alias.target.clone());
             }
             let unknown = |version| VersionError::Unknown {
-                field: field_of(&alias.target, version),
+                field: field_of(alias.target.as_ref(), version),
                 version,
                 function: id.to_owned(),
             };
@@ -245,7 +248,7 @@ impl Catalog {
         missing: impl Fn(Version) -> VersionError,
     ) -> Result<Option<Versioned<Alias>>, Error> {
         let (space, id) = (alias.space.as_str(), alias.function_id.as_str());
-        for version in alias.target.versions() {
+        for version in alias.versions() {
             let key = PublishedVersion::key_of(space, &PublishedVersion::id_of(id, version));
             change.require(key, missing(version).into());
         }
@@ -263,15 +266,14 @@ impl Catalog {
 }
 
 /// The field that names a version.
-fn field_of(target: &Target, version: Version) -> String {
+fn field_of(target: Option<&Target>, version: Version) -> String {
     let is_canary = |canary: &Canary| canary.version == version;
-    if target.version == version {
-        "version".to_owned()
-    } else if target.canary.as_ref().is_some_and(is_canary) {
-        "canary.version".to_owned()
-    } else {
-        "a key of weights".to_owned()
-    }
+    let field = match target.filter(|target| target.version != version) {
+        None => "version",
+        Some(target) if target.canary.as_ref().is_some_and(is_canary) => "canary.version",
+        Some(_) => "a key of weights",
+    };
+    field.to_owned()
 }
 
 /// Checks that an alias exists and is at the revision that the caller named.

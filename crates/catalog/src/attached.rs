@@ -127,8 +127,8 @@ pub(crate) fn provisioned_instances<'a>(
             Qualifier::Latest => {}
             Qualifier::Version(version) => add(version, 1.0),
             Qualifier::Alias(name) => {
-                if let Some(Alias { target, .. }) = aliases.clone().find(|alias| alias.name == name)
-                {
+                let alias = aliases.clone().find(|alias| alias.name == name);
+                if let Some(target) = alias.and_then(|alias| alias.target.as_ref()) {
                     add(target.version, 1.0 - target.weights.values().sum::<f64>());
                     for (version, weight) in &target.weights {
                         add(*version, *weight);

@@ -177,8 +177,7 @@ impl Catalog {
             let published = self.version(space, id, version).await?.record;
             let listing = self.store.list(&keys_of::<Alias>(space, id)).await?;
             let aliases = listing.entries.iter().filter_map(Versioned::<Alias>::read);
-            let named =
-                aliases.filter(|alias| alias.record.target.versions().any(|used| used == version));
+            let named = aliases.filter(|alias| alias.record.versions().any(|used| used == version));
             let named: Vec<String> = named.map(|alias| alias.record.name.to_string()).collect();
             if !named.is_empty() {
                 let (function, aliases) = (id.to_owned(), named.join(", "));
@@ -308,11 +307,12 @@ impl Catalog {
 
 impl Change {
     /// Requires that the guard of a function's versions has not changed since it was read, and moves it without changing its
-    /// number.
+    /// number. An alias of `$LATEST` may precede the first version, and only the guard gets it deleted with its function.
     pub(crate) fn move_numbers(&mut self, key: String, numbers: Option<&Entry>) {
-        self.require_unchanged(key, numbers);
-        if let Some(numbers) = numbers {
-            self.put(numbers.key.clone(), numbers.value.clone());
+        self.require_unchanged(key.clone(), numbers);
+        match numbers {
+            Some(numbers) => self.put(key, numbers.value.clone()),
+            None => self.put(key, encode(&Numbers { last: 0 })),
         }
     }
 }

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use catalog::{Expected, VersionError, Versioned};
 use gateway_core::{AwsKind, Error, Query, Segments};
 use http::StatusCode;
-use protocol::version::Target;
+use protocol::version::{LATEST, Target};
 use protocol::{Alias, AliasName, Qualifier, Version};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,12 +20,15 @@ use crate::name::{Named, invalid};
 use crate::page::Page;
 use crate::qualified::refused;
 use crate::record::{TRIES, changed_meanwhile};
-use crate::sent::{Sent, mismatch};
+use crate::sent::{Sent, mismatch, refuse};
+
+const VERSIONS: &str = "the number of a version, or $LATEST";
 
 /// The values of an alias that a client requests.
 #[derive(Debug)]
 struct RequestedAlias {
-    version: Option<Version>,
+    /// The inner `None` is `$LATEST`.
+    version: Option<Option<Version>>,
     description: Option<String>,
     weights: Option<BTreeMap<Version, f64>>,
 }
@@ -34,10 +37,11 @@ impl RequestedAlias {
     fn take(sent: &mut Sent) -> Result<Self, Error> {
         let version = match sent.text("FunctionVersion")? {
             None => None,
+            Some(text) if text == LATEST => Some(None),
             Some(text) => {
                 let parsed = text.parse::<Version>();
-                let expected = "the number of a version: an alias cannot stand for $LATEST";
-                Some(parsed.map_err(|_| mismatch("FunctionVersion", &json!(text), expected))?)
+                let invalid = |_| mismatch("FunctionVersion", &json!(text), VERSIONS);
+                Some(Some(parsed.map_err(invalid)?))
             }
         };
         let weights = match sent.object("RoutingConfig")? {
@@ -56,6 +60,25 @@ impl RequestedAlias {
             description: sent.text("Description")?,
             weights,
         })
+    }
+
+    /// The target of the alias, which keeps what the client did not send.
+    fn target(&self, current: Option<&Target>) -> Result<Option<Target>, Error> {
+        let weights = self.weights.as_ref();
+        let weights = weights.or_else(|| current.map(|target| &target.weights));
+        let weights = weights.cloned().unwrap_or_default();
+        let current_version = current.map(|target| target.version);
+        match self.version.unwrap_or(current_version) {
+            Some(version) => Ok(Some(Target {
+                version,
+                weights,
+                canary: current.and_then(|target| target.canary.clone()),
+            })),
+            None if weights.is_empty() => Ok(None),
+            None => Err(refuse(
+                "$LATEST is not supported for an alias pointing to more than 1 version",
+            )),
+        }
     }
 }
 
@@ -88,14 +111,23 @@ fn alias_json(context: &Context, stored: &Versioned<Alias>) -> Value {
     let mut fields = json!({
         "AliasArn": context.arn(&alias.function_id, Some(alias.name.as_str())),
         "Name": alias.name,
-        "FunctionVersion": alias.target.version.to_string(),
+        "FunctionVersion": version_text(alias),
         "Description": alias.description.as_deref().unwrap_or_default(),
         "RevisionId": stored.revision.0.to_string(),
     });
-    if !alias.target.weights.is_empty() {
-        fields["RoutingConfig"] = json!({"AdditionalVersionWeights": alias.target.weights});
+    if let Some(target) = &alias.target
+        && !target.weights.is_empty()
+    {
+        fields["RoutingConfig"] = json!({"AdditionalVersionWeights": target.weights});
     }
     fields
+}
+
+fn version_text(alias: &Alias) -> String {
+    match &alias.target {
+        Some(target) => target.version.to_string(),
+        None => LATEST.to_owned(),
+    }
 }
 
 /// Create an alias of a function (AWS Lambda's `CreateAlias`).
@@ -124,18 +156,15 @@ pub(crate) async fn create(
     let name = alias_name(&name)?;
     let requested = RequestedAlias::take(&mut sent)?;
     sent.finish("")?;
-    let expected = "the number of a version";
-    let version = requested.version;
-    let version = version.ok_or_else(|| mismatch("FunctionVersion", &Value::Null, expected))?;
+    if requested.version.is_none() {
+        return Err(mismatch("FunctionVersion", &Value::Null, VERSIONS));
+    }
     let alias = Alias {
         space: context.space.clone(),
         function_id: named.id.clone(),
         name,
+        target: requested.target(None)?,
         description: requested.description.filter(|text| !text.is_empty()),
-        target: Target {
-            weights: requested.weights.unwrap_or_default(),
-            ..Target::all_to(version)
-        },
         previous: None,
     };
     let catalog = context.catalog();
@@ -185,12 +214,7 @@ pub(crate) async fn update(
             return Err(changed_meanwhile());
         }
         let mut alias = Alias::clone(&stored.record);
-        if let Some(version) = requested.version {
-            alias.target.version = version;
-        }
-        if let Some(weights) = &requested.weights {
-            alias.target.weights.clone_from(weights);
-        }
+        alias.target = requested.target(alias.target.as_ref())?;
         if let Some(text) = &requested.description {
             alias.description = Some(text.clone()).filter(|text| !text.is_empty());
         }
@@ -271,7 +295,7 @@ pub(crate) async fn list(
     let all = catalog.aliases(space, id).await;
     let mut all = all.map_err(|error| refused(error, &context, &named))?;
     if let Some(version) = filter.function_version {
-        all.retain(|stored| stored.record.target.version.to_string() == version);
+        all.retain(|stored| version_text(&stored.record) == version);
     }
     all.sort_by(|one, other| one.record.name.cmp(&other.record.name));
     let name = |stored: &Versioned<Alias>| stored.record.name.to_string();

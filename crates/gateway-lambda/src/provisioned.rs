@@ -52,6 +52,10 @@ pub(crate) async fn put(
 ) -> Result<(StatusCode, Json<Value>), Error> {
     let (context, named) = function.authorize_qualified(Scope::Write)?;
     let qualifier = qualifier_of(&named)?;
+    let target = crate::qualified::find(&context, &named).await?;
+    if target.stored.record.version.is_none() {
+        return Err(unpublished());
+    }
     let mut sent = Sent::read(&body)?;
     let member = "ProvisionedConcurrentExecutions";
     let instances = sent.number(member, (1, INSTANCES_MAX))?;
@@ -191,12 +195,13 @@ pub(crate) fn check_reserved(function: &Function) -> Result<(), Error> {
 }
 
 fn qualifier_of(named: &Named) -> Result<&Qualifier, Error> {
+    named.qualifier.as_ref().ok_or_else(unpublished)
+}
+
+fn unpublished() -> Error {
     let message =
         "Provisioned Concurrency Configs cannot be applied to unpublished function versions.";
-    named
-        .qualifier
-        .as_ref()
-        .ok_or_else(|| Error::aws(AwsKind::InvalidParameterValue, message))
+    Error::aws(AwsKind::InvalidParameterValue, message)
 }
 
 fn versions_of(context: &Context, named: &Named, qualifier: &Qualifier) -> Vec<Version> {
@@ -208,7 +213,7 @@ fn versions_of(context: &Context, named: &Named, qualifier: &Qualifier) -> Vec<V
             let alias = registry.alias(&context.space, &named.id, name);
             alias
                 .into_iter()
-                .flat_map(|alias| alias.record.target.versions())
+                .flat_map(|alias| alias.record.versions())
                 .collect()
         }
     }

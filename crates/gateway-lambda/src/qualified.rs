@@ -87,7 +87,8 @@ pub(crate) async fn find(context: &Context, named: &Named) -> Result<QualifiedFu
         Some(Qualifier::Version(version)) => Some(*version),
         Some(Qualifier::Alias(name)) => {
             let alias = catalog.alias(space, id, name.as_str()).await;
-            Some(alias.map_err(missing)?.record.target.version)
+            let alias = alias.map_err(missing)?.record;
+            alias.target.as_ref().map(|target| target.version)
         }
     };
     let function = match version {

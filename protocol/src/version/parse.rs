@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Number, Value};
 
-use super::{Alias, Canary, Target, VERSION_EXPECTED, Version, WEIGHTS_MAX};
+use super::{Alias, Canary, LATEST, Target, VERSION_EXPECTED, Version, WEIGHTS_MAX};
 use crate::id::{AliasName, FunctionId, Space};
 use crate::invocation::is_hop_by_hop;
 use crate::json::with_integer;
@@ -107,12 +107,16 @@ impl Alias {
                 version: read_version("canary.version", &canary.version)?,
             })
         });
-        let target = Target {
-            version: read_version("version", &version)?,
-            weights,
-            canary: canary.transpose()?,
+        let target = if version == LATEST && weights.is_empty() && canary.is_none() {
+            None
+        } else {
+            Some(Target {
+                version: read_version("version", &version)?,
+                weights,
+                canary: canary.transpose()?,
+            })
         };
-        target.check()?;
+        target.as_ref().map_or(Ok(()), Target::check)?;
         Ok(Self {
             space,
             function_id,

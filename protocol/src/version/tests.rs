@@ -91,10 +91,7 @@ fn an_alias_is_stored_as_it_was_read() {
     });
     assert_eq!(serde_json::to_value(&read).unwrap(), stored);
     assert_eq!(serde_json::from_value::<Alias>(stored).unwrap(), read);
-    assert_eq!(
-        read.target.versions().collect::<Vec<_>>(),
-        [3, 4, 10].map(version)
-    );
+    assert_eq!(read.versions().collect::<Vec<_>>(), [3, 4, 10].map(version));
 }
 
 #[test]
@@ -109,8 +106,8 @@ fn invalid_alias_names_field_and_value() {
         "version is 0: a version is a whole number",
     );
     refuses(
-        json!({"version": "$LATEST"}),
-        "version is \"$LATEST\": a version is",
+        json!({"version": "latest"}),
+        "version is \"latest\": a version is",
     );
     refuses(
         json!({"version": 1, "weights": {"x": 0.1}}),
@@ -176,32 +173,46 @@ fn a_roll_back_returns_to_what_had_all_calls() {
     assert!(!alias.roll_back(), "there is no previous target");
     let canary = |share: f64| target(json!({"version": 1, "weights": {"2": share}}));
     for share in [0.1, 0.5] {
-        alias.set_target(canary(share));
+        alias.set_target(Some(canary(share)));
         assert_eq!(alias.previous, Some(Target::all_to(version(1))));
     }
-    alias.set_target(Target::all_to(version(2)));
-    alias.set_target(Target::all_to(version(2)));
+    alias.set_target(Some(Target::all_to(version(2))));
+    alias.set_target(Some(Target::all_to(version(2))));
     assert!(alias.roll_back());
-    assert_eq!(alias.target, Target::all_to(version(1)));
+    assert_eq!(alias.target, Some(Target::all_to(version(1))));
     assert!(alias.roll_back());
     assert_eq!(
         alias.target,
-        Target::all_to(version(2)),
+        Some(Target::all_to(version(2))),
         "a second one undoes the first"
     );
-    alias.set_target(target(
+    alias.set_target(Some(target(
         json!({"version": 2, "canary": {"header": "x", "version": 3}}),
-    ));
+    )));
     assert!(alias.roll_back());
     assert_eq!(
         alias.target,
-        Target::all_to(version(2)),
+        Some(Target::all_to(version(2))),
         "also from the middle of a canary"
     );
     // An alias that was created with a split target.
     let mut alias = self::alias(&json!({"version": 1, "weights": {"2": 0.5}})).unwrap();
     assert!(alias.roll_back());
-    assert_eq!(alias.target, Target::all_to(version(1)));
+    assert_eq!(alias.target, Some(Target::all_to(version(1))));
+}
+
+#[test]
+fn alias_of_latest_is_stored_and_rolls_back_to_a_version() {
+    let mut alias = alias(&json!({"version": 1})).unwrap();
+    alias.set_target(None);
+    let stored = serde_json::to_value(&alias).unwrap();
+    assert_eq!(stored["version"], "$LATEST");
+    assert_eq!(self::alias(&stored).unwrap().target, None);
+    assert_eq!(serde_json::from_value::<Alias>(stored).unwrap(), alias);
+    assert_eq!(alias.features(), [crate::Feature::LatestAlias]);
+    assert!(alias.roll_back());
+    assert_eq!(alias.target, Some(Target::all_to(version(1))));
+    assert!(self::alias(&json!({"version": "$LATEST", "weights": {"2": 0.5}})).is_err());
 }
 
 #[test]

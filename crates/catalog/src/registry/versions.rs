@@ -140,7 +140,10 @@ impl Registry {
                 Err(Unresolved::Version { space, id, version })
             }
             Qualifier::Alias(name) => match self.alias(space, id, name) {
-                Some(found) => Ok(Some(found.record.target.choose(header, dice))),
+                Some(found) => {
+                    let target = found.record.target.as_ref();
+                    Ok(target.map(|target| target.choose(header, dice)))
+                }
                 None => {
                     let ((space, id), name) = (names(), name.clone());
                     Err(Unresolved::Alias { space, id, name })
@@ -239,7 +242,7 @@ impl Replica {
             .filter_map(|newest| {
                 let name = &newest.record.name;
                 let is_complete = |alias: &&Versioned<Alias>| {
-                    let mut named = alias.record.target.versions();
+                    let mut named = alias.record.versions();
                     named.all(|version| known(version).is_some())
                 };
                 // Its new versions are not known yet, but will be soon.
@@ -249,7 +252,7 @@ impl Replica {
             })
             .collect();
         let named: BTreeSet<Version> = (aliases.values())
-            .flat_map(|alias| alias.record.target.versions())
+            .flat_map(|alias| alias.record.versions())
             .collect();
         let numbers: BTreeSet<Version> = stored.keys().chain(&named).copied().collect();
         let current = registry

@@ -175,7 +175,7 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
         .roll_back("default", "f", "prod", None)
         .await
         .unwrap();
-    assert_eq!(back.record.target, Target::all_to(version(1)));
+    assert_eq!(back.record.target, Some(Target::all_to(version(1))));
     let registry = other.registry.load();
     let known = registry.alias(
         &"default".parse().unwrap(),

@@ -79,3 +79,39 @@ async fn unknown_qualifiers_get_the_statuses_of_aws() {
     assert_eq!(status, 404, "{body}");
     assert_eq!(body["Message"], format!("Function not found: {ARN}:7"));
 }
+
+#[tokio::test]
+async fn alias_of_latest_runs_the_current_record() {
+    let sandbox = start().await;
+    let mut alias = json!({"Name": "dev", "FunctionVersion": "$LATEST"});
+    let (status, body) = send(&sandbox, "POST", "f/aliases", &alias).await;
+    assert_eq!((status, &body["FunctionVersion"]), (201, &json!("$LATEST")));
+    let found = get(&sandbox, "f:dev/configuration").await;
+    assert_eq!(found["FunctionArn"], format!("{ARN}:dev"));
+    assert_eq!(found["Version"], "$LATEST");
+    *sandbox.node.registry.lock() = sandbox.node.records().registry.get();
+    let (status, body) = send(&sandbox, "POST", "f:dev/invocations", &json!({})).await;
+    assert_eq!(status, 200, "{body}");
+    assert_eq!(sandbox.node.requests.lock()[0].version, None);
+
+    let (_, published) = send(&sandbox, "POST", "f/versions", &json!({})).await;
+    assert_eq!(published["Version"], "1");
+    for version in ["1", "$LATEST"] {
+        let change = json!({"FunctionVersion": version});
+        let (_, changed) = send(&sandbox, "PUT", "f/aliases/dev", &change).await;
+        assert_eq!(changed["FunctionVersion"], version);
+    }
+    alias["Name"] = json!("split");
+    alias["RoutingConfig"] = json!({"AdditionalVersionWeights": {"1": 0.5}});
+    assert_eq!(send(&sandbox, "POST", "f/aliases", &alias).await.0, 400);
+}
+
+#[tokio::test]
+async fn alias_is_deleted_with_a_function_that_has_no_version() {
+    let sandbox = start().await;
+    let alias = json!({"Name": "dev", "FunctionVersion": "$LATEST"});
+    assert_eq!(send(&sandbox, "POST", "f/aliases", &alias).await.0, 201);
+    assert_eq!(send(&sandbox, "DELETE", "f", &Value::Null).await.0, 204);
+    assert_eq!(sandbox.register("f").await.status, 201);
+    assert_eq!(get(&sandbox, "f/aliases").await["Aliases"], json!([]));
+}

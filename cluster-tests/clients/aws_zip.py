@@ -219,6 +219,15 @@ def configuration():
         check(f"layers of {selection}", [(item["LayerName"], item["LatestMatchingVersion"]["Version"]) for item in listed], expected)
     found = client.get_layer_version_by_arn(Arn=arns[1])
     check("a layer downloads", requests.get(found["Content"]["Location"], timeout=30).content, archive({"a": "nodejs20.x"}))
+    lib = {"LayerName": "lib", "VersionNumber": 2}
+    grant = lib | {"StatementId": "all", "Action": "lambda:GetLayerVersion", "Principal": "*"}
+    added = client.add_layer_version_permission(**grant, OrganizationId="o-0123456789")
+    policy = client.get_layer_version_policy(**lib)
+    check("a layer's policy is stored", (json.loads(policy["Policy"])["Statement"], policy["RevisionId"]), ([json.loads(added["Statement"])], added["RevisionId"]))
+    refused("ResourceConflictException", "already exists", client.add_layer_version_permission, **grant)
+    refused("PreconditionFailedException", "Revision Id", client.remove_layer_version_permission, **lib, StatementId="all", RevisionId="0")
+    client.remove_layer_version_permission(**lib, StatementId="all", RevisionId=policy["RevisionId"])
+    refused("ResourceNotFoundException", "No policy", client.get_layer_version_policy, **lib)
     configure("f", Layers=arns[1:])
     client.delete_layer_version(LayerName=found["LayerArn"], VersionNumber=2)
     refused("ResourceNotFoundException", "lib:2", client.get_layer_version, LayerName="lib", VersionNumber=2)

@@ -56,6 +56,9 @@ def mapping_is_changed_and_deleted():
     assert (made["State"], made["BatchSize"], made["ScalingConfig"]) == ("Disabled", 10, {"MaximumConcurrency": 3})
     refused("ResourceConflictException", uuid, queue.map)
     refused(INVALID, "BatchSize is 11", update, UUID=uuid, BatchSize=11)
+    refused(VALIDATION, "EventCount", update, UUID=uuid, MetricsConfig={"Metrics": ["Other"]})
+    update(UUID=uuid, MetricsConfig={"Metrics": ["EventCount"]})
+    assert functions.get_event_source_mapping(UUID=uuid)["MetricsConfig"] == {"Metrics": ["EventCount"]}
     functions.tag_resource(Resource=arn, Tags={"b": "2"})
     functions.untag_resource(Resource=arn, TagKeys=["a"])
     assert functions.list_tags(Resource=arn)["Tags"] == {"b": "2"}

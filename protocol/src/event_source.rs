@@ -40,6 +40,9 @@ pub struct EventSourceMapping {
     /// Event patterns in JSON. If there are any, a message that matches none is deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<String>,
+    /// The names in AWS's `MetricsConfig`, which have no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub metrics: Vec<String>,
     /// Tags of its owner.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
@@ -63,6 +66,7 @@ impl EventSourceMapping {
             concurrency_max: None,
             reports_item_failures: false,
             filters: Vec::new(),
+            metrics: Vec::new(),
             tags: BTreeMap::new(),
             modified_at_ms: 0,
         }

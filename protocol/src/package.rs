@@ -53,7 +53,7 @@ pub struct LayerUse {
     pub content: Archive,
 }
 
-/// A published version of a layer. It never changes.
+/// A published version of a layer. Only its policy changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LayerVersion {
@@ -79,6 +79,9 @@ pub struct LayerVersion {
     /// The architectures by which lists find it.
     #[serde(default)]
     pub architectures: Vec<String>,
+    /// The statements of its resource policy, each in JSON. They grant nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policy: Vec<String>,
 }
 
 impl Function {

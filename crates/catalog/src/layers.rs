@@ -1,5 +1,6 @@
 //! Versions of layers. A function has its own copy of what it needs of them, so they are in no registry.
 
+use config::Revision;
 use config::store::retry::pause_after_conflict;
 use protocol::Record;
 use protocol::package::LayerVersion;
@@ -73,6 +74,28 @@ impl Catalog {
     ) -> Result<Option<Versioned<LayerVersion>>, Error> {
         let entry = self.store.get(&key(space, name, version)).await?;
         Ok(entry.as_ref().map(Versioned::expect).transpose()?)
+    }
+
+    /// Replaces the policy of a version that was read, and returns its new revision; `None` if it has changed or is gone.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn set_layer_policy(
+        &self,
+        stored: &Versioned<LayerVersion>,
+        policy: Vec<String>,
+    ) -> Result<Option<Revision>, Error> {
+        let key = stored.record.key();
+        let entry = self.store.get(&key).await?;
+        let Some(entry) = entry.filter(|entry| entry.revision == stored.revision) else {
+            return Ok(None);
+        };
+        let mut layer = LayerVersion::clone(&stored.record);
+        layer.policy = policy;
+        let mut change = Change::default();
+        change.require_unchanged(key.clone(), Some(&entry));
+        change.rewrite::<LayerVersion>(key, Some(&entry), json!(layer).to_string());
+        self.commit(change).await
     }
 
     /// Reads the versions of all layers of a space; those of one layer follow each other, oldest first.

@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
+use catalog::Versioned;
 use gateway_core::{AwsKind, Error, Segments, Shared};
 use http::StatusCode;
 use protocol::package::LayerVersion;
@@ -20,6 +21,7 @@ use crate::sent::{Sent, mismatch, refuse};
 use crate::{configuration, layer_name};
 
 mod list;
+mod policy;
 
 /// The routes of layers.
 pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
@@ -27,6 +29,8 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(list::layers))
         .routes(routes!(list::versions, publish))
         .routes(routes!(get, delete))
+        .routes(routes!(policy::get, policy::add))
+        .routes(routes!(policy::remove))
 }
 
 /// Publish a version of a layer (AWS Lambda's `PublishLayerVersion`).
@@ -67,6 +71,7 @@ async fn publish(
         license: sent.short_text("LicenseInfo", 512)?,
         runtimes: sent.list("CompatibleRuntimes")?.unwrap_or_default(),
         architectures: sent.list("CompatibleArchitectures")?.unwrap_or_default(),
+        policy: Vec::new(),
     };
     sent.finish("")?;
     check_compatibility(&layer)?;
@@ -157,11 +162,19 @@ fn check_compatibility(layer: &LayerVersion) -> Result<(), Error> {
 }
 
 async fn read(context: &Context, name: &str, version: u32) -> Result<Arc<LayerVersion>, Error> {
+    Ok(read_stored(context, name, version).await?.record)
+}
+
+async fn read_stored(
+    context: &Context,
+    name: &str,
+    version: u32,
+) -> Result<Versioned<LayerVersion>, Error> {
     let stored = context
         .catalog()
         .layer(context.space.as_str(), name, version)
         .await?;
-    stored.map(|stored| stored.record).ok_or_else(|| {
+    stored.ok_or_else(|| {
         let arn = context.layer_arn(name);
         Error::aws(
             AwsKind::ResourceNotFound,

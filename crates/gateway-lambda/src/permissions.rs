@@ -45,7 +45,7 @@ const CONDITIONS: [(&str, &str, &str); 5] = [
 pub(crate) struct ExpectedRevision {
     /// The revision that the policy must have.
     #[serde(default, rename = "RevisionId")]
-    revision_id: Option<String>,
+    pub(crate) revision_id: Option<String>,
 }
 
 /// Add a statement to the policy of a function (AWS Lambda's `AddPermission`).
@@ -79,15 +79,7 @@ pub(crate) async fn add(
     sent.finish("")?;
     let edit = |function: &mut Function| {
         let mut all = statements(function, &named);
-        if all.iter().any(|other| other["Sid"] == statement["Sid"]) {
-            let id = statement["Sid"].as_str().unwrap_or_default();
-            let message = format!(
-                "The statement id ({id}) provided already exists. Please provide a new statement id, or remove the existing statement."
-            );
-            return Err(Error::aws(AwsKind::ResourceConflict, message));
-        }
-        all.push(statement.clone());
-        check_size("policy size", document(&all).len(), POLICY_BYTES_MAX)?;
+        add_statement(&mut all, &statement)?;
         store(function, &named, &all);
         let bytes = function
             .metadata
@@ -166,13 +158,7 @@ pub(crate) async fn remove(
     let named = Named::read(&name, query.qualifier.as_deref())?;
     let edit = |function: &mut Function| {
         let mut all = statements(function, &named);
-        let Some(index) = all.iter().position(|statement| statement["Sid"] == id) else {
-            return Err(Error::aws(
-                AwsKind::ResourceNotFound,
-                format!("Statement {id} is not found in resource policy."),
-            ));
-        };
-        all.remove(index);
+        remove_statement(&mut all, &id)?;
         store(function, &named, &all);
         Ok(())
     };
@@ -180,7 +166,31 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn take_statement(sent: &mut Sent, resource: &str) -> Result<Value, Error> {
+/// Adds a statement, unless its id is taken or the policy becomes too large.
+pub(crate) fn add_statement(all: &mut Vec<Value>, statement: &Value) -> Result<(), Error> {
+    if all.iter().any(|other| other["Sid"] == statement["Sid"]) {
+        let id = statement["Sid"].as_str().unwrap_or_default();
+        let message = format!(
+            "The statement id ({id}) provided already exists. Please provide a new statement id, or remove the existing statement."
+        );
+        return Err(Error::aws(AwsKind::ResourceConflict, message));
+    }
+    all.push(statement.clone());
+    check_size("policy size", document(all).len(), POLICY_BYTES_MAX)
+}
+
+pub(crate) fn remove_statement(all: &mut Vec<Value>, id: &str) -> Result<(), Error> {
+    let Some(index) = all.iter().position(|statement| statement["Sid"] == id) else {
+        return Err(Error::aws(
+            AwsKind::ResourceNotFound,
+            format!("Statement {id} is not found in resource policy."),
+        ));
+    };
+    all.remove(index);
+    Ok(())
+}
+
+pub(crate) fn take_statement(sent: &mut Sent, resource: &str) -> Result<Value, Error> {
     let mut required =
         |member: &str, expected: &str, is_valid: fn(&str) -> bool| -> Result<String, Error> {
             match sent.text(member)? {
@@ -238,7 +248,7 @@ fn store(function: &mut Function, named: &Named, statements: &[Value]) {
     Attached::Policy.set(function, named.qualifier.as_ref(), text);
 }
 
-fn document(statements: &[Value]) -> String {
+pub(crate) fn document(statements: &[Value]) -> String {
     json!({"Version": "2012-10-17", "Id": "default", "Statement": statements}).to_string()
 }
 

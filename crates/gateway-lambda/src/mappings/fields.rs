@@ -17,6 +17,8 @@ const FILTERS_MAX: usize = 10;
 
 const PATTERN_CHARS_MAX: usize = 4096;
 
+const METRICS: [&str; 3] = ["EventCount", "ErrorCount", "KafkaMetrics"];
+
 /// Reads the body of `CreateEventSourceMapping`.
 pub(super) fn read_new(space: &Space, mut sent: Sent) -> Result<EventSourceMapping, Error> {
     let named = Named::read(&sent.text("FunctionName")?.unwrap_or_default(), None)?;
@@ -70,6 +72,16 @@ pub(super) fn apply(mapping: &mut EventSourceMapping, mut sent: Sent) -> Result<
     if let Some(mut criteria) = sent.object("FilterCriteria")? {
         mapping.filters = read_filters(&criteria.take("Filters").unwrap_or_else(|| json!([])))?;
         criteria.finish("FilterCriteria.")?;
+    }
+    if let Some(mut config) = sent.object("MetricsConfig")? {
+        let names = config.list("Metrics")?.unwrap_or_default();
+        config.finish("MetricsConfig.")?;
+        if names.len() > METRICS.len() || names.iter().any(|name| !METRICS.contains(&name.as_str()))
+        {
+            let expected = format!("a selection of {}", METRICS.join(", "));
+            return Err(mismatch("Metrics", &json!(names), &expected));
+        }
+        mapping.metrics = names;
     }
     sent.finish("")
 }
@@ -147,6 +159,9 @@ pub(super) fn to_json(context: &Context, mapping: &EventSourceMapping) -> Value 
     });
     if let Some(max) = mapping.concurrency_max {
         fields["ScalingConfig"] = json!({"MaximumConcurrency": max});
+    }
+    if !mapping.metrics.is_empty() {
+        fields["MetricsConfig"] = json!({"Metrics": mapping.metrics});
     }
     if !mapping.filters.is_empty() {
         let filters: Vec<_> = mapping

@@ -3,7 +3,7 @@
 import json
 from collections import Counter
 
-from common import check, create, hearth, instances, invoke, read, refused, until
+from common import ENDPOINT, check, client, create, hearth, instances, invoke, read, refused, until
 
 F = {"FunctionName": "f"}
 LIVE = F | {"Qualifier": "live"}
@@ -35,6 +35,17 @@ refused("ResourceNotFoundException", "f:9", hearth.add_permission, **F, Qualifie
 refused("PreconditionFailedException", "Revision Id", hearth.remove_permission, **F, StatementId="s3", RevisionId="0")
 hearth.remove_permission(**F, StatementId="s3", RevisionId=hearth.get_policy(**F)["RevisionId"])
 refused("ResourceNotFoundException", "s3 is not found", hearth.remove_permission, **F, StatementId="s3")
+
+for service, operation in [
+    ("cloudformation", "describe_stacks"),
+    ("cloudwatch", "list_metrics"),
+    ("ec2", "describe_vpcs"),
+    ("s3", "list_buckets"),
+    ("route53", "list_hosted_zones"),
+    ("logs", "describe_log_groups"),
+    ("apigateway", "get_rest_apis"),
+]:
+    refused("UnsupportedOperation", "Deploy tools", getattr(client(service, ENDPOINT), operation))
 
 provision, provisioned = hearth.put_provisioned_concurrency_config, hearth.get_provisioned_concurrency_config
 refused("InvalidParameterValueException", "unpublished", provision, **F, Qualifier="$LATEST", ProvisionedConcurrentExecutions=1)

@@ -14,11 +14,13 @@ use crate::headers;
 mod access;
 mod aws;
 mod lambda_proxy;
+mod other_service;
 mod records;
 #[cfg(test)]
 mod tests;
 
 pub use aws::Kind as AwsKind;
+pub use other_service::OtherService;
 
 /// Event Gateway's message for a failed call.
 const CALL_FAILED: &str = "Function call failed. Please check logs.";

@@ -21,7 +21,7 @@ pub mod shares;
 pub mod spans;
 
 pub use answer_body::AnswerBody;
-pub use error::{AwsKind, Error, Shape};
+pub use error::{AwsKind, Error, OtherService, Shape};
 pub use extract::{Query, Segments};
 pub use node::Node;
 pub use shared::{InFlight, Propagate, RenderMetrics, Shared};

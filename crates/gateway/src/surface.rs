@@ -8,7 +8,7 @@ use axum::Router;
 use axum::body::Body;
 use config::Settings;
 use config::settings::Network;
-use gateway_core::{AnswerBody, Error, Shape, Shared, body, headers, invoke};
+use gateway_core::{AnswerBody, Error, OtherService, Shape, Shared, body, headers, invoke};
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, header};
 use http1::server::{FieldLines, Incoming};
@@ -196,9 +196,16 @@ impl Surface {
         self.complete(response, &id, admission.origin)
     }
 
-    /// Answers requests that need neither a credential nor a body: upgrades, and webhook handshakes of senders of events.
+    /// Answers requests that need neither a credential nor a body: calls for other services of AWS, upgrades, and webhook
+    /// handshakes of senders of events.
     fn answer_head(&self, parts: &Parts, id: &InvocationId) -> Option<Response<AnswerBody>> {
         let (fields, path) = (&parts.headers, parts.uri.path());
+        if self.listener == Listener::Functions
+            && let Some(service) = OtherService::of(fields)
+            && (!gateway_lambda::is_path(path) || service.has_dated_xml_paths())
+        {
+            return Some(service.answer(id));
+        }
         let answered = match unserved_upgrade(fields) {
             Some(protocol) => Err(Error::upgrade(protocol)),
             None if self.listener != Listener::Events => return None,

@@ -171,6 +171,38 @@ async fn missing_resources_return_aws_errors() {
     assert_eq!(sandbox.node.calls(), 0);
 }
 
+#[tokio::test]
+async fn call_for_another_service_is_refused_in_its_protocol() {
+    let (sandbox, form) = (
+        sandbox(),
+        "application/x-www-form-urlencoded; charset=utf-8",
+    );
+    for (service, path, content_type, start) in [
+        ("cloudformation", "/", form, "<ErrorResponse><Error>"),
+        ("ec2", "/", form, "<Response><Errors><Error>"),
+        ("s3", "/bucket/key", form, "<Error><Code>"),
+        (
+            "route53",
+            "/2013-04-01/hostedzone",
+            "text/xml",
+            "<ErrorResponse><Error>",
+        ),
+        ("logs", "/", "application/x-amz-json-1.1", r#"{"__type":"#),
+    ] {
+        let signature = format!(
+            "AWS4-HMAC-SHA256 Credential=K/20260102/eu-west-1/{service}/aws4_request, Signature=0"
+        );
+        let call = Call::post(path, "a").header("authorization", &signature);
+        let answer = send(&sandbox, call.header("content-type", content_type)).await;
+        let text = answer.text();
+        assert_eq!(answer.status, 400, "{text}");
+        assert!(
+            text.starts_with(start) && text.contains(&format!("is for {service}.")),
+            "{text}"
+        );
+    }
+}
+
 /// A payload of so many bytes.
 fn text(bytes: usize) -> String {
     format!("\"{}\"", "x".repeat(bytes - 2))

@@ -182,11 +182,11 @@ def limits():
     call("update_function_event_invoke_config", FunctionName="worker", DestinationConfig={"OnSuccess": {}})
     got = call("get_function_event_invoke_config", FunctionName="worker")["DestinationConfig"]
     check("an empty one is taken away", (got["OnSuccess"], len(got["OnFailure"])), ({}, 1))
-    topic, nothing = "arn:aws:sns:eu-central-1:000000000000:topic", ARN.replace("worker", "nothing")
+    topic, nothing = "arn:aws:sns:eu-central-1:000000000000:topic.fifo", ARN.replace("worker", "nothing")
     for what, arn, says in [
-        ("a topic", topic, f"DestinationConfig(onSuccess=null, onFailure=OnFailure(destination={topic})) is invalid."),
+        ("a FIFO topic", topic, f"DestinationConfig(onSuccess=null, onFailure=OnFailure(destination={topic})) is invalid."),
         ("a function that is not there", nothing, f"The destination ARN {nothing} is invalid."),
-        ("a queue that no function sends to", topic.replace("sns", "sqs"), "is invalid."),
+        ("a FIFO queue", topic.replace("sns", "sqs"), "is invalid."),
         ("the function itself", ARN, "You can't specify the function as a destination for itself."),
     ]:
         config = {"OnFailure": {"Destination": arn}}

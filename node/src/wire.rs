@@ -44,7 +44,7 @@ mod remotes;
 #[cfg(not(feature = "http"))]
 mod without_http;
 
-pub(crate) use aws::{AwsClient, Sqs, aws_client};
+pub(crate) use aws::{AwsClient, Messages, Sqs, aws_client};
 #[cfg(feature = "http")]
 pub(crate) use destinations::destinations;
 pub(crate) use firewall::blocked_destinations;

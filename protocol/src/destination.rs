@@ -12,6 +12,10 @@ use crate::function::DeliverySpec;
 use crate::id::{FunctionId, Space};
 use crate::subscription::EventType;
 
+mod message;
+
+pub use message::{Message, MessageArn, MessageAttribute};
+
 /// The event type of a notification, unless its destination is itself an event type.
 pub const ENDED_EVENT_TYPE: &str = "hearth.invocation.ended";
 
@@ -31,38 +35,30 @@ pub enum Destination {
     Event(EventType),
     /// The notification is posted to this URL.
     Url(String),
+    /// The notification is sent to this SQS queue or SNS topic, with the node's credentials.
+    Arn(MessageArn),
 }
 
 /// A destination as it is written: exactly one of these is set.
 #[derive(Deserialize)]
-#[serde(expecting = "an object with `function`, `event` or `url`")]
+#[serde(expecting = "an object with `function`, `event`, `url` or `arn`")]
 struct Members {
     function: Option<FunctionId>,
     event: Option<EventType>,
     url: Option<String>,
+    arn: Option<MessageArn>,
 }
 
 impl TryFrom<Members> for Destination {
     type Error = &'static str;
 
     fn try_from(members: Members) -> Result<Self, Self::Error> {
-        match members {
-            Members {
-                function: Some(id),
-                event: None,
-                url: None,
-            } => Ok(Self::Function(id)),
-            Members {
-                function: None,
-                event: Some(event),
-                url: None,
-            } => Ok(Self::Event(event)),
-            Members {
-                function: None,
-                event: None,
-                url: Some(url),
-            } => Ok(Self::Url(url)),
-            _ => Err("expected exactly one of `function`, `event` and `url`"),
+        match (members.function, members.event, members.url, members.arn) {
+            (Some(id), None, None, None) => Ok(Self::Function(id)),
+            (None, Some(event), None, None) => Ok(Self::Event(event)),
+            (None, None, Some(url), None) => Ok(Self::Url(url)),
+            (None, None, None, Some(arn)) => Ok(Self::Arn(arn)),
+            _ => Err("expected exactly one of `function`, `event`, `url` and `arn`"),
         }
     }
 }
@@ -76,6 +72,8 @@ pub enum Reason {
     OnSuccess,
     /// It is the `delivery.onFailure` of the function's record.
     OnFailure,
+    /// It is the target of the function's `DeadLetterConfig`, and gets the payload alone.
+    DeadLetter,
 }
 
 /// The data of a notification.
@@ -163,7 +161,7 @@ impl Destination {
     /// The invalid field, whose name begins with `field`, its value and what was expected.
     pub fn check(&self, field: &str) -> Result<(), String> {
         match self {
-            Self::Function(_) => Ok(()),
+            Self::Function(_) | Self::Arn(_) => Ok(()),
             Self::Event(event) => event
                 .check_emitted()
                 .map_err(|expected| format!("{field}.event is \"{event}\", expected {expected}")),
@@ -178,6 +176,7 @@ impl fmt::Display for Destination {
             Self::Function(id) => write!(f, "function {id}"),
             Self::Event(event) => write!(f, "event {event}"),
             Self::Url(url) => f.write_str(url),
+            Self::Arn(arn) => f.write_str(arn.as_str()),
         }
     }
 }
@@ -189,6 +188,7 @@ impl Reason {
             Self::Callback => "callback",
             Self::OnSuccess => "onSuccess",
             Self::OnFailure => "onFailure",
+            Self::DeadLetter => "deadLetter",
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::destination::QueuedNotification;
 use crate::id::{FunctionId, InvocationId, Space};
 use crate::invocation::{Phases, StartKind};
 use crate::time::unix_ms;
-use crate::version::Version;
+use crate::version::{Qualifier, Version};
 
 /// The id of an execution, unique over all spaces and never reused. Ids of later executions are greater, in text as well.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,6 +33,9 @@ pub struct Execution {
     pub space: Space,
     /// The function.
     pub function_id: FunctionId,
+    /// The version or alias that the caller named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub qualifier: Option<Qualifier>,
     /// Its status.
     pub status: Status,
     /// When it was accepted.

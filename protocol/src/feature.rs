@@ -28,11 +28,15 @@ pub enum Feature {
     ThreadLimit,
     /// An alias stands for `$LATEST`.
     LatestAlias,
+    /// A function notifies an SQS queue or an SNS topic.
+    ArnDestinations,
+    /// A version or an alias has attempts and destinations of its own.
+    QualifiedDelivery,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::DiskLimit,
         Self::LoopLimit,
         Self::ImportedAccessKey,
@@ -45,6 +49,8 @@ impl Feature {
         Self::SandboxUser,
         Self::ThreadLimit,
         Self::LatestAlias,
+        Self::ArnDestinations,
+        Self::QualifiedDelivery,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -62,6 +68,8 @@ impl Feature {
             Self::SandboxUser => "sandbox.user",
             Self::ThreadLimit => "limits.threads",
             Self::LatestAlias => "alias.latest",
+            Self::ArnDestinations => "delivery.arn",
+            Self::QualifiedDelivery => "delivery.qualifier",
         }
     }
 

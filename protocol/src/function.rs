@@ -15,6 +15,7 @@ use crate::record::Record;
 use crate::secret::SecretUse;
 use crate::version::Version;
 
+mod attached_delivery;
 mod aws;
 mod cloud;
 mod event_format;
@@ -25,6 +26,7 @@ mod parse;
 mod schema;
 mod user;
 
+pub use attached_delivery::QualifiedDelivery;
 pub use aws::{
     AwsCredentials, AwsFirehoseProvider, AwsKinesisProvider, AwsLambdaProvider, AwsSqsProvider,
 };
@@ -398,7 +400,7 @@ impl Record for Function {
         let mut destinations = delivery.into_iter().flat_map(DeliverySpec::destinations);
         let separators = destinations.find_map(|(_, destination)| match destination {
             Destination::Event(event_type) => event_type.feature(),
-            Destination::Function(_) | Destination::Url(_) => None,
+            Destination::Function(_) | Destination::Url(_) | Destination::Arn(_) => None,
         });
         let has_headers = self
             .webhook()
@@ -409,6 +411,7 @@ impl Record for Function {
         [disk, hops, retry_on, separators, headers, user, threads]
             .into_iter()
             .flatten()
+            .chain(self.attached_features())
             .collect()
     }
 }

@@ -23,8 +23,10 @@ section! {
         pub endpoint: Option<String> = None,
         /// URL of S3, if it differs from `aws.endpoint`. `AWS_ENDPOINT_URL_S3` also sets it.
         pub s3_endpoint: Option<String> = None,
-        /// URL of SQS for event source mappings, if it differs from `aws.endpoint`. `AWS_ENDPOINT_URL_SQS` also sets it.
+        /// URL of SQS for event source mappings and destinations, if it differs from `aws.endpoint`. `AWS_ENDPOINT_URL_SQS` also sets it.
         pub sqs_endpoint: Option<String> = None,
+        /// URL of SNS for destinations, if it differs from `aws.endpoint`. `AWS_ENDPOINT_URL_SNS` also sets it.
+        pub sns_endpoint: Option<String> = None,
         /// Region of S3 and STS; by default that of the profile, else `us-east-1`. `AWS_REGION` and `AWS_DEFAULT_REGION` also set it.
         pub region: Option<String> = None,
         /// Spaces that may use the node's credentials, with `auth.mode = "required"`; `*` means all. Without auth, all spaces may.
@@ -33,11 +35,12 @@ section! {
 }
 
 /// The environment variables of AWS programs, and the settings that they set.
-pub(super) const VARIABLES: [(&str, &str); 10] = [
+pub(super) const VARIABLES: [(&str, &str); 11] = [
     ("AWS_ACCESS_KEY_ID", "access_key_id"),
     ("AWS_DEFAULT_REGION", "region"),
     ("AWS_ENDPOINT_URL", "endpoint"),
     ("AWS_ENDPOINT_URL_S3", "s3_endpoint"),
+    ("AWS_ENDPOINT_URL_SNS", "sns_endpoint"),
     ("AWS_ENDPOINT_URL_SQS", "sqs_endpoint"),
     ("AWS_PROFILE", "profile"),
     ("AWS_REGION", "region"),
@@ -62,6 +65,7 @@ impl AwsSettings {
         )?;
         check_endpoint("aws.endpoint", self.endpoint.as_deref())?;
         check_endpoint("aws.s3_endpoint", self.s3_endpoint.as_deref())?;
+        check_endpoint("aws.sns_endpoint", self.sns_endpoint.as_deref())?;
         check_endpoint("aws.sqs_endpoint", self.sqs_endpoint.as_deref())
     }
 }

@@ -92,6 +92,7 @@ impl Provisioned {
 pub fn reserve_concurrency(function: &mut Function, reserved: Option<u32>) {
     restore_max(function);
     function.limits.get_or_insert_default().concurrent = reserved;
+    function.set_zero_reserved(reserved == Some(0));
     if let Some(reserved) = reserved.filter(|_| function.contract().is_some()) {
         let max = reserved.clamp(1, INSTANCES_MAX).max(function.scaling().min);
         let replaced = function.scaling.get_or_insert_default().max.replace(max);

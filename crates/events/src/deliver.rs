@@ -8,11 +8,10 @@ use actors::invoker::{Completed, Request, StartGate};
 use async_trait::async_trait;
 use protocol::destination::{EventName, InvocationEnded};
 use protocol::execution::{Status, Trouble};
-use protocol::function::DeliverySpec;
 use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
 use protocol::{
     Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, FunctionId,
-    InvocationId, Space, subscription,
+    InvocationId, Reply, Space, subscription,
 };
 use queue::delivery::RetryOverride;
 use queue::{
@@ -22,7 +21,7 @@ use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;
 
-use crate::destinations::{self, CompletionEvent, CompletionNotice};
+use crate::destinations::{self, CompletionEvent, CompletionNotice, Invoked, Payloads};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
 use crate::executions::deliver as executions;
@@ -87,6 +86,7 @@ impl Invocations {
         let delivery = &leased.delivery;
         let (space, function_id) = (&delivery.space, &delivery.function_id);
         let function = self.function(space, function_id)?;
+        node::check_reserved(&function)?;
         event.attributes.chain = Some(self.next_hop(leased, event, &function)?);
         let _admitted = node::admit(self.emitter.node(), &function, leased).await?;
         let permitted = self
@@ -140,6 +140,9 @@ impl Invocations {
             let (code, queue) = (ErrorCode::InvalidRequest, Component::Queue);
             Failure::new(code, queue, Effect::Refused, why.to_string())
         })?;
+        if matches!(delivery.origin, Origin::End(_)) && destinations::takes_record(function) {
+            encoded.payload = CompletionNotice::read(delivery)?.with_record(encoded.payload);
+        }
         // Repeats the request at a redirect: a GET without the event would deliver nothing.
         encoded.call.redirects = Some(RedirectRule::Repeat);
         if self.guarantee == DeliveryGuarantee::AtLeastOnce {
@@ -162,18 +165,22 @@ impl Invocations {
     /// Delivers a completion notice to its destination.
     async fn deliver_end(&self, attempt: &Attempt<'_>) -> Result<(), Failure> {
         let leased = attempt.leased;
-        let CompletionNotice {
-            destination, event, ..
-        } = self.notice(&leased.delivery)?;
-        match &destination {
-            Destination::Function(_) => self.call_and_notify(attempt, event).await,
+        let notice = self.notice(&leased.delivery)?;
+        match &notice.destination {
+            Destination::Function(_) => self.call_and_notify(attempt, notice.event).await,
             Destination::Url(url) => {
                 attempt.start().await?;
-                destinations::post(&self.emitter, url, &event).await
+                destinations::post(&self.emitter, url, &notice.event).await
             }
             Destination::Event(_) => {
                 attempt.start().await?;
-                destinations::emit(&self.emitter, &leased.delivery, &event).await
+                destinations::emit(&self.emitter, &leased.delivery, &notice.event).await
+            }
+            Destination::Arn(arn) => {
+                attempt.start().await?;
+                let (sender, space) = (self.emitter.destinations(), &leased.delivery.space);
+                let (message, timeout) = (notice.message(), sender.settings.timeout);
+                sender.messages.send(space, arn, &message, timeout).await
             }
         }
     }
@@ -196,7 +203,7 @@ impl Invocations {
         let leased = attempt.leased;
         let delivery = &leased.delivery;
         let completed = self.call(attempt, &mut event).await?;
-        if !self.has_destination(delivery, &event, |spec| spec.on_success.is_some()) {
+        if !self.has_destination(delivery, &event, Status::Succeeded) {
             return Ok(());
         }
         let value_max = self.value_max();
@@ -207,7 +214,9 @@ impl Invocations {
             attempts: leased.attempts + 1,
             ..self.ended(leased, &event, Status::Succeeded)
         };
-        let notified = self.notify_destinations(delivery, &event, ended).await;
+        let notified = self
+            .notify_destinations(delivery, &event, ended, Some(completed.reply))
+            .await;
         notified.map_err(|failure| Failure {
             effect: Effect::Interrupted,
             ..failure
@@ -219,11 +228,12 @@ impl Invocations {
         let delivery = &leased.delivery;
         let event = match &delivery.origin {
             Origin::Subscription(_) => read(delivery).ok(),
-            // A notice to a URL or an event type has no function whose record could have destinations.
+            // A notice to a URL, an event type or an ARN has no function whose record could have destinations.
             Origin::End(_) => match self.notice(delivery) {
                 Ok(CompletionNotice {
                     destination: Destination::Function(_),
                     event,
+                    ..
                 }) => Some(event),
                 _ => None,
             },
@@ -232,7 +242,7 @@ impl Invocations {
         let Some(event) = event else {
             return Ok(());
         };
-        if !self.has_destination(delivery, &event, |spec| spec.on_failure.is_some()) {
+        if !self.has_destination(delivery, &event, Status::Failed) {
             return Ok(());
         }
         let status = match failure.code {
@@ -245,19 +255,13 @@ impl Invocations {
             error: Some(Trouble::from(failure)),
             ..self.ended(leased, &event, status)
         };
-        self.notify_destinations(delivery, &event, ended).await
+        self.notify_destinations(delivery, &event, ended, None)
+            .await
     }
 
     /// Deliveries of system events are best effort, and notify no destination.
-    fn has_destination(
-        &self,
-        delivery: &Delivery,
-        event: &Event,
-        is_wanted: fn(&DeliverySpec) -> bool,
-    ) -> bool {
-        let (space, function_id) = (&delivery.space, &delivery.function_id);
-        !event.is_system()
-            && destinations::has_destination(&self.emitter, space, function_id, is_wanted)
+    fn has_destination(&self, delivery: &Delivery, event: &Event, status: Status) -> bool {
+        !event.is_system() && destinations::has_destination(&self.emitter, delivery, None, status)
     }
 
     fn ended(&self, leased: &Leased, event: &Event, status: Status) -> InvocationEnded {
@@ -294,9 +298,15 @@ impl Invocations {
         delivery: &Delivery,
         event: &Event,
         data: InvocationEnded,
+        reply: Option<Reply>,
     ) -> Result<(), Failure> {
+        let request = event.plain().data.bare_bytes(&event.data_type);
         let completion = CompletionEvent {
             id: delivery.id,
+            invoked: Invoked {
+                payloads: Some(Payloads::new(request, &event.data_type, reply)),
+                ..Invoked::default()
+            },
             data,
             ended_at_ms: now_ms(),
             depth: destinations::depth_of(event),
@@ -336,9 +346,21 @@ impl Deliver for Invocations {
     }
 
     fn retry_override(&self, delivery: &Delivery) -> RetryOverride {
+        // A function that allows no retries must not lose its messages to one fault of AWS.
+        if matches!(delivery.origin, Origin::End(_)) && CompletionNotice::is_for_arn(delivery) {
+            return RetryOverride::default();
+        }
         let registry = self.emitter.node().registry();
         let function = registry.function(&delivery.space, &delivery.function_id);
-        let function_spec = function.and_then(|registered| registered.function.delivery.as_ref());
+        let function_spec = function.and_then(|registered| {
+            let is_qualified = matches!(delivery.origin, Origin::Execution(_))
+                && registered.function.delivery_qualifiers().next().is_some();
+            let qualifier = is_qualified.then(|| executions::qualifier(delivery));
+            registered
+                .function
+                .delivery_of(qualifier.flatten().as_ref())
+        });
+        let function_spec = function_spec.as_deref();
         let registered = match &delivery.origin {
             Origin::Subscription(id) => registry.subscriptions.get(&delivery.space, id),
             Origin::Execution(_) | Origin::End(_) => None,

@@ -9,15 +9,18 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use catalog::Registry;
 use config::settings::DestinationsSettings;
 use protocol::destination::{
-    DEPTH_EXTENSION, ENDED_EVENT_TYPE, InvocationEnded, QueuedNotification, Reason, derive_id,
-    destinations,
+    DEPTH_EXTENSION, ENDED_EVENT_TYPE, InvocationEnded, Message, MessageArn, QueuedNotification,
+    Reason, derive_id, destinations,
 };
-use protocol::event::rfc3339;
-use protocol::function::DeliverySpec;
+use protocol::event::{AwsAccount, rfc3339};
+use protocol::execution::Status;
 use protocol::invocation::TraceContext;
-use protocol::{Component, Destination, Effect, ErrorCode, Event, Failure, FunctionId, Space, api};
+use protocol::{
+    Component, Destination, Effect, ErrorCode, Event, Failure, Function, Qualifier, Space, api,
+};
 use queue::{Delivery, DeliveryId, Origin};
 use support::Backoff;
 use tokio::time::Instant;
@@ -27,8 +30,11 @@ use crate::emit::Emitter;
 use crate::executions::{CompletionNotifier, PendingNotification};
 use crate::node::loaded;
 
+mod aws;
 mod deliver;
 
+pub use aws::Payloads;
+pub(crate) use aws::{Invoked, takes_record};
 pub use deliver::CompletionNotice;
 pub(crate) use deliver::{emit, post};
 
@@ -43,6 +49,22 @@ pub trait Post: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// Why the request failed, with the status if there was one.
     async fn post(&self, url: &str, letter: WebhookRequest) -> Result<(), Failure>;
+}
+
+/// Sends messages to the SQS queues and SNS topics of destinations.
+#[async_trait]
+pub trait SendMessage: Send + Sync + fmt::Debug + 'static {
+    /// Sends a message for a space, with the node's credentials.
+    ///
+    /// # Errors
+    /// Why it was not accepted; `Forbidden` if the space may not use the credentials.
+    async fn send(
+        &self,
+        space: &Space,
+        target: &MessageArn,
+        message: &Message,
+        timeout: Duration,
+    ) -> Result<(), Failure>;
 }
 
 /// A request to a URL.
@@ -63,6 +85,8 @@ pub struct Destinations {
     pub settings: DestinationsSettings,
     /// Posts to URLs.
     pub post: Arc<dyn Post>,
+    /// Sends to queues and topics.
+    pub messages: Arc<dyn SendMessage>,
 }
 
 /// The end of an execution or delivery, for which destinations may have to be notified.
@@ -70,6 +94,7 @@ pub(crate) struct CompletionEvent<'a> {
     /// The id of the execution or delivery.
     pub(crate) id: DeliveryId,
     pub(crate) data: InvocationEnded,
+    pub(crate) invoked: Invoked,
     pub(crate) ended_at_ms: u64,
     /// How many notifications in a row led to it.
     pub(crate) depth: u32,
@@ -90,7 +115,7 @@ impl CompletionNotifier for Emitter {
     }
 }
 
-/// Queues the notifications of an ended execution, and records that. `payload` and `result` are given if the caller has them.
+/// Queues the notifications of an ended execution, and records that. `payloads` and `result` are given if the caller has them.
 /// Retries failures for `retry_for`.
 ///
 /// # Errors
@@ -98,21 +123,31 @@ impl CompletionNotifier for Emitter {
 pub async fn notify_execution_end(
     emitter: &Emitter,
     PendingNotification(execution): PendingNotification,
-    payload: Option<(protocol::destination::Content, TraceContext)>,
+    payloads: Option<(Payloads, TraceContext)>,
     result: Option<api::ExecutionResult>,
     retry_for: Duration,
 ) -> Result<Vec<QueuedNotification>, Failure> {
     let executions = emitter.executions();
     let (space, id) = (execution.space.clone(), execution.id);
     let result = match result {
-        None if execution.status == protocol::execution::Status::Succeeded => {
+        None if execution.status == Status::Succeeded => {
             let stored = executions.get(&space, id).await;
             stored.map_err(|error| Failure::from(&error))?.1
         }
         result => result,
     };
-    let (payload, trace) = payload.unzip();
+    let (payloads, trace) = payloads.unzip();
     let value_max = emitter.destinations().settings.value_max.as_u64();
+    let bytes_max = usize::try_from(value_max).unwrap_or(usize::MAX);
+    let payload = payloads.as_ref().map(|both| both.request(bytes_max));
+    let invoked = Invoked {
+        qualifier: execution.qualifier,
+        version: execution
+            .attempts
+            .last()
+            .and_then(|attempt| attempt.version),
+        payloads,
+    };
     let data = InvocationEnded {
         space: space.clone(),
         function_id: execution.function_id,
@@ -129,6 +164,7 @@ pub async fn notify_execution_end(
     let completion = CompletionEvent {
         id: DeliveryId::from_bytes(id.as_u128().to_be_bytes()),
         data,
+        invoked,
         ended_at_ms: execution.ended_at_ms.unwrap_or_default(),
         depth: 0,
         callback: execution.callback.as_deref(),
@@ -159,26 +195,47 @@ pub(crate) async fn notify(
         space, function_id, ..
     } = &completion.data;
     let function = registry.function(space, function_id);
-    let spec = function.and_then(|registered| registered.function.delivery.as_ref());
     // An end beyond the limit of notifications in a row notifies only its callback: its own notification became a dead letter.
     let is_too_deep = completion.depth > emitter.destinations().settings.depth_max;
-    let spec = spec.filter(|_| !is_too_deep);
-    let targets = destinations(completion.data.status, completion.callback, spec);
+    let (status, invoked) = (completion.data.status, &completion.invoked);
+    let mut targets = destinations(status, completion.callback, None);
+    if let Some(registered) = function.filter(|_| !is_too_deep) {
+        targets.extend(destinations_of(
+            &registered.function,
+            invoked.qualifier.as_ref(),
+            status,
+        ));
+    }
+    targets.retain(|(reason, _)| *reason != Reason::DeadLetter || invoked.payloads.is_some());
     if targets.is_empty() {
         return Ok(Vec::new());
     }
-    let deliveries: Vec<_> = targets
-        .iter()
-        .map(|(reason, destination)| completion.delivery_to(*reason, destination))
-        .collect();
-    let notifications = targets.into_iter().zip(&deliveries);
-    let notifications = notifications.map(|((_, destination), delivery)| QueuedNotification {
-        destination,
-        delivery: delivery.id.to_string(),
-    });
-    let notifications = notifications.collect();
-    enqueue(emitter, deliveries, retry_for).await?;
-    Ok(notifications)
+    let build = |is_whole: bool| -> Vec<Delivery> {
+        let build = |(reason, destination): &(Reason, Destination)| {
+            let notice = completion.notice_to(
+                *reason,
+                destination,
+                &registry,
+                emitter.aws_account(),
+                is_whole,
+            );
+            completion.delivery_of(*reason, &notice)
+        };
+        targets.iter().map(build).collect()
+    };
+    match enqueue(emitter, build(true), retry_for).await {
+        Err(failure) if failure.code == ErrorCode::PayloadTooLarge => {
+            enqueue(emitter, build(false), retry_for).await?;
+        }
+        outcome => outcome?,
+    }
+    let notifications = targets
+        .into_iter()
+        .map(|(reason, destination)| QueuedNotification {
+            destination,
+            delivery: completion.id_for(reason).to_string(),
+        });
+    Ok(notifications.collect())
 }
 
 async fn enqueue(
@@ -212,41 +269,88 @@ pub(crate) fn depth_of(event: &Event) -> u32 {
     depth.and_then(|depth| depth.parse().ok()).unwrap_or(0)
 }
 
-/// Whether the record of a function has the destination that `is_wanted` looks for.
+/// Whether the function of a delivery has a destination for an end with this status.
 pub(crate) fn has_destination(
     emitter: &Emitter,
-    space: &Space,
-    function_id: &FunctionId,
-    is_wanted: fn(&DeliverySpec) -> bool,
+    delivery: &Delivery,
+    qualifier: Option<&Qualifier>,
+    status: Status,
 ) -> bool {
     let registry = emitter.node().registry();
-    let function = registry.function(space, function_id);
-    let spec = function.and_then(|registered| registered.function.delivery.as_ref());
+    let function = registry.function(&delivery.space, &delivery.function_id);
     // While the functions are not loaded, assumes so: `notify` looks again.
-    !registry.is_loaded || spec.is_some_and(is_wanted)
+    !registry.is_loaded
+        || function.is_some_and(|registered| {
+            !destinations_of(&registered.function, qualifier, status).is_empty()
+        })
+}
+
+/// The destinations that a function's record has for an end with this status.
+fn destinations_of(
+    function: &Function,
+    qualifier: Option<&Qualifier>,
+    status: Status,
+) -> Vec<(Reason, Destination)> {
+    let mut all = destinations(status, None, function.delivery_of(qualifier).as_deref());
+    if matches!(status, Status::Failed | Status::Expired)
+        && let Some(target) = function.dead_letter_target()
+    {
+        all.push((Reason::DeadLetter, Destination::Arn(target)));
+    }
+    all
 }
 
 impl CompletionEvent<'_> {
-    /// Builds the notification for one destination. One to a function is queued for that function, others for the function that
-    /// ended.
-    fn delivery_to(&self, reason: Reason, destination: &Destination) -> Delivery {
-        let InvocationEnded {
-            space, function_id, ..
-        } = &self.data;
-        let name = derive_id(self.id.into_bytes(), reason.as_str());
-        let id = DeliveryId::from_bytes(name);
-        let function_id = match destination {
-            Destination::Function(function_id) => function_id,
-            Destination::Event(_) | Destination::Url(_) => function_id,
-        };
-        let notice = CompletionNotice {
+    fn id_for(&self, reason: Reason) -> DeliveryId {
+        DeliveryId::from_bytes(derive_id(self.id.into_bytes(), reason.as_str()))
+    }
+
+    /// Builds the notification for one destination. Unless `is_whole`, AWS's formats have truncated values too.
+    fn notice_to(
+        &self,
+        reason: Reason,
+        destination: &Destination,
+        registry: &Registry,
+        account: &AwsAccount,
+        is_whole: bool,
+    ) -> CompletionNotice {
+        let mut notice = CompletionNotice {
             destination: destination.clone(),
-            event: self.event(destination, id),
+            event: self.event(destination, self.id_for(reason)),
+            record: None,
+            dead_letter: None,
+        };
+        let bytes_max = match destination {
+            Destination::Arn(arn) if arn.is_topic() => aws::TOPIC_BYTES_MAX,
+            Destination::Arn(_) => aws::QUEUE_BYTES_MAX,
+            Destination::Function(id) => match registry.function(&self.data.space, id) {
+                Some(registered) if takes_record(&registered.function) => aws::QUEUE_BYTES_MAX,
+                _ => return notice,
+            },
+            Destination::Event(_) | Destination::Url(_) => return notice,
+        };
+        let bytes_max = if is_whole { bytes_max } else { 0 };
+        if reason == Reason::DeadLetter {
+            notice.dead_letter = Some(self.dead_letter(bytes_max));
+        } else {
+            let room = bytes_max.saturating_sub(notice.event.to_envelope().len());
+            notice.record = Some(self.record(account, room));
+        }
+        notice
+    }
+
+    /// A notification to a function is queued for that function, others for the function that ended.
+    fn delivery_of(&self, reason: Reason, notice: &CompletionNotice) -> Delivery {
+        let function_id = match &notice.destination {
+            Destination::Function(function_id) => function_id,
+            Destination::Event(_) | Destination::Url(_) | Destination::Arn(_) => {
+                &self.data.function_id
+            }
         };
         Delivery {
-            id,
+            id: self.id_for(reason),
             event: notice.write(),
-            space: space.clone(),
+            space: self.data.space.clone(),
             function_id: function_id.clone(),
             origin: Origin::End(self.id),
             ordinal: 0,
@@ -262,7 +366,9 @@ impl CompletionEvent<'_> {
         } = &self.data;
         let event_type = match destination {
             Destination::Event(event_type) => event_type.as_str(),
-            Destination::Function(_) | Destination::Url(_) => ENDED_EVENT_TYPE,
+            Destination::Function(_) | Destination::Url(_) | Destination::Arn(_) => {
+                ENDED_EVENT_TYPE
+            }
         };
         let source = format!("/v1/spaces/{space}/functions/{function_id}");
         let mut event = Event::of_json(event_type, source, &self.data, self.ended_at_ms);

@@ -18,7 +18,7 @@ pub mod sources;
 pub mod testing;
 
 pub use deliver::Invocations;
-pub use destinations::{Destinations, Post, WebhookRequest};
+pub use destinations::{Destinations, Post, SendMessage, WebhookRequest};
 pub use emit::Emitter;
 pub use executions::Executions;
 pub use node::Node;

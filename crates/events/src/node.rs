@@ -15,6 +15,9 @@ use tokio::time::Instant;
 /// How long a job waits for a limit at a time. Then it returns to the front of the queue, where its age and its function are checked.
 const LIMIT_WAIT: Duration = Duration::from_secs(2);
 
+/// The message of the failure of [`check_reserved`].
+pub(crate) const ZERO_RESERVED: &str = "the function's reserved concurrency is 0";
+
 /// The node as event processing uses it: [`actors::Control`] in a running node, a scripted one in tests.
 #[async_trait]
 pub trait Node: Send + Sync + fmt::Debug + 'static {
@@ -83,6 +86,18 @@ impl Node for actors::Control {
     fn quotas(&self) -> Option<&Quotas> {
         self.quotas.as_ref()
     }
+}
+
+/// Checks that a function's reserved concurrency is not 0.
+///
+/// # Errors
+/// A failure that ends the job without an attempt, as on AWS.
+pub(crate) fn check_reserved(function: &Function) -> Result<(), Failure> {
+    if function.has_zero_reserved() {
+        let (code, queue) = (ErrorCode::Forbidden, Component::Queue);
+        return Err(Failure::new(code, queue, Effect::Refused, ZERO_RESERVED));
+    }
+    Ok(())
 }
 
 /// Admits a job within the limits of its function and its space. Only the first in line waits for them.

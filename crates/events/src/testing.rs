@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "for tests only")]
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use config::Settings;
@@ -10,12 +11,15 @@ use config::settings::ExecutionsSettings;
 use config::store::MemoryStore;
 use parking_lot::Mutex;
 use plugins::Hooks;
-use protocol::Failure;
+use protocol::destination::{Message, MessageArn};
+use protocol::{Failure, Space};
 use queue::backend::memory;
 use queue::delivery::{self, Retry};
 use queue::{DeliveryLoop, MemoryQueue, Queue};
 
-use crate::{Destinations, Emitter, Executions, Invocations, Node, Post, WebhookRequest};
+use crate::{
+    Destinations, Emitter, Executions, Invocations, Node, Post, SendMessage, WebhookRequest,
+};
 
 /// An emitter, its queues, and their delivery to a node.
 #[derive(Debug)]
@@ -31,11 +35,13 @@ pub struct Queues {
     _loops: [DeliveryLoop; 2],
 }
 
-/// Records requests to URLs, and fails them as scripted.
+/// Records requests to URLs and messages for AWS, and fails them as scripted.
 #[derive(Debug, Default)]
 pub struct Posts {
     /// The accepted requests, with their URLs.
     pub letters: Mutex<Vec<(String, WebhookRequest)>>,
+    /// The accepted messages, with their queues or topics.
+    pub messages: Mutex<Vec<(MessageArn, Message)>>,
     /// The failures of the next requests, the last one first; then all are accepted.
     pub refusals: Mutex<Vec<Failure>>,
 }
@@ -52,6 +58,23 @@ impl Post for Posts {
     }
 }
 
+#[async_trait]
+impl SendMessage for Posts {
+    async fn send(
+        &self,
+        _: &Space,
+        target: &MessageArn,
+        message: &Message,
+        _: Duration,
+    ) -> Result<(), Failure> {
+        if let Some(failure) = self.refusals.lock().pop() {
+            return Err(failure);
+        }
+        self.messages.lock().push((target.clone(), message.clone()));
+        Ok(())
+    }
+}
+
 impl Queues {
     /// Starts the delivery to a node.
     ///
@@ -62,6 +85,7 @@ impl Queues {
         let destinations = Destinations {
             settings: settings.destinations.clone(),
             post: Arc::clone(&posts) as Arc<dyn Post>,
+            messages: Arc::clone(&posts) as Arc<dyn SendMessage>,
         };
         let settings = &settings.queue;
         let queue = |len_max| {

@@ -43,15 +43,20 @@ pub(crate) async fn forget(context: &Context, named: &Named) -> Result<(), Error
     ];
     let (function, qualifier) = (named.unqualified(), named.qualifier.as_ref());
     let stored = read(context, &function).await?;
-    if kinds
-        .iter()
-        .all(|kind| kind.get(&stored.record, qualifier).is_none())
+    let delivery = qualifier.and_then(|qualifier| stored.record.qualified_delivery(qualifier));
+    if delivery.is_none()
+        && kinds
+            .iter()
+            .all(|kind| kind.get(&stored.record, qualifier).is_none())
     {
         return Ok(());
     }
     let edit = |function: &mut Function| {
         for kind in kinds {
             kind.set(function, qualifier, None);
+        }
+        if let Some(qualifier) = qualifier {
+            function.set_qualified_delivery(qualifier, None);
         }
         Ok(())
     };

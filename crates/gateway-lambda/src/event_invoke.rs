@@ -1,4 +1,5 @@
-//! How asynchronous invocations are delivered: AWS's event invoke configuration is `delivery` of a record.
+//! How asynchronous invocations are delivered: AWS's event invoke configuration is `delivery` of a record, or is attached to
+//! the record for a version or an alias.
 
 mod destinations;
 
@@ -8,19 +9,18 @@ use axum::body::Bytes;
 use catalog::Versioned;
 use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
-use protocol::Function;
 use protocol::function::DeliverySpec;
-use protocol::version::LATEST;
+use protocol::{Function, Qualifier};
 use serde_json::{Value, json};
 
 use self::destinations::{Destinations, SentConfig};
-use crate::configuration;
 use crate::context::Context;
 use crate::function_request::{FunctionRequest, Qualified};
 use crate::name::Named;
 use crate::page::Page;
 use crate::record::{Image, change, read};
 use crate::sent::Sent;
+use crate::{configuration, qualified};
 
 /// The ranges that AWS's clients may set.
 const ATTEMPTS: (u32, u32) = (0, 2);
@@ -76,9 +76,8 @@ fn clear(delivery: &mut DeliverySpec) {
     delivery.on_failure = None;
 }
 
-/// A function's event invoke configuration, if it has one.
-fn to_json(context: &Context, stored: &Versioned<Function>) -> Option<Value> {
-    let function = &stored.record;
+/// The configuration of a function itself and the time of its last change, if it has one.
+fn of_function(function: &Function) -> Option<(DeliverySpec, f64)> {
     let delivery = function.delivery.clone().unwrap_or_default();
     let mut rest = delivery.clone();
     clear(&mut rest);
@@ -87,13 +86,30 @@ fn to_json(context: &Context, stored: &Versioned<Function>) -> Option<Value> {
     if rest == delivery && modified.is_none() {
         return None;
     }
+    Some((delivery, modified.unwrap_or_default()))
+}
+
+/// The event invoke configuration of a function, a version or an alias, if it has one.
+fn to_json(
+    context: &Context,
+    stored: &Versioned<Function>,
+    qualifier: Option<&Qualifier>,
+) -> Option<Value> {
+    let function = &stored.record;
+    let (delivery, modified) = match qualifier {
+        None => of_function(function)?,
+        Some(qualifier) => {
+            let own = function.qualified_delivery(qualifier)?;
+            (own.delivery, own.modified_at_ms as f64 / 1000.0)
+        }
+    };
     let registry = context.shared.node.registry();
     let destination =
         |set: &Option<_>| destinations::destination_json(context, &registry, set.as_ref());
     let mut config = json!({
-        "FunctionArn": context.arn(&function.function_id, Some(LATEST)),
+        "FunctionArn": context.arn(&function.function_id, Some(&qualifier_text(qualifier))),
         // Seconds since 1970; 0 if another API set the configuration.
-        "LastModified": modified.unwrap_or_default(),
+        "LastModified": modified,
         "DestinationConfig": {
             "OnSuccess": destination(&delivery.on_success),
             "OnFailure": destination(&delivery.on_failure),
@@ -108,18 +124,14 @@ fn to_json(context: &Context, stored: &Versioned<Function>) -> Option<Value> {
     Some(config)
 }
 
-/// Parses the name of a function. A qualifier is refused: deliveries are the same for all versions.
-fn authorize(function: FunctionRequest, scope: Scope) -> Result<(Context, Named), Error> {
-    let (context, named) = function.authorize_qualified(scope)?;
-    match &named.qualifier {
-        None => Ok((context, named)),
-        Some(qualifier) => Err(Error::aws(
-            AwsKind::InvalidParameterValue,
-            format!(
-                "Qualifier is {qualifier}, expected $LATEST or none: how calls are delivered is set for a function, not for a version or alias of it"
-            ),
-        )),
-    }
+fn qualifier_text(qualifier: Option<&Qualifier>) -> String {
+    qualifier.unwrap_or(&Qualifier::Latest).to_string()
+}
+
+/// Reads the configuration that a request names.
+async fn current(context: &Context, named: &Named) -> Result<Value, Error> {
+    let stored = read(context, &named.unqualified()).await?;
+    to_json(context, &stored, named.qualifier.as_ref()).ok_or_else(|| missing(context, named))
 }
 
 async fn set(
@@ -128,24 +140,35 @@ async fn set(
     is_set: bool,
     edit: impl Fn(&mut DeliverySpec),
 ) -> Result<Versioned<Function>, Error> {
+    // The configuration of an alias that another API has deleted can still be removed.
+    if is_set && named.qualifier.is_some() {
+        qualified::find(context, named).await?;
+    }
     let edit = |function: &mut Function| {
-        let default_attempts = crate::defaults::attempts(function);
-        let delivery = function.delivery.get_or_insert_default();
-        edit(delivery);
-        delivery.attempts = delivery.attempts.or(default_attempts);
-        configuration::note_delivery(function, is_set);
+        if let Some(qualifier) = &named.qualifier {
+            let mut own = function.qualified_delivery(qualifier).unwrap_or_default();
+            edit(&mut own.delivery);
+            own.modified_at_ms = support::clock::now_ms();
+            function.set_qualified_delivery(qualifier, is_set.then_some(&own));
+        } else {
+            let default_attempts = crate::defaults::attempts(function);
+            let delivery = function.delivery.get_or_insert_default();
+            edit(delivery);
+            delivery.attempts = delivery.attempts.or(default_attempts);
+            configuration::note_delivery(function, is_set);
+        }
         Ok(())
     };
-    change(context, named, (Image::Keep, None), edit).await
+    change(context, &named.unqualified(), (Image::Keep, None), edit).await
 }
 
 /// The configuration that was just set.
-fn answer(context: &Context, stored: &Versioned<Function>) -> Json<Value> {
-    Json(to_json(context, stored).unwrap_or_else(|| json!({})))
+fn answer(context: &Context, named: &Named, stored: &Versioned<Function>) -> Json<Value> {
+    Json(to_json(context, stored, named.qualifier.as_ref()).unwrap_or_else(|| json!({})))
 }
 
 fn missing(context: &Context, named: &Named) -> Error {
-    let arn = context.arn(&named.id, Some(LATEST));
+    let arn = context.arn(&named.id, Some(&qualifier_text(named.qualifier.as_ref())));
     Error::aws(
         AwsKind::ResourceNotFound,
         format!("The function {arn} doesn't have an EventInvokeConfig"),
@@ -166,13 +189,13 @@ fn missing(context: &Context, named: &Named) -> Error {
     ),
 )]
 pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
-    let (context, named) = authorize(function, Scope::Write)?;
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
     let requested = RequestedConfig::read(&body, &context, &named).await?;
     let stored = set(&context, &named, true, |delivery| {
         clear(delivery);
         requested.apply(delivery);
     });
-    Ok(answer(&context, &stored.await?))
+    Ok(answer(&context, &named, &stored.await?))
 }
 
 /// Change how asynchronous invocations of a function are delivered (AWS Lambda's `UpdateFunctionEventInvokeConfig`).
@@ -189,15 +212,12 @@ pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<V
     ),
 )]
 pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
-    let (context, named) = authorize(function, Scope::Write)?;
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
     let requested = RequestedConfig::read(&body, &context, &named).await?;
-    let current = read(&context, &named).await?;
-    if to_json(&context, &current).is_none() {
-        return Err(missing(&context, &named));
-    }
+    current(&context, &named).await?;
     let edit = |delivery: &mut DeliverySpec| requested.apply(delivery);
     let stored = set(&context, &named, true, edit).await?;
-    Ok(answer(&context, &stored))
+    Ok(answer(&context, &named, &stored))
 }
 
 /// Read how asynchronous invocations of a function are delivered (AWS Lambda's `GetFunctionEventInvokeConfig`).
@@ -213,10 +233,8 @@ pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Jso
     ),
 )]
 pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error> {
-    let (context, named) = authorize(function, Scope::Read)?;
-    let stored = read(&context, &named).await?;
-    let config = to_json(&context, &stored);
-    config.map(Json).ok_or_else(|| missing(&context, &named))
+    let (context, named) = function.authorize_qualified(Scope::Read)?;
+    current(&context, &named).await.map(Json)
 }
 
 /// Reset how asynchronous invocations of a function are delivered (AWS Lambda's `DeleteFunctionEventInvokeConfig`).
@@ -232,11 +250,8 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     ),
 )]
 pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {
-    let (context, named) = authorize(function, Scope::Write)?;
-    let stored = read(&context, &named).await?;
-    if to_json(&context, &stored).is_none() {
-        return Err(missing(&context, &named));
-    }
+    let (context, named) = function.authorize_qualified(Scope::Write)?;
+    current(&context, &named).await?;
     set(&context, &named, false, clear).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -249,7 +264,7 @@ pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Erro
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Page),
     responses(
-        (status = 200, description = "The configuration of the function, if it has one", body = Value),
+        (status = 200, description = "The configurations of the function, its versions and its aliases", body = Value),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -259,7 +274,17 @@ pub(crate) async fn list(
 ) -> Result<Json<Value>, Error> {
     let (context, named) = function.authorize(Scope::Read)?;
     let stored = read(&context, &named).await?;
-    let all: Vec<_> = to_json(&context, &stored).into_iter().collect();
-    let (all, _) = page.select(all, |_| named.id.to_string(), context.page_len_max())?;
-    Ok(Json(json!({"FunctionEventInvokeConfigs": all})))
+    let qualifiers = std::iter::once(None).chain(stored.record.delivery_qualifiers().map(Some));
+    let all = qualifiers.filter_map(|qualifier| to_json(&context, &stored, qualifier.as_ref()));
+    let all: Vec<Value> = all.collect();
+    let arn = |config: &Value| {
+        config["FunctionArn"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let (configs, next) = page.select(all, arn, context.page_len_max())?;
+    Ok(Json(
+        json!({"FunctionEventInvokeConfigs": configs, "NextMarker": next}),
+    ))
 }

@@ -8,6 +8,7 @@ mod credentials;
 mod firehose;
 mod kinesis;
 mod lambda;
+mod message;
 mod refusal;
 mod s3;
 mod sign;

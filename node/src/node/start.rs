@@ -208,7 +208,8 @@ impl Startup<'_> {
         let (settings, tracker, stop) = (self.settings, &self.tracker, &self.stop);
         let outbound = wire::outbound(settings, membership);
         let blocked = wire::blocked_destinations(settings, membership, queues.custom()).await?;
-        let destinations = wire::destinations(settings, outbound.clone())?;
+        let messages = Arc::new(wire::Messages(self.aws.clone()));
+        let destinations = wire::destinations(settings, outbound.clone(), messages)?;
         let client: Arc<dyn PeerClient> = Arc::new(HttpPeerClient::new(client::Args {
             identity: self.identity,
             settings: &settings.cluster,

@@ -7,9 +7,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use config::Settings;
 use config::settings::AuthMode;
+use events::SendMessage;
 use events::sources::{SqsApi, SqsError};
 use packages::{Error, ObjectStore};
-use protocol::Space;
+use protocol::destination::{Message, MessageArn};
+use protocol::{Component, Effect, ErrorCode, Failure, Space};
 pub(crate) use providers_remote::aws::AwsClient;
 use providers_remote::aws::{RequestError, S3};
 
@@ -45,6 +47,33 @@ impl SqsApi for Sqs {
             RequestError::SpaceNotAllowed { .. } => SqsError::Forbidden(error.to_string()),
             _ if error.is_transient() => SqsError::Unavailable(format!("{operation}: {error}")),
             _ => SqsError::Refused(format!("{operation}: {error}")),
+        })
+    }
+}
+
+/// SQS and SNS for destinations.
+#[derive(Debug)]
+pub(crate) struct Messages(pub(crate) AwsClient);
+
+#[async_trait]
+impl SendMessage for Messages {
+    async fn send(
+        &self,
+        space: &Space,
+        target: &MessageArn,
+        message: &Message,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        let sent = self.0.send_message(space, target, message, timeout).await;
+        sent.map_err(|error| {
+            let code = match error {
+                RequestError::SpaceNotAllowed { .. } => ErrorCode::Forbidden,
+                RequestError::NoCredentials { .. } => ErrorCode::Unreachable,
+                _ if error.is_transient() => ErrorCode::Unreachable,
+                _ => ErrorCode::InvalidRequest,
+            };
+            let why = format!("{}: {error}", target.as_str());
+            Failure::new(code, Component::Provider, Effect::Refused, why)
         })
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use config::Settings;
-use events::{Destinations, WebhookRequest};
+use events::{Destinations, SendMessage, WebhookRequest};
 use protocol::Failure;
 use providers_remote::http::{Notification, OutboundPolicy, Poster};
 
@@ -31,6 +31,7 @@ impl events::Post for UrlPoster {
 pub(crate) fn destinations(
     settings: &Settings,
     policy: Option<Arc<OutboundPolicy>>,
+    messages: Arc<dyn SendMessage>,
 ) -> Result<Destinations, StartError> {
     let destinations = settings.destinations.clone();
     let poster =
@@ -38,5 +39,6 @@ pub(crate) fn destinations(
     Ok(Destinations {
         settings: destinations,
         post: Arc::new(UrlPoster(poster)),
+        messages,
     })
 }

@@ -1,4 +1,4 @@
-//! Replaces `aws.rs` without the feature `aws`: every request to SQS or S3 is refused.
+//! Replaces `aws.rs` without the feature `aws`: every request to SQS, SNS or S3 is refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,9 +6,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use config::Settings;
+use events::SendMessage;
 use events::sources::{SqsApi, SqsError};
 use packages::{Error, ObjectStore};
-use protocol::Space;
+use protocol::destination::{Message, MessageArn};
+use protocol::{Component, Effect, ErrorCode, Failure, Space};
 
 use crate::node::StartError;
 
@@ -35,6 +37,27 @@ impl SqsApi for Sqs {
         _: Duration,
     ) -> Result<Bytes, SqsError> {
         Err(SqsError::Refused(MISSING.into()))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Messages(pub(crate) AwsClient);
+
+#[async_trait]
+impl SendMessage for Messages {
+    async fn send(
+        &self,
+        _: &Space,
+        _: &MessageArn,
+        _: &Message,
+        _: Duration,
+    ) -> Result<(), Failure> {
+        Err(Failure::new(
+            ErrorCode::Internal,
+            Component::Provider,
+            Effect::Refused,
+            MISSING,
+        ))
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use cluster::Membership;
 use config::Settings;
-use events::{Destinations, WebhookRequest};
+use events::{Destinations, SendMessage, WebhookRequest};
 use protocol::{Component, Effect, ErrorCode, Failure};
 
 use crate::node::StartError;
@@ -20,10 +20,12 @@ pub(crate) fn outbound(_: &Settings, _: &Membership) -> Option<Arc<OutboundPolic
 pub(crate) fn destinations(
     settings: &Settings,
     _: Option<Arc<OutboundPolicy>>,
+    messages: Arc<dyn SendMessage>,
 ) -> Result<Destinations, StartError> {
     Ok(Destinations {
         settings: settings.destinations.clone(),
         post: Arc::new(NoPoster),
+        messages,
     })
 }
 

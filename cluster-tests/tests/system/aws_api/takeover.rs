@@ -25,7 +25,7 @@ async fn run(name: &str, sandbox: &Sandbox, arguments: &[&str]) {
     assert!(output.contains("ok: all"), "{output}");
 }
 
-/// Runs a program that starts an AWS account of its own, whose queues the node polls.
+/// Runs a program that starts an AWS account of its own, whose queues and topics the node uses.
 async fn run_with_account(name: &str) {
     let ports = Ports::reserve();
     let port = ports.take().to_string();
@@ -93,6 +93,11 @@ async fn boto3_sets_policy_concurrency_and_controls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn migration_is_planned_applied_and_repeated() {
     run_with_account("migrate.py").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_calls_reach_queues_and_topics() {
+    run_with_account("destinations.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -48,6 +48,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("cors::CorsRecord", Harmless, "space cors_id method path allowed_origins allowed_methods allowed_headers allow_credentials"),
     ("cors::CorsRecord", Harmless, "metadata"),
     ("destination::Destination", URL, "Url"),
+    ("destination::Destination", AWS, "Arn"),
     ("destination::Destination", Harmless, "Function Event"),
     ("event_source::EventSourceMapping", AWS, "queue"),
     ("event_source::EventSourceMapping", Harmless, "space uuid function_id qualifier enabled batch_size window_seconds"),

@@ -1,6 +1,7 @@
-//! Delivers completion notices to URLs and event types.
+//! Delivers completion notices to URLs, event types, queues and topics.
 
 use bytes::Bytes;
+use protocol::destination::Message;
 use protocol::event::{Encoded, Event};
 use protocol::{Component, Destination, Effect, ErrorCode, Failure};
 use queue::{Delivery, DeliveryId, Origin};
@@ -21,9 +22,47 @@ pub struct CompletionNotice {
     /// The event for it.
     #[serde(rename = "e")]
     pub event: Event,
+    /// AWS's record of the invocation, a JSON object, if the notice becomes a message of SQS or SNS.
+    #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
+    pub(super) record: Option<String>,
+    /// The message for the target of a `DeadLetterConfig`, which does not get the event.
+    #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
+    pub(super) dead_letter: Option<Message>,
 }
 
 impl CompletionNotice {
+    /// Whether a queued notice is for a queue or a topic.
+    pub(crate) fn is_for_arn(delivery: &Delivery) -> bool {
+        Self::read(delivery).is_ok_and(|notice| matches!(notice.destination, Destination::Arn(_)))
+    }
+
+    /// The message for a queue or a topic.
+    pub(crate) fn message(&self) -> Message {
+        self.dead_letter.clone().unwrap_or_else(|| {
+            let body = self.with_record(self.event.to_envelope());
+            Message {
+                body: String::from_utf8_lossy(&body).into_owned(),
+                attributes: Vec::new(),
+            }
+        })
+    }
+
+    /// Adds the members of AWS's record to the envelope of the event. No name is in both.
+    pub(crate) fn with_record(&self, envelope: Bytes) -> Bytes {
+        let record = self
+            .record
+            .as_ref()
+            .and_then(|record| record.strip_suffix('}'));
+        match record {
+            Some(record) if envelope.starts_with(b"{") => {
+                [record.as_bytes(), b",".as_slice(), &envelope[1..]]
+                    .concat()
+                    .into()
+            }
+            _ => envelope,
+        }
+    }
+
     /// # Errors
     /// When too many notifications in a row led to it: functions that are destinations of each other would continue forever.
     pub(crate) fn check_depth(&self, depth_max: u32) -> Result<(), Failure> {

@@ -13,7 +13,7 @@ use config::store::retry::pause_after_conflict;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::execution::Status;
 use protocol::time::unix_ms;
-use protocol::{Execution, ExecutionId, FunctionId, Space};
+use protocol::{Execution, ExecutionId, FunctionId, Qualifier, Space};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::time::{Duration, Instant};
@@ -30,6 +30,8 @@ pub struct NewExecution<'a> {
     pub space: &'a Space,
     /// The function.
     pub function_id: &'a FunctionId,
+    /// The version or alias that the caller named.
+    pub qualifier: Option<&'a Qualifier>,
     /// The current time.
     pub accepted_at: SystemTime,
     /// It does not begin earlier.
@@ -259,6 +261,7 @@ impl Executions {
                 id,
                 space: new.space.clone(),
                 function_id: new.function_id.clone(),
+                qualifier: new.qualifier.cloned(),
                 status: Status::Accepted,
                 accepted_at_ms: unix_ms(new.accepted_at),
                 accepted_by: self.node_name.to_string(),

@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use actors::invoker::{Completed, Failed, Request, StartGate};
 use async_trait::async_trait;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Function, api};
+use protocol::execution::Status;
+use protocol::{
+    Component, Effect, ErrorCode, ExecutionId, Failure, Function, Qualifier, Reply, api,
+};
 use queue::delivery::{attempts_exhausted, is_capacity_refusal};
 use queue::{Attempt, Completion, Delivery, Outcome};
 
 use super::submit::Submitted;
 use super::{BeginOutcome, Executions, PendingNotification, Run};
+use crate::destinations::Payloads;
 use crate::emit::Emitter;
-use crate::node::{admit, failed_before_call, loaded};
+use crate::node::{admit, check_reserved, failed_before_call, loaded};
 use crate::{content, destinations, loops};
 
 /// The pause before a retry of an execution whose end could not be recorded.
@@ -82,6 +86,7 @@ pub(crate) async fn run(
         }
         BeginOutcome::Obsolete => return Ok(Completion::Void),
     };
+    check_reserved(function)?;
     let request = request(emitter, (delivery, id), &mut submitted, function);
     run.set_version(request.as_ref().ok().and_then(|request| request.version));
     let gate = RunGate {
@@ -163,6 +168,7 @@ async fn succeed(
     let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     let result = stored_result(&completed, bytes_max);
     let Completed {
+        reply,
         node: node_name,
         start,
         is_forwarded,
@@ -181,17 +187,16 @@ async fn succeed(
             return fail(gate, failed).await;
         }
     };
-    let (space, function_id) = (&delivery.space, &delivery.function_id);
-    let has_destination = destinations::has_destination(emitter, space, function_id, |spec| {
-        spec.on_success.is_some()
-    });
+    let qualifier = submitted.qualifier.as_ref();
+    let has_destination =
+        destinations::has_destination(emitter, delivery, qualifier, Status::Succeeded);
     let recorded = executions.succeed(run, &node_name, (start, phases), &result, has_destination);
     // The function has run, so the attempt counts.
     let (is_recorded, notification) = recorded
         .await
         .map_err(|error| record_failure(&error, Effect::Interrupted))?;
     if let Some(notification) = notification {
-        notify(emitter, notification, submitted, Some(result)).await?;
+        notify(emitter, notification, submitted, Some((result, reply))).await?;
     }
     Ok(match is_recorded {
         true => Completion::Delivered,
@@ -204,15 +209,14 @@ async fn notify(
     emitter: &Emitter,
     notification: PendingNotification,
     submitted: &Submitted,
-    result: Option<api::ExecutionResult>,
+    result: Option<(api::ExecutionResult, Reply)>,
 ) -> Result<(), Failure> {
-    let value_max = emitter.destinations().settings.value_max.as_u64();
-    let value_max = usize::try_from(value_max).unwrap_or(usize::MAX);
-    let payload = content::payload(&submitted.payload, &submitted.content_type, value_max);
     let retry_for = emitter.executions().settings().record_timeout;
-    let payload = Some((payload, submitted.trace.clone()));
+    let (result, reply) = result.unzip();
+    let payloads = Payloads::new(submitted.payload.clone(), &submitted.content_type, reply);
+    let payloads = Some((payloads, submitted.trace.clone()));
     let outcome =
-        destinations::notify_execution_end(emitter, notification, payload, result, retry_for);
+        destinations::notify_execution_end(emitter, notification, payloads, result, retry_for);
     outcome.await.map(|_| ())
 }
 
@@ -279,11 +283,12 @@ async fn give_up(
     let submitted = read(delivery).ok();
     // A malformed invocation never began, so it has its first claim.
     let claim = submitted.as_ref().map_or(1, |submitted| submitted.claim);
-    let (space, function_id) = (&delivery.space, &delivery.function_id);
-    let has_destination = destinations::has_destination(emitter, space, function_id, |spec| {
-        spec.on_failure.is_some()
-    });
-    let executions = emitter.executions();
+    let qualifier = submitted
+        .as_ref()
+        .and_then(|submitted| submitted.qualifier.as_ref());
+    let has_destination =
+        destinations::has_destination(emitter, delivery, qualifier, Status::Failed);
+    let (executions, space) = (emitter.executions(), &delivery.space);
     // First, so that no failed execution lacks its payload because its node died in between.
     let kept = executions
         .store_payload(space, id, claim, &delivery.event)
@@ -303,6 +308,11 @@ async fn give_up(
             outcome.await.map(|_| ())
         }
     }
+}
+
+/// The version or alias of a queued execution.
+pub(crate) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
+    read(delivery).ok()?.qualifier
 }
 
 fn read(delivery: &Delivery) -> Result<Submitted, Failure> {
@@ -353,8 +363,8 @@ pub(crate) fn stored_result(
 mod tests {
     use std::sync::Arc;
 
+    use protocol::Phases;
     use protocol::invocation::{Body, StartKind};
-    use protocol::{Phases, Reply};
 
     use super::*;
 

@@ -101,11 +101,13 @@ pub async fn submit(
     let accepted_at = SystemTime::now();
     let delay_max = executions.settings().delay_max;
     let not_before = options.start.not_before(accepted_at, delay_max)?;
-    let function_age_max = function.delivery.as_ref().and_then(|spec| spec.age_max());
+    let own_age_max = qualified_age_max(emitter, &request, qualifier.as_ref());
+    let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
     let key = options.key.as_deref();
     let new = NewExecution {
         space: &request.space,
         function_id: &request.function_id,
+        qualifier: qualifier.as_ref(),
         accepted_at,
         not_before,
         expires_at: not_before.unwrap_or(accepted_at) + function_age_max.unwrap_or(age_max),
@@ -196,6 +198,18 @@ fn function(emitter: &Emitter, request: &invoker::Request) -> Result<Arc<Functio
         }
         _ => Ok(function),
     }
+}
+
+/// The maximum age by the settings of a version or an alias, if it has settings. They are in the function's current record.
+fn qualified_age_max(
+    emitter: &Emitter,
+    request: &invoker::Request,
+    qualifier: Option<&Qualifier>,
+) -> Option<Option<Duration>> {
+    let (qualifier, registry) = (qualifier?, emitter.node().registry());
+    let current = registry.function(&request.space, &request.function_id)?;
+    let own = current.function.qualified_delivery(qualifier)?;
+    Some(own.delivery.age_max())
 }
 
 fn refused(code: ErrorCode, message: String) -> Error {

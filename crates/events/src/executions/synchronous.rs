@@ -47,6 +47,7 @@ impl Executions {
                 id,
                 space: space.clone(),
                 function_id: function_id.clone(),
+                qualifier: None,
                 status: Status::Accepted,
                 accepted_at_ms: unix_ms(now),
                 accepted_by: self.node_name.to_string(),

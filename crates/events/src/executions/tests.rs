@@ -62,6 +62,7 @@ impl Cluster {
         NewExecution {
             space: &self.space,
             function_id: &self.function_id,
+            qualifier: None,
             accepted_at,
             not_before: None,
             expires_at: accepted_at + Duration::from_secs(60),

@@ -1,10 +1,12 @@
 //! The members of a configuration that concern other services of AWS. They are checked, stored in the metadata and returned, so
-//! that deploy tools find what they sent. Only `EphemeralStorage`, and the format and level of `LoggingConfig`, have an effect.
+//! that deploy tools find what they sent. Only `EphemeralStorage`, `DeadLetterConfig`, and the format and level of
+//! `LoggingConfig`, have an effect.
 
 use std::collections::BTreeMap;
 
 use gateway_core::Error;
 use protocol::Function;
+use protocol::destination::MessageArn;
 use protocol::function::Provider;
 use serde_json::{Map, Value, json};
 
@@ -31,7 +33,7 @@ const OBJECTS: [(&str, &[(&str, Shape)]); 6] = [
         "SnapStart",
         &[("ApplyOn", Shape::Choice(&["PublishedVersions", "None"]))],
     ),
-    ("DeadLetterConfig", &[("TargetArn", Shape::Text)]),
+    (DEAD_LETTERS, &[("TargetArn", Shape::Text)]),
     (
         VPC,
         &[
@@ -55,6 +57,7 @@ const OBJECTS: [(&str, &[(&str, Shape)]); 6] = [
 ];
 const LOGGING: &str = "LoggingConfig";
 const STORAGE: &str = "EphemeralStorage";
+const DEAD_LETTERS: &str = "DeadLetterConfig";
 const VPC: &str = "VpcConfig";
 const KMS_KEY: &str = "KMSKeyArn";
 
@@ -92,6 +95,10 @@ impl StoredMembers {
 
     pub(super) fn apply(&self, function: &mut Function) {
         for (member, value) in &self.0 {
+            if *member == DEAD_LETTERS {
+                let arn = value["TargetArn"].as_str().unwrap_or_default();
+                function.set_dead_letter_target(arn.parse::<MessageArn>().ok().as_ref());
+            }
             let is_limit =
                 *member == STORAGE && matches!(function.provider, Provider::Container(_));
             if is_limit {

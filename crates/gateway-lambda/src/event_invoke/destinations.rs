@@ -2,6 +2,7 @@
 
 use catalog::Registry;
 use gateway_core::{AwsKind, Error};
+use protocol::destination::MessageArn;
 use protocol::function::{AwsSqsProvider, DeliverySpec, Provider};
 use protocol::subscription::EventType;
 use protocol::{Destination, Function, FunctionId};
@@ -34,11 +35,12 @@ enum Target {
         account: String,
         name: String,
     },
+    Topic,
     EventBus(String),
 }
 
 /// The valid destinations, for error messages.
-const EXPECTED: &str = "Destinations here are functions without a qualifier, standard queues that a function of type awssqs sends to, and event buses, whose names are types of events.";
+const EXPECTED: &str = "Destinations here are functions without a qualifier, standard queues and topics, and event buses, whose names are types of events.";
 
 impl SentConfig {
     /// Takes both ARNs from a `DestinationConfig`.
@@ -103,7 +105,12 @@ impl SentConfig {
         source: &Named,
     ) -> Result<Destination, Error> {
         let space = context.space.as_str();
-        let missing = |hint: &str| refuse(format!("The destination ARN {arn} is invalid.{hint}"));
+        let missing = || refuse(format!("The destination ARN {arn} is invalid."));
+        let direct = || {
+            arn.parse::<MessageArn>()
+                .map(Destination::Arn)
+                .map_err(|_| missing())
+        };
         match target {
             Target::Function(id) if id == source.id => Err(refuse(
                 "You can't specify the function as a destination for itself.".to_owned(),
@@ -111,7 +118,7 @@ impl SentConfig {
             Target::Function(id) => {
                 match context.catalog().get::<Function>(space, id.as_str()).await {
                     Ok(_) => Ok(Destination::Function(id)),
-                    Err(catalog::Error::NotFound { .. }) => Err(missing("")),
+                    Err(catalog::Error::NotFound { .. }) => Err(missing()),
                     Err(error) => Err(error.into()),
                 }
             }
@@ -122,12 +129,13 @@ impl SentConfig {
                     _ => false,
                 };
                 let mut functions = functions.into_iter().map(|stored| stored.record);
-                let function = functions.find(|function| is_target(&function.provider));
-                let function = function.ok_or_else(|| {
-                    missing(" No function of type awssqs in this space sends to that queue.")
-                })?;
-                Ok(Destination::Function(function.function_id.clone()))
+                // Such a function may have credentials that the node lacks.
+                match functions.find(|function| is_target(&function.provider)) {
+                    Some(function) => Ok(Destination::Function(function.function_id.clone())),
+                    None => direct(),
+                }
             }
+            Target::Topic => direct(),
             Target::EventBus(name) => {
                 let event_type = name.parse::<EventType>().ok();
                 let event_type = event_type.filter(|name| name.check_emitted().is_ok());
@@ -180,12 +188,13 @@ impl Target {
                 }) => Some(Self::Function(id)),
                 _ => None,
             },
-            // AWS accepts standard queues only.
+            // AWS accepts standard queues and topics only.
             "sqs" if !resource.ends_with(".fifo") => Some(Self::Queue {
                 region: (*region).to_owned(),
                 account: (*account).to_owned(),
                 name: (*resource).to_owned(),
             }),
+            "sns" if !resource.ends_with(".fifo") => Some(Self::Topic),
             "events" => {
                 let name = resource.strip_prefix("event-bus/")?;
                 Some(Self::EventBus(name.to_owned()))
@@ -223,6 +232,7 @@ pub(super) fn destination_json(
             format!("arn:aws:events:{region}:{account}:event-bus/{event_type}")
         }
         Some(Destination::Url(url)) => url.clone(),
+        Some(Destination::Arn(arn)) => arn.as_str().to_owned(),
     };
     json!({"Destination": arn})
 }
@@ -280,7 +290,10 @@ mod tests {
         let bus = Target::EventBus("orders.ended".to_owned());
         let arn = "arn:aws:events:eu-west-1:123456789012:event-bus/orders.ended";
         check(arn, Some(bus));
-        check("arn:aws:sns:eu-west-1:123456789012:topic", None);
+        check(
+            "arn:aws:sns:eu-west-1:123456789012:topic",
+            Some(Target::Topic),
+        );
         check("arn:aws:s3:::bucket", None);
         for other in ["f", "arn:aws:lambda", "http://h/1/q", "arn:x:sqs:r:1:q"] {
             assert!(!is_arn(other), "{other}");

@@ -10,6 +10,7 @@ mod accounts;
 mod admin;
 mod admission;
 mod aws;
+mod aws_destinations;
 mod aws_records;
 mod client;
 mod cors;

@@ -470,11 +470,11 @@ fn a_destination_is_one_of_three() {
         ),
         (
             r#""onSuccess":{"function":"g","url":"http://h"}"#,
-            "delivery.onSuccess: expected exactly one of `function`, `event` and `url`",
+            "delivery.onSuccess: expected exactly one of `function`, `event`, `url` and `arn`",
         ),
         (
             r#""onFailure":{}"#,
-            "delivery.onFailure: expected exactly one of `function`, `event` and `url`",
+            "delivery.onFailure: expected exactly one of `function`, `event`, `url` and `arn`",
         ),
         (r#""onFailure":"g""#, "delivery.onFailure"),
         (

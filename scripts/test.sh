@@ -49,6 +49,8 @@ cargo fetch --quiet --locked
 scripts/plugins.sh
 scripts/clients.sh
 scripts/examples.sh
+# Without it only its own test fails, and says why.
+[ "$profile" != all ] || scripts/opentofu.sh || true
 wait "$build"
 trap - EXIT
 

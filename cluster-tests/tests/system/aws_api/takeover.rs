@@ -1,11 +1,14 @@
-//! What a team brings along from AWS: extensions, a deploy tool, and the functions of an account. See `clients/takeover/`.
+//! What a team brings along from AWS: extensions, deploy tools, and the functions of an account. See `clients/takeover/`.
 
 use std::fs;
+use std::path::Path;
+use std::time::Duration;
 
 use cluster_tests::Sandbox;
 use cluster_tests::node::hearth;
 use cluster_tests::ports::Ports;
 use cluster_tests::program::{self, nodes, stdout_of};
+use tokio::process::Command;
 
 use super::boto3;
 
@@ -14,28 +17,37 @@ COPY root /
 CMD ["app.handler"]
 "#;
 
-async fn run(name: &str, sandbox: &Sandbox, arguments: &[&str]) {
+fn command(name: &str, sandbox: &Sandbox, arguments: &[&str]) -> Command {
     let mut command = boto3(&format!("takeover/{name}"), &nodes(sandbox));
     command.args(arguments).current_dir(sandbox.dir());
     command
         .env("HOME", sandbox.dir())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("AWS_EC2_METADATA_DISABLED", "true");
-    let output = stdout_of(name, command).await;
+    command
+}
+
+async fn run(name: &str, sandbox: &Sandbox, arguments: &[&str]) {
+    let output = stdout_of(name, command(name, sandbox, arguments)).await;
     assert!(output.contains("ok: all"), "{output}");
 }
 
-/// Runs a program that starts an AWS account of its own, whose queues and topics the node uses.
-async fn run_with_account(name: &str) {
-    let ports = Ports::reserve();
-    let port = ports.take().to_string();
+/// Starts a node whose AWS account is at this port.
+async fn start_with_account(port: &str) -> Sandbox {
     let builder = Sandbox::builder()
         .nodes(1)
         .containers()
         .env("AWS_ENDPOINT_URL", &format!("http://127.0.0.1:{port}"))
         .env("AWS_ACCESS_KEY_ID", "testing")
         .env("AWS_SECRET_ACCESS_KEY", "testing");
-    let sandbox = builder.start().await;
+    builder.start().await
+}
+
+/// Runs a program that starts an AWS account of its own, whose queues and topics the node uses.
+async fn run_with_account(name: &str) {
+    let ports = Ports::reserve();
+    let port = ports.take().to_string();
+    let sandbox = start_with_account(&port).await;
     run(
         name,
         &sandbox,
@@ -103,4 +115,21 @@ async fn failed_calls_reach_queues_and_topics() {
 #[tokio::test(flavor = "multi_thread")]
 async fn chalice_deploys_updates_and_deletes() {
     run_with_account("chalice_deploy.py").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_opentofu_applies_and_destroys_the_example() {
+    let tools = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/opentofu");
+    assert!(
+        Path::new(tools).exists(),
+        "{tools} is missing: scripts/opentofu.sh installs it"
+    );
+    let ports = Ports::reserve();
+    let port = ports.take().to_string();
+    let sandbox = start_with_account(&port).await;
+    let tofu = command("opentofu.py", &sandbox, &[&port, tools]);
+    let output = program::output("opentofu.py", tofu, Duration::from_secs(600)).await;
+    let [report, errors] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(report.contains("ok: all"), "{report}{errors}");
 }

@@ -171,7 +171,7 @@ impl Migration<'_> {
                 self.plan.add(
                     Action::Skip,
                     &format!("retries {name}:{qualifier}"),
-                    "versions and aliases have no retries or destinations of their own",
+                    "only those of the function are copied: set them with `aws lambda put-function-event-invoke-config`",
                 );
                 continue;
             }

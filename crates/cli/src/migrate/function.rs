@@ -143,7 +143,7 @@ impl Migration<'_> {
             self.plan.add(
                 Action::Skip,
                 resource,
-                "an alias of $LATEST: call the function without a qualifier",
+                "an alias of $LATEST: create it with `aws lambda create-alias`",
             );
             return Ok(());
         }

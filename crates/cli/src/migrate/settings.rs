@@ -180,7 +180,7 @@ impl Migration<'_> {
                     self.plan.add(
                         Action::Skip,
                         &format!("destination {name}"),
-                        format!("{outcome}: {arn} would get notifications in another format"),
+                        format!("{outcome}: {arn} is not copied: set it when the nodes have credentials for it"),
                     );
                 }
             }

@@ -25,7 +25,6 @@ use crate::context::Context;
 use crate::function_request::{FunctionRequest, Qualified};
 use crate::log_tail::{self, LOG_RESULT};
 use crate::name::{Named, invalid};
-use crate::runtime_error;
 
 /// How the call is made: `RequestResponse`, `Event` or `DryRun`.
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
@@ -395,7 +394,8 @@ fn failure(context: &Context, failed: Failed, is_lambda: bool) -> Result<Respons
     let mut fields = HeaderMap::new();
     describe_failed(&mut fields, &failed);
     let failure = failed.failure;
-    let of_runtime = runtime_error::to_object(&failure, &context.id).filter(|_| is_lambda);
+    let of_runtime =
+        protocol::lambda_error::to_object(&(&failure).into(), &context.id).filter(|_| is_lambda);
     if of_runtime.is_none() && !is_of_function(&failure) {
         tracing::debug!(code = %failure.code, component = %failure.component, message = failure.message, "invocation failed");
         return Err(Error::from(failure).with_fields(fields));

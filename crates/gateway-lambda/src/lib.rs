@@ -30,7 +30,6 @@ mod qualified;
 mod record;
 mod request;
 mod routes;
-mod runtime_error;
 mod sent;
 mod stream;
 mod tags;

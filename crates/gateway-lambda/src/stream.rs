@@ -27,8 +27,8 @@ use tracing::Instrument;
 use crate::context::Context;
 use crate::function_request::{FunctionRequest, Qualified};
 use crate::invoke::{self, EXECUTED_VERSION, FUNCTION_ERROR};
+use crate::log_tail;
 use crate::name::Named;
-use crate::{log_tail, runtime_error};
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("application/vnd.amazon.eventstream");
 
@@ -186,7 +186,8 @@ struct End {
 
 impl End {
     fn runtime_error(&self, failure: &Failure) -> Option<String> {
-        runtime_error::to_object(failure, &self.context.id).filter(|_| self.is_lambda)
+        protocol::lambda_error::to_object(&failure.into(), &self.context.id)
+            .filter(|_| self.is_lambda)
     }
 
     async fn frame(&self, failed: Option<(String, String)>) -> Bytes {

@@ -2,13 +2,15 @@
 //!
 //! See <https://docs.aws.amazon.com/lambda/latest/dg/invocation-async-retain-records.html>.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
 use protocol::destination::{Content, Message, MessageAttribute};
 use protocol::event::{AwsAccount, rfc3339};
 use protocol::execution::{Status, Trouble};
 use protocol::function::{EventFormat, Provider};
 use protocol::version::LATEST;
-use protocol::{Function, Qualifier, Reply, Version};
+use protocol::{ErrorCode, Function, Qualifier, Reply, Version, lambda_error};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -119,7 +121,7 @@ impl CompletionEvent<'_> {
             .data
             .error
             .as_ref()
-            .map(error_object)
+            .map(|error| error_object(error, self.id))
             .unwrap_or_default();
         // SQS refuses control characters, and empty values.
         let text = error["errorMessage"].as_str().unwrap_or_default();
@@ -164,7 +166,10 @@ impl CompletionEvent<'_> {
         if data.status != Status::Succeeded {
             context["functionError"] = json!("Unhandled");
         }
-        let error = data.error.as_ref().map(error_object);
+        let error = data
+            .error
+            .as_ref()
+            .map(|error| error_object(error, self.id));
         let error = error.and_then(|error| serde_json::value::to_raw_value(&error).ok());
         let response = result.or(error.as_deref());
         let has_run = data.attempts > 0;
@@ -194,9 +199,44 @@ impl CompletionEvent<'_> {
     }
 }
 
-/// The error object that the function answered with, or else one that describes the failure.
-fn error_object(error: &Trouble) -> Value {
-    let answer = serde_json::from_str::<Value>(&error.answer).ok();
+/// The error object that the function answered with, or else the one that a synchronous call gets.
+fn error_object(error: &Trouble, id: impl Display) -> Value {
+    let of_runtime = lambda_error::to_object(error, id);
+    let answer = serde_json::from_str::<Value>(of_runtime.as_deref().unwrap_or(&error.answer)).ok();
     let answer = answer.filter(|answer| answer["errorMessage"].is_string());
-    answer.unwrap_or_else(|| json!({"errorMessage": error.message, "errorType": error.code}))
+    answer.unwrap_or_else(|| {
+        let is_timeout = error.code == ErrorCode::DeadlineExceeded.as_str();
+        let error_type = if is_timeout {
+            "Sandbox.Timedout"
+        } else {
+            &error.code
+        };
+        json!({"errorMessage": error.message, "errorType": error_type})
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{Component, Effect, Failure};
+
+    use super::*;
+
+    #[test]
+    fn exits_and_timeouts_have_the_error_types_of_synchronous_calls() {
+        for (code, message, expected) in [
+            (
+                ErrorCode::FunctionFailed,
+                "exit code 3",
+                "Runtime.ExitError",
+            ),
+            (ErrorCode::DeadlineExceeded, "too late", "Sandbox.Timedout"),
+            (ErrorCode::Interrupted, "its node died", "interrupted"),
+        ] {
+            let failure = Failure::new(code, Component::Function, Effect::Finished, message);
+            assert_eq!(
+                error_object(&Trouble::from(&failure), "id")["errorType"],
+                expected
+            );
+        }
+    }
 }

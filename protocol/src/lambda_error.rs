@@ -2,25 +2,32 @@
 //!
 //! On AWS such a call succeeds, with a function error. Clients repeat a call that fails with 5xx, and would run the handler again.
 
-use protocol::{Component, ErrorCode, Failure, InvocationId};
+use std::fmt::Display;
+
 use serde_json::json;
+
+use crate::execution::Trouble;
+use crate::{Component, ErrorCode};
 
 const EXIT_ERROR: &str = "Runtime.ExitError";
 
 /// The error object, in JSON, for the failure of a function with the contract `lambda`; `None` for other kinds of failures.
-pub(crate) fn to_object(failure: &Failure, id: &InvocationId) -> Option<String> {
-    let (error_type, message) = match (failure.code, &failure.answered) {
-        // A start has an answer only if the function is the reason: its error object, or else the cause.
-        (ErrorCode::StartFailed, Some(answered)) if answered.said.starts_with('{') => {
-            return Some(answered.said.clone());
+pub fn to_object(error: &Trouble, id: impl Display) -> Option<String> {
+    let is = |code: ErrorCode| error.code == code.as_str();
+    let has_answer = error.status.is_some();
+    let is_lost = is(ErrorCode::FunctionFailed)
+        || is(ErrorCode::Interrupted)
+        || is(ErrorCode::MalformedAnswer);
+    // A start has an answer only if the function is the reason: its error object, or else the cause.
+    let (error_type, message) = if is(ErrorCode::StartFailed) && has_answer {
+        if error.answer.starts_with('{') {
+            return Some(error.answer.clone());
         }
-        (ErrorCode::StartFailed, Some(answered)) => classify_start(&answered.said),
-        (ErrorCode::FunctionFailed | ErrorCode::Interrupted | ErrorCode::MalformedAnswer, None)
-            if failure.component == Component::Function =>
-        {
-            classify_exit(&failure.message)?
-        }
-        _ => return None,
+        classify_start(&error.answer)
+    } else if is_lost && !has_answer && error.component == Component::Function.to_string() {
+        classify_exit(&error.message)?
+    } else {
+        return None;
     };
     let message = format!("RequestId: {id} Error: {message}");
     Some(json!({"errorType": error_type, "errorMessage": message}).to_string())
@@ -61,10 +68,10 @@ fn classify_exit(cause: &str) -> Option<(&'static str, String)> {
 
 #[cfg(test)]
 mod tests {
-    use protocol::{Answered, Effect};
     use serde_json::Value;
 
     use super::*;
+    use crate::{Answered, Effect, Failure};
 
     fn of_run(code: ErrorCode, message: &str) -> Failure {
         Failure::new(code, Component::Function, Effect::Interrupted, message)
@@ -84,7 +91,7 @@ mod tests {
     }
 
     fn object(failure: &Failure) -> Option<Value> {
-        let text = to_object(failure, &"id".parse().unwrap())?;
+        let text = to_object(&failure.into(), "id")?;
         Some(serde_json::from_str(&text).unwrap())
     }
 

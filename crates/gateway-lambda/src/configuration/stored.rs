@@ -97,7 +97,13 @@ impl StoredMembers {
         for (member, value) in &self.0 {
             if *member == DEAD_LETTERS {
                 let arn = value["TargetArn"].as_str().unwrap_or_default();
-                function.set_dead_letter_target(arn.parse::<MessageArn>().ok().as_ref());
+                let target = arn.parse::<MessageArn>().ok();
+                // Released versions accepted any text, so it is not refused.
+                if target.is_none() && !arn.is_empty() {
+                    let (space, id) = (&function.space, &function.function_id);
+                    tracing::warn!(%space, function = %id, "DeadLetterConfig ignored: expected the ARN of a standard queue or topic");
+                }
+                function.set_dead_letter_target(target.as_ref());
             }
             let is_limit =
                 *member == STORAGE && matches!(function.provider, Provider::Container(_));

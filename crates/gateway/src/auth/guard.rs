@@ -9,6 +9,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use accounts::{Caller, Scope, Verdict, has_form_of_credential};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use config::settings::{AuthSettings, Secret};
 use gateway_core::access::{may, named_space};
 use gateway_core::{Error, Shared, headers};
@@ -162,10 +164,7 @@ impl Guard {
     pub(super) fn remove_credential(&self, fields: &mut HeaderMap) {
         let is_own = |token: &[u8]| self.is_admin_token(token) || has_form_of_credential(token);
         let mut values = fields.get_all(header::AUTHORIZATION).iter();
-        // Also without its scheme, or under another one.
-        let has_own =
-            |value: &HeaderValue| value.as_bytes().split(u8::is_ascii_whitespace).any(is_own);
-        if values.any(has_own) {
+        if values.any(|value| has_token(value.as_bytes(), is_own)) {
             fields.remove(header::AUTHORIZATION);
         }
     }
@@ -232,9 +231,29 @@ fn bearer(value: &[u8]) -> Option<&[u8]> {
         .then(|| token.trim_ascii())
 }
 
+/// Whether a value of `Authorization` has a token under any scheme or none, in quotes, or as the name or password of `Basic`.
+fn has_token(value: &[u8], is_match: impl Fn(&[u8]) -> bool) -> bool {
+    let has_match =
+        |text: &[u8]| is_match(text) || text.split(|byte| b"\"':".contains(byte)).any(&is_match);
+    let mut words = value.split(u8::is_ascii_whitespace);
+    words.any(|word| has_match(word) || STANDARD.decode(word).is_ok_and(|pair| has_match(&pair)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn token_is_found_however_it_is_sent() {
+        let has = |value: &str| has_token(value.as_bytes(), |token| token == b"key");
+        let basic = format!("Basic {}", STANDARD.encode("ada:key"));
+        assert!(
+            ["Bearer key", "key", "token \"key\"", &basic]
+                .into_iter()
+                .all(has)
+        );
+        assert!(!has("Bearer other"));
+    }
 
     #[test]
     fn the_bearer_scheme_is_read_without_case() {

@@ -25,6 +25,7 @@ mod hops;
 mod parse;
 mod schema;
 mod user;
+mod variables;
 
 pub use attached_delivery::QualifiedDelivery;
 pub use aws::{
@@ -39,6 +40,7 @@ pub use hops::LAMBDA_HOPS_MAX;
 pub use parse::Invalid;
 pub(crate) use parse::{check_delivery, check_retry_on};
 pub use user::LAMBDA_USER;
+pub use variables::{LAMBDA_VARIABLES, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE};
 
 /// A registered function. A field that was not set is absent from answers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -331,34 +333,6 @@ pub struct Sandbox {
     /// Whether the instance reaches the network.
     pub network: bool,
 }
-
-/// The environment variable with the URL at which an instance calls its node. The node sets it; a record cannot.
-pub const URL_VARIABLE: &str = "HEARTH_URL";
-
-/// The environment variable with the token that an instance sends in these calls. The node sets it; a record cannot.
-pub const TOKEN_VARIABLE: &str = "HEARTH_TOKEN";
-
-/// The environment variable with the directory of an instance's secret files. The node sets it; a record cannot.
-pub const SECRETS_VARIABLE: &str = "HEARTH_SECRETS";
-
-/// The environment variables that the node sets for instances of the `lambda` contract, and that a record cannot set. AWS Lambda
-/// reserves the same ones, and also those of credentials, which a record may set here.
-pub const LAMBDA_VARIABLES: [&str; 14] = [
-    "AWS_LAMBDA_RUNTIME_API",
-    "AWS_LAMBDA_FUNCTION_NAME",
-    "AWS_LAMBDA_FUNCTION_VERSION",
-    "AWS_LAMBDA_FUNCTION_MEMORY_SIZE",
-    "AWS_LAMBDA_LOG_GROUP_NAME",
-    "AWS_LAMBDA_LOG_STREAM_NAME",
-    "AWS_LAMBDA_INITIALIZATION_TYPE",
-    "AWS_LAMBDA_MAX_CONCURRENCY",
-    "AWS_REGION",
-    "AWS_DEFAULT_REGION",
-    "AWS_EXECUTION_ENV",
-    "LAMBDA_TASK_ROOT",
-    "LAMBDA_RUNTIME_DIR",
-    "_X_AMZN_TRACE_ID",
-];
 
 /// The longest that AWS lets a Lambda function run, 900 s: <https://docs.aws.amazon.com/lambda/latest/dg/gettingstarted-limits.html>.
 /// With a shorter timeout, the function may run on while its answer is lost.

@@ -1,5 +1,6 @@
 use std::collections::HashSet;
 use std::time::Duration;
+use std::time::SystemTime;
 
 use protocol::{Component, Effect, ErrorCode};
 use serde_json::{Value, json};

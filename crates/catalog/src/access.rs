@@ -91,7 +91,9 @@ impl AccessRules {
             return Some(Privilege::Process);
         }
         let runs_same_code = previous.is_some_and(|previous| {
-            previous.provider == function.provider && previous.sandbox() == function.sandbox()
+            previous.provider == function.provider
+                && previous.sandbox() == function.sandbox()
+                && previous.user() == function.user()
         });
         let name = self.admin_capability(function)?;
         (!runs_same_code).then(|| Privilege::Capability {

@@ -175,6 +175,9 @@ async fn members_cannot_change_what_a_privileged_function_runs() {
         check_refused(member.update(changed.clone(), None).await, "SYS_ADMIN");
         check_refused(member.adjust(changed, stored.revision).await, "SYS_ADMIN");
     }
+    let mut as_root = original.clone();
+    as_root.sandbox.get_or_insert_default().user = Some("0".into());
+    check_refused(member.update(as_root, None).await, "SYS_ADMIN");
     let more = with_capabilities("f", &["SYS_ADMIN", "SYS_MODULE"]);
     check_refused(member.update(more, None).await, "SYS_ADMIN");
 

@@ -4,7 +4,7 @@ use actors::invoker::Completed;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway_core::{AnswerBody, Error, Shared, qualified};
-use http::{HeaderMap, Method, Response};
+use http::{HeaderMap, HeaderValue, Method, Response, header};
 use protocol::event::lambda_proxy::{Answer, Format, HeadReader, IamCaller, decode_url_answer};
 use protocol::event::{DEFAULT_DATA_TYPE, Encoded, Payload};
 use protocol::function::Contract;
@@ -24,6 +24,13 @@ pub(super) async fn run(
     mut arrival: Arrival,
     caller: Option<&IamCaller>,
 ) -> Result<Response<AnswerBody>, Error> {
+    // A public URL passes on even a credential of the node, but to its function alone.
+    let mut withheld = Vec::new();
+    if shared.requires_token {
+        let fields = &mut arrival.parts.headers;
+        withheld.extend(fields.get_all(header::AUTHORIZATION).iter().cloned());
+        fields.remove(header::AUTHORIZATION);
+    }
     // The function decides about malformed JSON.
     let mut payload = arrival
         .payload()
@@ -59,7 +66,7 @@ pub(super) async fn run(
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;
     let encoded = Encoded {
-        payload: encode(shared, id, arrival, caller)?,
+        payload: encode(shared, id, arrival, caller, &withheld)?,
         content_type: "application/json".to_owned(),
         call: match registered.function.contract() {
             Some(Contract::Lambda) => lambda_call(shared, url, &arrival.parts.method),
@@ -78,9 +85,14 @@ fn encode(
     id: &InvocationId,
     arrival: &Arrival,
     caller: Option<&IamCaller>,
+    authorization: &[HeaderValue],
 ) -> Result<Bytes, Error> {
     let mut request = arrival.as_lambda_request(shared, id.as_str());
     request.caller = caller;
+    for value in authorization {
+        let value = Bytes::copy_from_slice(value.as_bytes());
+        request.headers.push(("authorization".to_owned(), value));
+    }
     let payload = Format::ApigatewayV2.encode(&request);
     let bytes_max = shared.lambda.payload_max.as_u64();
     match payload.len() as u64 <= bytes_max {

@@ -236,7 +236,10 @@ fn has_token(value: &[u8], is_match: impl Fn(&[u8]) -> bool) -> bool {
     let has_match =
         |text: &[u8]| is_match(text) || text.split(|byte| b"\"':".contains(byte)).any(&is_match);
     let mut words = value.split(u8::is_ascii_whitespace);
-    words.any(|word| has_match(word) || STANDARD.decode(word).is_ok_and(|pair| has_match(&pair)))
+    // The admin's token may have spaces.
+    bearer(value).is_some_and(&is_match)
+        || words
+            .any(|word| has_match(word) || STANDARD.decode(word).is_ok_and(|pair| has_match(&pair)))
 }
 
 #[cfg(test)]
@@ -253,6 +256,7 @@ mod tests {
                 .all(has)
         );
         assert!(!has("Bearer other"));
+        assert!(has_token(b"Bearer a b", |token| token == b"a b"));
     }
 
     #[test]

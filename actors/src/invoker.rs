@@ -159,7 +159,7 @@ pub struct Parts {
     pub joined_by: Option<Instant>,
     /// Connects spans with trace context.
     pub propagate: Option<Arc<dyn Propagate>>,
-    /// Runs the calls whose callers have left.
+    /// Runs the calls whose callers have left, and nothing else.
     pub tasks: TaskTracker,
 }
 

@@ -169,9 +169,11 @@ impl NodeHandle {
         self.edge_shutdown.cancel();
         // Queued events are still delivered meanwhile. Their delivery is drained only when no request can emit more.
         let events_until = deadline - EVENTS_MARGIN.min(self.settings.node.drain_timeout() / 4);
+        let invoker = &self.running.control.invoker;
         let client_work = async {
             let batches = self.event_sources.stop(events_until);
             let (is_drained, ()) = tokio::join!(self.edge.finish(deadline), batches);
+            invoker.finish_detached(events_until).await;
             self.events.drain(events_until).await;
             self.plugins.drain(events_until).await;
             is_drained
@@ -180,6 +182,7 @@ impl NodeHandle {
         if !is_drained {
             tracing::warn!("drain deadline passed (node.drain_timeout), requests interrupted");
         }
+        invoker.finish_detached(events_until).await;
         // Only now, as functions in flight may have called others through this listener.
         self.edge.end(deadline).await;
         self.running.handle.stop(deadline).await;

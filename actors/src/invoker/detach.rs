@@ -12,8 +12,13 @@ use protocol::function::Contract;
 use protocol::invocation::{Body, BodyStream, TraceContext};
 use protocol::{Deadline, Function};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Duration, Instant, sleep_until, timeout_at};
 use tokio_util::task::TaskTracker;
+
+use super::Invoker;
+
+/// Instances do not report the end of their work after a response.
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How one call goes on without its caller.
 #[derive(Debug, Clone)]
@@ -40,6 +45,20 @@ pub(super) struct Detachable<T: 'static> {
 struct DetachableStream {
     stream: Option<BodyStream>,
     detach: Detach,
+}
+
+impl Invoker {
+    /// Waits for the work that no caller waits for: calls whose callers have left, and handlers that go on after their response.
+    pub async fn finish_detached(&self, until: Instant) {
+        let is_working = || {
+            let pools = self.parts.pools.load();
+            let mut pools = pools.pools.values().filter_map(|(pool, _)| pool.pool());
+            !self.parts.tasks.is_empty() || pools.any(|pool| pool.has_unfinished_calls())
+        };
+        while Instant::now() < until && is_working() {
+            sleep_until(until.min(Instant::now() + DRAIN_CHECK_INTERVAL)).await;
+        }
+    }
 }
 
 impl Detach {

@@ -311,7 +311,7 @@ impl Startup {
             is_draining: Arc::clone(self.actor_table.draining()),
             joined_by: (!settings.cluster.seeds.is_empty()).then(|| Instant::now() + JOIN_TIMEOUT),
             propagate: parts.propagate.clone(),
-            tasks: parts.tracker.clone(),
+            tasks: TaskTracker::new(),
         })
     }
 

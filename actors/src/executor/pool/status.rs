@@ -95,6 +95,12 @@ impl Pool {
             .collect()
     }
 
+    /// Whether an instance still works on a call that it has answered.
+    pub(crate) fn has_unfinished_calls(&self) -> bool {
+        let is_working = |instance: &PooledInstance| instance.used(Duration::ZERO) > instance.busy;
+        self.slots.lock().instances.iter().any(is_working)
+    }
+
     /// The last decisions for the pool's function.
     pub(crate) fn history(&self) -> &History {
         &self.history

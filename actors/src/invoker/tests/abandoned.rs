@@ -125,3 +125,19 @@ async fn cancelled_job_is_stopped() {
         assert!(begun.elapsed() < 2 * PATIENCE);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn drain_waits_for_an_abandoned_call() {
+    let (node, invoker, _) = holding(lambda()).await;
+    leave(invoker.invoke(node.request("echo", ""))).await;
+    let until = Instant::now() + 10 * PATIENCE;
+    assert!(
+        timeout(PATIENCE, invoker.finish_detached(until))
+            .await
+            .is_err()
+    );
+    node.provider.release_runs();
+    timeout(PATIENCE, invoker.finish_detached(until))
+        .await
+        .unwrap();
+}

@@ -9,7 +9,7 @@ use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, Invocation, InvocationId,
 };
 use providers::{Error as ProviderError, LaunchSpec};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 use tracing::Instrument;
 
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, transient_failure};
@@ -68,6 +68,13 @@ impl Invoker {
             // Each frozen instance fails only once, so these retries end by themselves.
             checkout.finish(false);
             return AttemptOutcome::Retry(failure);
+        }
+        if attempt.job.is_some()
+            && checkout.invoke().unfinished_calls(Duration::ZERO) > 0
+            && let Err(error) = checkout.invoke().wait_until_free(invocation.deadline).await
+        {
+            checkout.finish(matches!(error, ProviderError::StillWorking));
+            return AttemptOutcome::Retry(Failure::from(&error));
         }
         if attempt.job.is_some()
             && let Err(failure) = Box::pin(self.start_job(invocation, attempt)).await

@@ -154,6 +154,7 @@ pub enum Error {
 
 /// How long to wait before the next call if a throttling platform does not say so: platforms count calls by the second.
 const THROTTLE_PAUSE_MS: u64 = 1_000;
+const STILL_WORKING_PAUSE_MS: u64 = 100;
 
 impl Error {
     /// An instance cannot be reached or controlled.
@@ -243,6 +244,8 @@ impl From<&Error> for Failure {
                 retry_after_ms: Some(milliseconds),
                 ..
             } => failure.retry_after_ms(*milliseconds),
+            // With a pause, a job waits instead of using an attempt.
+            Error::StillWorking => failure.retry_after_ms(STILL_WORKING_PAUSE_MS),
             Error::Throttled { retry_after_ms, .. } => {
                 failure.retry_after_ms(retry_after_ms.unwrap_or(THROTTLE_PAUSE_MS))
             }

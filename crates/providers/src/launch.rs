@@ -237,6 +237,14 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
         0
     }
 
+    /// Waits until it can take a call at once, so that a job does not start before.
+    ///
+    /// # Errors
+    /// Those with which [`Invoke::invoke`] would refuse the call.
+    async fn wait_until_free(&self, _deadline: Deadline) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Whether it is known to work although no invocation runs, as Lambda extensions do. It is not frozen then.
     fn is_working(&self) -> bool {
         false

@@ -340,6 +340,15 @@ impl Invoke for LambdaInstance {
         }
     }
 
+    async fn wait_until_free(&self, deadline: protocol::Deadline) -> Result<(), Error> {
+        // A request for `next` that is dropped waits again.
+        if let Err(Some(receiver)) = self.instance.shared.take() {
+            let deadline = Instant::from_std(deadline.instant());
+            self.instance.receive_next(receiver, deadline).await?;
+        }
+        Ok(())
+    }
+
     fn unfinished_calls(&self, age_min: Duration) -> u32 {
         self.instance.shared.unfinished_calls(age_min)
     }

@@ -289,6 +289,9 @@ async fn answered_invocation_lasts_until_the_runtime_asks_for_the_next() {
     let error = ended(scene.invoke("two", None)).await.unwrap_err();
     assert!(matches!(error, Error::StillWorking), "{error}");
     assert_eq!(scene.instance.unfinished_calls(FINISH_GRACE), 1);
+    let deadline = Deadline::at((Instant::now() + PATIENCE).into_std());
+    let free = scene.instance.wait_until_free(deadline).await;
+    assert!(matches!(free, Err(Error::StillWorking)), "{free:?}");
     runtime.request_next().await;
     let asked = async {
         while scene.instance.unfinished_calls(Duration::ZERO) > 0 {

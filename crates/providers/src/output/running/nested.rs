@@ -13,7 +13,7 @@ use super::RunningInvocations;
 /// How long after its deadline a call is remembered that ended without an answer: briefly if its instance stays in service, and
 /// otherwise until the instance is stopped.
 const ABANDONED_FOR: Duration = Duration::from_secs(1);
-const TIMED_OUT_FOR: Duration = Duration::from_secs(60);
+const TIMED_OUT_FOR: Duration = Duration::from_secs(5);
 /// The most calls without an answer that are remembered.
 const ABANDONED_MAX: usize = 256;
 

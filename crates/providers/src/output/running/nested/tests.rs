@@ -91,7 +91,7 @@ async fn call_without_an_answer_is_forgotten_after_its_deadline() {
 
     // The instance of a call that timed out works on it until it is stopped.
     drop(running.enter_call(&id, &trace(None, 0), after(0)));
-    sleep_until(after(10)).await;
+    sleep_until(after(3)).await;
     let late = request(&running, None).unwrap();
     assert_eq!(cancelled_after(&late).await, Some(0));
 }

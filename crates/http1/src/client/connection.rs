@@ -62,6 +62,9 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 /// distinguished from one that ran.
 const KEEP_ALIVE_MARGIN: Duration = Duration::from_millis(500);
 
+/// gunicorn skips the unread rest of a payload up to this size, and otherwise closes. No answer shows whether it was read.
+const SKIPPED_BYTES_MAX: usize = 64 * 1024;
+
 impl Connection {
     pub fn new(stream: TcpStream) -> Self {
         // A request is one write; waiting for more of it would only delay it. A socket without the option still works.
@@ -149,7 +152,7 @@ impl Connection {
                 Progress::Answered(answer) if answer.rest.is_some() => {
                     let sent = sent.checked_sub(self.request.len());
                     self.unsent = sent.map_or(Bytes::new(), |sent| whole_payload.slice(sent..));
-                    let is_kept = is_kept(&answer, whole_payload) && sent.is_some();
+                    let is_kept = allows_reuse(&answer, whole_payload) && sent.is_some();
                     return Ok((answer, is_kept));
                 }
                 // The answer is complete before the request was read, so the other side reads no more of it.
@@ -158,7 +161,7 @@ impl Connection {
             }
         }
         let answer = self.receive(&mut parser).await?;
-        let is_kept = is_kept(&answer, whole_payload) && sent == request_len;
+        let is_kept = allows_reuse(&answer, whole_payload) && sent == request_len;
         let is_reusable = is_kept && (answer.rest.is_some() || self.is_reusable(answer.kept_for));
         if is_reusable && (options.is_of_head || answer::has_no_body(answer.status)) {
             // So that a body that the server must not send, but does, arrives before the next request is sent.
@@ -338,10 +341,10 @@ pub fn peek(stream: &TcpStream) -> nix::Result<usize> {
 }
 
 /// Whether the other side is expected to keep the connection after this answer. Servers close it without notice after an error of
-/// their own (uvicorn), and after a payload that they have not read (gunicorn), which any status but 2xx may mean.
-fn is_kept(answer: &Answer, payload: &Bytes) -> bool {
+/// their own (uvicorn), and after a payload that they have not read (gunicorn), which any status but 2xx suggests.
+fn allows_reuse(answer: &Answer, payload: &Bytes) -> bool {
     let status_max = if payload.is_empty() { 499 } else { 299 };
-    answer.is_kept && answer.status <= status_max
+    answer.is_kept && answer.status <= status_max && payload.len() < SKIPPED_BYTES_MAX
 }
 
 fn broken(error: io::Error) -> Error {

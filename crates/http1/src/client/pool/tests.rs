@@ -88,6 +88,15 @@ async fn connection_is_not_kept_after_a_server_error_or_a_refused_payload() {
 }
 
 #[tokio::test]
+async fn connection_is_not_kept_after_a_large_payload() {
+    let mut scene = Scene::new().await;
+    let payload = "x".repeat(70_000).leak();
+    let sent = send(&scene.pool, scene.address(), (payload, false), NOW);
+    let (sent, ()) = tokio::join!(sent, answer(&mut scene.kept, OK));
+    assert_eq!((sent.unwrap(), scene.pool.idle_count()), (200, 0));
+}
+
+#[tokio::test]
 async fn only_an_idempotent_request_without_any_response_is_repeated() {
     for (request, received, is_repeated) in [(GET, "", true), (GET, "H", false), (POST, "", false)]
     {

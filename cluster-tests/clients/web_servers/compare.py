@@ -146,6 +146,9 @@ def main():
         (process, through_local), (same_process, through_peer) = visit(local), visit(forwarded)
     assert process == same_process, "the second node has an instance of its own"
     for name, result in expected.result()[1].items():
+        if name[:3].isdigit() and result[0] == 502:
+            # nginx loses an early response if the server closes while nginx still sends the body. The node must not.
+            result = int(name[:3]), b""
         for route, other in (("local", through_local[name]), ("forwarded", through_peer[name])):
             if other != result:
                 print(f"{name}, {route}: nginx {result[0]}, node {other[0]}")

@@ -1,10 +1,11 @@
 //! The limits on the files that containers write.
 
-use cluster_tests::NodeOptions;
 use cluster_tests::disk::Disk;
+use cluster_tests::{NodeOptions, until};
+use nix::sys::statvfs::statvfs;
 use serde_json::{Value, json};
 
-use super::support::{Host, assert_fails_with, builder};
+use super::support::{Host, WAIT_MAX, assert_fails_with, builder};
 
 /// Accepts one call, runs the rest of the script, and never answers.
 const SERVE: &str = "nc -ll -p 8080 -e sh -c 'read LINE && eval \"$WRITE\" && sleep 60'";
@@ -56,6 +57,11 @@ async fn native_container_that_fills_the_disk_is_stopped() {
     let cause = "(containers.disk_reserve), and this instance wrote most";
     assert_fails_with(&host.call("filler", filler).await, cause);
     host.wait_for("filler", "logs", cause).await;
+    until("its files are removed", WAIT_MAX, || async {
+        let space = statvfs(disk.dir()).expect("the disk is mounted");
+        space.blocks_available() > space.blocks() / 2
+    })
+    .await;
     let record = json!({"provider": {"image": image}});
     let write = "head -c 4000000 /dev/zero >/tmp/a && echo written";
     host.check("other", record, &[(write, "written")]).await;

@@ -272,6 +272,12 @@ impl Pool {
         inherited: Option<(u32, Instant)>,
         reservation: Reservation,
     ) {
+        let pool = Arc::downgrade(self);
+        invoke.on_slot_freed(Box::new(move || {
+            if let Some(pool) = pool.upgrade() {
+                pool.grant_waiters();
+            }
+        }));
         let mut slots = self.slots.lock();
         slots.start_failure = None;
         let entry = self.journal.open(&id);

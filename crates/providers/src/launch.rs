@@ -237,6 +237,9 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
         0
     }
 
+    /// Sets what is called when such work ends after more than [`FINISH_GRACE`], which frees a slot.
+    fn on_slot_freed(&self, _notify: Box<dyn Fn() + Send + Sync>) {}
+
     /// Waits until it can take a call at once, so that a job does not start before.
     ///
     /// # Errors

@@ -45,7 +45,7 @@ pub(crate) use self::function_error::invalid_entrypoint;
 use self::next::NextHead;
 use self::report::{Report, Status};
 pub(crate) use self::server::Server;
-use self::shared::{Answer, Link, NextRequest, Shared};
+use self::shared::{Answer, Link, NextRequest, Shared, SlotFreed};
 use super::InstanceExit;
 use super::headers::timeout_error;
 use crate::output::RunningInvocations;
@@ -351,6 +351,10 @@ impl Invoke for LambdaInstance {
 
     fn unfinished_calls(&self, age_min: Duration) -> u32 {
         self.instance.shared.unfinished_calls(age_min)
+    }
+
+    fn on_slot_freed(&self, notify: Box<dyn Fn() + Send + Sync>) {
+        let _ = self.instance.shared.slot_freed.set(SlotFreed(notify));
     }
 
     fn is_working(&self) -> bool {

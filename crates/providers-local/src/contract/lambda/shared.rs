@@ -54,6 +54,16 @@ pub(super) struct Shared {
     pub(super) extension_failure: SetOnce<String>,
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) reports: Reports,
+    pub(super) slot_freed: SetOnce<SlotFreed>,
+}
+
+/// See [`crate::Invoke::on_slot_freed`].
+pub(super) struct SlotFreed(pub(super) Box<dyn Fn() + Send + Sync>);
+
+impl std::fmt::Debug for SlotFreed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SlotFreed")
+    }
 }
 
 /// The write half of a connection.
@@ -140,6 +150,7 @@ impl Shared {
             extension_failure: SetOnce::new(),
             telemetry: Arc::default(),
             reports: Reports::default(),
+            slot_freed: SetOnce::new(),
         }
     }
 
@@ -157,8 +168,12 @@ impl Shared {
         link.is_asking.store(true, Ordering::Release);
         let mut state = self.state.lock();
         let is_first = state.is_starting();
+        let frees_slot = state.unfinished.count(providers::FINISH_GRACE) > 0;
         let outcome = state.request_next(link.number, Arc::clone(link));
         drop(state);
+        if frees_slot && let Some(SlotFreed(notify)) = self.slot_freed.get() {
+            notify();
+        }
         if is_first {
             let _ = self.ready.set(Ok(()));
         }

@@ -292,13 +292,13 @@ async fn answered_invocation_lasts_until_the_runtime_asks_for_the_next() {
     let deadline = Deadline::at((Instant::now() + PATIENCE).into_std());
     let free = scene.instance.wait_until_free(deadline).await;
     assert!(matches!(free, Err(Error::StillWorking)), "{free:?}");
+    let freed = Arc::new(tokio::sync::Notify::new());
+    let notice = Arc::clone(&freed);
+    (scene.instance).on_slot_freed(Box::new(move || notice.notify_one()));
     runtime.request_next().await;
-    let asked = async {
-        while scene.instance.unfinished_calls(Duration::ZERO) > 0 {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, asked).await.unwrap();
+    let notified = tokio::time::timeout(PATIENCE, freed.notified()).await;
+    notified.expect("the pool hears of the free slot");
+    assert_eq!(scene.instance.unfinished_calls(Duration::ZERO), 0);
 }
 
 #[tokio::test]

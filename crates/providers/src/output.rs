@@ -60,20 +60,19 @@ struct Shared {
     store: Mutex<OutputStore>,
 }
 
-/// One line from a [`Writer`]; the node's name is added here.
-#[derive(Debug)]
-struct Entry<'a> {
-    /// When it was written, in microseconds since 1970.
-    at_us: u64,
-    /// The stream.
-    stream: Stream,
-    /// The instance that wrote it.
+/// A [`Line`] that borrows its parts, to be stored.
+#[derive(Debug, Serialize)]
+struct Entry<'a, Id> {
+    at_ms: u64,
+    node: &'a str,
+    stream: &'a str,
     instance: &'a str,
-    /// The invocations that ran then.
-    invocations: Vec<String>,
-    /// The text, without its line end.
-    text: String,
+    invocations: &'a [Id],
+    text: &'a str,
 }
+
+/// The usual size of a line as JSON, without its text.
+const ENVELOPE_BYTES: usize = 176;
 
 impl Outputs {
     /// Makes an empty store with the limits of the settings; `node` is the node's name.
@@ -106,17 +105,9 @@ impl Outputs {
         space: &Space,
         function_id: &FunctionId,
         epoch: Epoch,
-        entry: Entry<'_>,
+        entry: &Entry<'_, impl Serialize>,
     ) -> usize {
-        let line = Line {
-            at_ms: entry.at_us / 1000,
-            node: self.shared.node.clone(),
-            stream: entry.stream.as_str().to_owned(),
-            instance: entry.instance.to_owned(),
-            invocations: entry.invocations,
-            text: entry.text,
-        };
-        let line = render(&line);
+        let line = render(entry);
         let bytes = line.len();
         self.shared
             .store
@@ -136,13 +127,14 @@ impl Outputs {
     ) {
         let (space, function_id) = (&function.space, &function.function_id);
         let entry = Entry {
-            at_us: now_us(),
-            stream: Stream::Hearth,
+            at_ms: now_us() / 1000,
+            node: &self.shared.node,
+            stream: Stream::Hearth.as_str(),
             instance: instance.map_or("", short_id),
-            invocations: invocation.map(ToString::to_string).into_iter().collect(),
-            text: self.one_line(text),
+            invocations: invocation.as_slice(),
+            text: &self.one_line(text),
         };
-        self.append(space, function_id, self.open(space, function_id), entry);
+        self.append(space, function_id, self.open(space, function_id), &entry);
     }
 
     /// Reads the stored output of a function, oldest first, as one JSON object a line ([`Line`]); with `follow`, new lines
@@ -181,13 +173,13 @@ impl Outputs {
         line
     }
 
-    fn notice(&self, text: String) -> Bytes {
-        render(&Line {
+    fn notice(&self, text: &str) -> Bytes {
+        render(&Entry::<&str> {
             at_ms: now_us() / 1000,
-            node: self.shared.node.clone(),
-            stream: Stream::Hearth.as_str().to_owned(),
-            instance: String::new(),
-            invocations: Vec::new(),
+            node: &self.shared.node,
+            stream: Stream::Hearth.as_str(),
+            instance: "",
+            invocations: &[],
             text,
         })
     }
@@ -209,15 +201,16 @@ async fn next_line(follower: &mut Follower, outputs: &Outputs) -> Option<Bytes> 
             Some(Next::Line(line)) => return Some(line),
             Some(Next::Missed(lines)) => {
                 let text = format!("{lines} lines are missing, the reader was too slow");
-                return Some(outputs.notice(text));
+                return Some(outputs.notice(&text));
             }
             None => follower.live.changed().await.ok()?,
         }
     }
 }
 
-fn render(line: &Line) -> Bytes {
-    let mut text = serde_json::to_vec(line).expect("a line holds only texts and numbers");
+fn render(entry: &Entry<'_, impl Serialize>) -> Bytes {
+    let mut text = Vec::with_capacity(entry.text.len() + ENVELOPE_BYTES);
+    serde_json::to_writer(&mut text, entry).expect("a line holds only texts and numbers");
     text.push(b'\n');
     Bytes::from(text)
 }

@@ -61,15 +61,15 @@ impl InstanceLog {
     }
 
     /// Adds a line about the start or the end of an invocation.
-    pub fn add_platform_line(&self, id: &InvocationId, text: String) {
-        self.add(now_us(), Stream::Platform, vec![id.to_string()], text);
+    pub fn add_platform_line(&self, id: &InvocationId, text: &str) {
+        self.add(now_us(), Stream::Platform, &[id], text);
     }
 
     /// Adds a line of the node about something that ended the instance or its run at that time (microseconds since 1970).
     pub fn add_notice(&self, at_us: u64, text: &str) {
         let invocations = self.running.invocations_at(at_us);
         let text = self.outputs.one_line(text);
-        self.add(at_us, Stream::Hearth, invocations, text);
+        self.add(at_us, Stream::Hearth, &invocations, &text);
     }
 
     /// Whether no invocation runs on the instance.
@@ -92,17 +92,18 @@ impl InstanceLog {
         &self,
         at_us: u64,
         stream: Stream,
-        invocations: Vec<String>,
-        text: String,
+        invocations: &[impl serde::Serialize],
+        text: &str,
     ) -> usize {
         let entry = Entry {
-            at_us,
-            stream,
+            at_ms: at_us / 1000,
+            node: &self.outputs.shared.node,
+            stream: stream.as_str(),
             instance: &self.instance,
             invocations,
             text,
         };
         self.outputs
-            .append(&self.space, &self.function_id, self.epoch, entry)
+            .append(&self.space, &self.function_id, self.epoch, &entry)
     }
 }

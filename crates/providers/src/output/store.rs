@@ -1,8 +1,9 @@
 //! The stored lines, by function, with a limit per function and one in total.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
+use foldhash::{HashMap, HashMapExt};
 use protocol::{FunctionId, Space};
 use tokio::sync::watch;
 

@@ -90,7 +90,13 @@ async fn a_flood_is_bounded_and_counted() {
         "{texts:?}"
     );
     assert_eq!(texts.last(), Some(&"after"));
-    assert!(lines.iter().map(|line| render(line).len()).sum::<usize>() <= 2_000);
+    assert!(
+        lines
+            .iter()
+            .map(|line| serde_json::json!(line).to_string().len() + 1)
+            .sum::<usize>()
+            <= 2_000
+    );
 }
 
 #[tokio::test]
@@ -142,7 +148,7 @@ async fn a_slow_follower_is_told_how_many_lines_it_missed() {
     let expected = format!("{missed} lines are missing, the reader was too slow");
     assert_eq!((line.stream.as_str(), line.text), ("hearth", expected));
     let next = follower.next().await.unwrap().unwrap();
-    assert_eq!(next, render(&stored[0]));
+    assert_eq!(serde_json::from_slice::<Line>(&next).unwrap(), stored[0]);
 }
 
 #[tokio::test]

@@ -223,7 +223,7 @@ impl Writer {
             text.len()
         } else {
             let invocations = self.log.invocations_at(partial.at_us);
-            self.log.add(partial.at_us, stream, invocations, text)
+            self.log.add(partial.at_us, stream, &invocations, &text)
         };
         LINE_COST + bytes * LINE_BYTE_COST
     }
@@ -232,7 +232,7 @@ impl Writer {
         let lines = std::mem::take(&mut self.window.left_out);
         if lines > 0 {
             let text = format!("{lines} lines were left out, the instance writes too fast");
-            self.log.add(now_us(), Stream::Hearth, Vec::new(), text);
+            self.log.add(now_us(), Stream::Hearth, &[""; 0], &text);
         }
     }
 

@@ -18,6 +18,8 @@ use super::InstanceAccess;
 use super::shared::Shared;
 
 const OUTPUT_DELAY: Duration = Duration::from_millis(10);
+/// Room for a usual `REPORT` line.
+const REPORT_BYTES: usize = 192;
 
 /// The ended invocations of an instance that are not reported yet.
 #[derive(Debug, Default)]
@@ -77,7 +79,8 @@ impl Report {
     ) -> Self {
         shared.flush_reports();
         let version = &shared.version;
-        shared.log_line(id, format!("START RequestId: {id} Version: {version}"));
+        let line = ["START RequestId: ", id.as_str(), " Version: ", version];
+        shared.log_line(id, &line.concat());
         shared.telemetry.publish("platform.start", || {
             json!({"requestId": id, "version": version, "tracing": super::next::tracing(trace_id)})
         });
@@ -212,10 +215,12 @@ impl Shared {
         let billed_ms = (duration + init.unwrap_or_default())
             .as_micros()
             .div_ceil(1000);
-        let mut line = format!(
+        let mut line = String::with_capacity(REPORT_BYTES);
+        // Writing to a `String` cannot fail.
+        let _ = write!(
+            line,
             "REPORT RequestId: {id}\tDuration: {duration_ms:.2} ms\tBilled Duration: {billed_ms} ms\tMemory Size: {size_mb} MB\t"
         );
-        // Writing to a `String` cannot fail.
         if let Some(mb) = used_mb {
             let _ = write!(line, "Max Memory Used: {mb} MB\t");
         }
@@ -227,8 +232,8 @@ impl Shared {
             Status::Failure => "Status: error",
             Status::Timeout => "Status: timeout",
         });
-        self.log_line(id, format!("END RequestId: {id}"));
-        self.log_line(id, line);
+        self.log_line(id, &["END RequestId: ", id.as_str()].concat());
+        self.log_line(id, &line);
         self.telemetry
             .publish("platform.end", || json!({"requestId": id}));
         self.telemetry.publish("platform.report", || {
@@ -251,7 +256,7 @@ impl Shared {
         }
     }
 
-    fn log_line(&self, id: &InvocationId, text: String) {
+    fn log_line(&self, id: &InvocationId, text: &str) {
         if let Some(access) = self.access.get() {
             access.log.add_platform_line(id, text);
         }

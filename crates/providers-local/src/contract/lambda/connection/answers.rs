@@ -114,6 +114,8 @@ impl Connection {
                 .refuse_answer(Framing::Length(0), refused, id.as_str())
                 .await;
         }
+        // The caller is answered first. The confirmation and the request for `next` then overlap with the caller's own work.
+        tokio::task::yield_now().await;
         self.respond(&Response::Accepted).await
     }
 

@@ -61,9 +61,26 @@ fn classify_exit(cause: &str) -> Option<(&'static str, String)> {
     let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
     let message = match digits.parse::<u8>().ok()? {
         0 => "Runtime exited without providing a reason".to_owned(),
-        code => format!("Runtime exited with error: exit status {code}"),
+        code => match signal_name(code) {
+            Some(name) => format!("Runtime exited with error: signal: {name}"),
+            None => format!("Runtime exited with error: exit status {code}"),
+        },
     };
     Some((EXIT_ERROR, message))
+}
+
+/// AWS's name of the signal that an exit code stands for. As in a shell, the code is 128 plus the signal's number.
+fn signal_name(exit_code: u8) -> Option<&'static str> {
+    match exit_code.checked_sub(128)? {
+        4 => Some("illegal instruction"),
+        6 => Some("aborted"),
+        7 => Some("bus error"),
+        8 => Some("floating point exception"),
+        9 => Some("killed"),
+        11 => Some("segmentation fault"),
+        15 => Some("terminated"),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -116,6 +133,23 @@ mod tests {
             object(&lost("ended with exit code 0")).unwrap()["errorMessage"],
             "RequestId: id Error: Runtime exited without providing a reason"
         );
+    }
+
+    #[test]
+    fn runtime_that_a_signal_ended_is_reported_with_its_name() {
+        for (code, expected) in [
+            (9, "exit status 9"),
+            (128, "exit status 128"),
+            (137, "signal: killed"),
+            (139, "signal: segmentation fault"),
+            (255, "exit status 255"),
+        ] {
+            let cause = format!("ended with exit code {code}");
+            assert_eq!(
+                object(&of_run(ErrorCode::Interrupted, &cause)).unwrap()["errorMessage"],
+                format!("RequestId: id Error: Runtime exited with error: {expected}")
+            );
+        }
     }
 
     #[test]

@@ -11,6 +11,8 @@ use tokio::time::Instant;
 
 /// Changes that follow each other within this time are one.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
+/// After this many readings with changes, the wait for quiet ends: a function may write all the time.
+const BUSY_READS_MAX: u32 = 10;
 /// The part of the time that may be spent on reading: one in this number.
 const COST_DIVISOR: u32 = 20;
 /// Files above this size are compared by their size and time, not by their contents.
@@ -21,8 +23,8 @@ const IGNORED_DIRS: [&str; 4] = ["hearth-data", "target", "node_modules", "__pyc
 /// Endings of files that programs write while they run.
 const IGNORED_ENDINGS: &str = "log tmp pyc pid db sqlite sqlite3";
 /// Endings of files that people edit, also while a deployment runs.
-const SOURCE_ENDINGS: &str =
-    "c cc cjs cpp cs css go h html java js jsx kt mjs mod php py rb rs sh sql toml ts tsx";
+const SOURCE_ENDINGS: &str = "c cc cjs cpp cs css go h html j2 java jinja js jsx kt mjs mod mts php proto py rb rs scss sh sql \
+    svelte tmpl toml ts tsx vue";
 /// After changes during this many deployments in a row, a file counts as written by the function or its build.
 const OUTPUT_WRITES: u32 = 2;
 /// The same for a source file. It stays watched between deployments.
@@ -137,14 +139,16 @@ impl Files {
     /// Waits until files of a directory differ from these, and no more changes follow. Returns the files, and one that has changed.
     pub(super) async fn changed(&self, dir: &Path) -> (Self, PathBuf) {
         let mut last = self.clone();
-        let mut took = Duration::ZERO;
+        let (mut took, mut busy_reads) = (Duration::ZERO, 0);
         loop {
             tokio::time::sleep(QUIET_PERIOD.max(took * COST_DIVISOR)).await;
             let began = Instant::now();
             let now = Self::read(dir, &last).await;
             took = began.elapsed();
             let is_quiet = now.first_change(&last).is_none();
-            if let Some(path) = now.first_change(self).filter(|_| is_quiet) {
+            busy_reads = if is_quiet { 0 } else { busy_reads + 1 };
+            let is_due = is_quiet || busy_reads >= BUSY_READS_MAX;
+            if let Some(path) = now.first_change(self).filter(|_| is_due) {
                 let path = path.to_owned();
                 return (now, path);
             }
@@ -257,6 +261,7 @@ mod tests {
             ("notes.json", false, [1, 1], false),
             ("notes.json", true, [2, 1], false),
             ("report.html", true, [SOURCE_WRITES, 1], true),
+            ("App.vue", true, [SOURCE_WRITES, 1], true),
         ] {
             let dir = tempfile::tempdir().unwrap();
             let dir = dir.path();
@@ -278,6 +283,24 @@ mod tests {
                 is_watched,
                 "{written}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn edit_is_noticed_while_the_function_writes_all_the_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let before = Files::read_blocking(dir, &Files::default());
+        write(dir, "main.py", "edited");
+        let function = async {
+            for count in 0..2000 {
+                write(dir, "state.json", &format!("{count}"));
+                tokio::time::sleep(QUIET_PERIOD / 20).await;
+            }
+        };
+        tokio::select! {
+            (_, path) = before.changed(dir) => assert_eq!(path, dir.join("main.py")),
+            () = function => panic!("the edit was not noticed"),
         }
     }
 

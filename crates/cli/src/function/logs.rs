@@ -117,7 +117,8 @@ pub(crate) async fn last(
     let mut lines = LineReader::open(&api, options, &args, false, 0).await?;
     let lines = tail::read(&mut lines, None, len_max).await?;
     let text = |line: String| serde_json::from_str(&line).map_or(line, |line: Line| line.text);
-    Ok(lines.into_iter().map(text).collect())
+    let split = |text: String| text.split('\r').map(str::to_owned).collect::<Vec<_>>();
+    Ok(lines.into_iter().map(text).flat_map(split).collect())
 }
 
 impl<'a> LineReader<'a> {
@@ -225,7 +226,10 @@ fn shown(line: &str) -> String {
     } else {
         at_ms.to_string()
     };
-    format!("{at} {node} {} {stream}: {text}", short_id(&instance))
+    let prefix = format!("{at} {node} {} {stream}: ", short_id(&instance));
+    // Lambda's runtimes join the lines of one message, such as a traceback, with carriage returns.
+    let text = text.replace('\r', &format!("\n{prefix}"));
+    format!("{prefix}{text}")
 }
 
 #[cfg(test)]

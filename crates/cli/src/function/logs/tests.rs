@@ -148,3 +148,14 @@ fn since_skips_older_lines() {
     }
     assert!(parse("logs hello --since 10").is_err());
 }
+
+#[test]
+fn carriage_return_begins_a_new_line() {
+    let line =
+        r#"{"at_ms":0,"node":"n","stream":"stdout","instance":"i","text":"Traceback:\r  raise E"}"#;
+    let prefix = "1970-01-01T00:00:00.000Z n i stdout:";
+    assert_eq!(
+        super::shown(line),
+        format!("{prefix} Traceback:\n{prefix}   raise E")
+    );
+}

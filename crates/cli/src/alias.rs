@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use protocol::id::InvalidId;
-use protocol::version::{Canary, Target};
-use protocol::{AliasName, FunctionId, Version, api};
+use protocol::version::{Canary, LATEST, Target};
+use protocol::{AliasName, FunctionId, Qualifier, Version, api};
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::{Api, Call};
 use crate::console::Console;
@@ -57,9 +57,9 @@ pub struct SetArgs {
     #[command(flatten)]
     alias: AliasArgs,
 
-    /// Version that gets all invocations that no other option routes
-    #[arg(long, value_name = "VERSION", value_parser = number)]
-    version: Version,
+    /// Version that gets all invocations that no other option routes, or `$LATEST` for the current record
+    #[arg(long, value_name = "VERSION", value_parser = number_or_latest)]
+    version: Qualifier,
 
     /// Another version and its share of the invocations, from 0 to 1; repeatable
     #[arg(long = "weight", value_name = "VERSION=SHARE", value_parser = weight)]
@@ -96,6 +96,13 @@ pub struct AliasArgs {
 
 fn name(text: &str) -> Result<AliasName, InvalidId> {
     text.parse()
+}
+
+fn number_or_latest(text: &str) -> Result<Qualifier, InvalidId> {
+    match text {
+        LATEST => Ok(Qualifier::Latest),
+        _ => number(text).map(Qualifier::Version),
+    }
 }
 
 fn weight(text: &str) -> Result<(Version, f64), String> {
@@ -141,9 +148,18 @@ pub(crate) async fn run(
     }
 }
 
-async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Result<(), Failure> {
+/// The body of the request that sets an alias.
+fn set_request(args: &SetArgs) -> Result<Value, Failure> {
+    let Qualifier::Version(version) = args.version else {
+        if !args.weights.is_empty() || args.canary_header.is_some() {
+            return Err(Failure::usage(
+                "--version is $LATEST, expected a number with --weight or --canary-header",
+            ));
+        }
+        return Ok(json!({"version": LATEST, "description": args.description}));
+    };
     let target = Target {
-        version: args.version,
+        version,
         weights: args.weights.iter().copied().collect::<BTreeMap<_, _>>(),
         canary: args.canary_header.clone(),
     };
@@ -153,7 +169,11 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         description: args.description.clone(),
         target,
     };
-    let body = serde_json::to_vec(&sent).expect("an alias has string keys only");
+    Ok(json!(sent))
+}
+
+async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Result<(), Failure> {
+    let body = set_request(args)?.to_string().into_bytes();
     let path = one(options, &args.alias);
     let call = Call::new(Method::PUT, &path, Some(body));
     let answer = Api::config(options)?.call(call).await?.accept()?;
@@ -198,6 +218,9 @@ fn describe_change(verb: &str, options: &Options, args: &AliasArgs, alias: &Valu
 
 /// Where an alias routes invocations, such as `version 3, 10 % to 4, x-canary: 1 to 4`.
 fn describe_target(alias: &Value) -> String {
+    if alias["version"] == LATEST {
+        return LATEST.to_owned();
+    }
     let mut told = format!("version {}", alias["version"]);
     for (version, share) in alias["weights"].as_object().into_iter().flatten() {
         // Four decimals are enough to tell realistic shares apart.

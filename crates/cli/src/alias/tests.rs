@@ -26,6 +26,17 @@ fn an_alias_is_set() {
 }
 
 #[test]
+fn alias_can_point_to_latest() {
+    let server = Server::new(&[("200 OK", &[], r#"{"version":"$LATEST"}"#)]);
+    check_ok(
+        &server.run("alias set hello dev --version $LATEST"),
+        "set hello:dev in space default: routes to $LATEST\n",
+    );
+    let body: Value = serde_json::from_str(&server.request().body).unwrap();
+    assert_eq!(body["version"], "$LATEST");
+}
+
+#[test]
 fn one_command_rolls_back() {
     let server = Server::new(&[("200 OK", &[], r#"{"version":2,"previous":{"version":3}}"#)]);
     check_ok(
@@ -73,6 +84,7 @@ fn invalid_arguments_are_refused_without_a_request() {
     }
     for (words, expected) in [
         ("a --version 1 --weight 1=0.5", "weights has version 1"),
+        ("a --version $LATEST --weight 1=0.5", "expected a number"),
         (
             "a --version 1 --canary-header =1:2",
             "canary.header is \"\"",

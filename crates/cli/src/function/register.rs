@@ -180,11 +180,11 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "STATUS", value_delimiter = ',', help_heading = SCALING)]
     pub(super) retry_on: Vec<u16>,
 
-    /// Destination for reports of successful queued events and invocations: `function:ID`, `event:TYPE` or a URL
+    /// Destination for reports of successful queued events and invocations: `function:ID`, `event:TYPE`, a URL, or the ARN of an SQS queue or SNS topic
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]
     pub(super) on_success: Option<Destination>,
 
-    /// Destination for reports of queued events and invocations that failed and are not retried: `function:ID`, `event:TYPE` or a URL
+    /// Destination for reports of queued events and invocations that failed and are not retried: `function:ID`, `event:TYPE`, a URL, or the ARN of an SQS queue or SNS topic
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]
     pub(super) on_failure: Option<Destination>,
 
@@ -310,7 +310,8 @@ fn destination(text: &str) -> Result<Destination, String> {
         Some(("function", id)) => id.parse().map(Destination::Function).map_err(invalid),
         Some(("event", event)) => event.parse().map(Destination::Event).map_err(invalid),
         Some(("http" | "https", _)) => Ok(Destination::Url(text.to_owned())),
-        _ => Err("expected function:ID, event:TYPE or an http or https URL".to_owned()),
+        Some(("arn", _)) => text.parse().map(Destination::Arn).map_err(invalid),
+        _ => Err("expected function:ID, event:TYPE, an http or https URL, or an ARN".to_owned()),
     }
 }
 

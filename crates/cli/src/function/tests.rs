@@ -79,7 +79,7 @@ fn register_sends_every_option() {
 }
 
 #[test]
-fn destinations_are_functions_event_types_and_urls() {
+fn destinations_are_functions_event_types_urls_and_arns() {
     for (options, delivery) in [
         (
             "--on-success function:g --on-failure event:order.failed",
@@ -93,13 +93,17 @@ fn destinations_are_functions_event_types_and_urls() {
             "--on-failure https://example.com/x?a=b",
             json!({ "onFailure": { "url": "https://example.com/x?a=b" } }),
         ),
+        (
+            "--on-failure arn:aws:sqs:eu-west-1:123456789012:q",
+            json!({ "onFailure": { "arn": "arn:aws:sqs:eu-west-1:123456789012:q" } }),
+        ),
     ] {
         check_record(
             &format!("f --image i {options}"),
             json!({"space":"default","functionId":"f","type":"container","provider":{"image":"i"},"delivery":delivery}),
         );
     }
-    for wrong in ["g", "topic:g", "function:a␣b", "event:"] {
+    for wrong in ["g", "topic:g", "function:a␣b", "event:", "arn:aws:s3:::b"] {
         let parsed = parse(&format!(
             "function register f --image i --on-failure {wrong}"
         ));

@@ -1,6 +1,7 @@
 """moto as an AWS account, at the port in the second argument.
 
-moto serves no archives, has no provisioned concurrency and sends lists in one page. This adds all three.
+moto serves no archives, has no provisioned concurrency or targets for dead letters, and sends lists in one page.
+This adds them all.
 """
 
 import base64
@@ -21,6 +22,7 @@ moto = DomainDispatcherApplication(create_backend_app)
 archives = {}
 # By the name of the function.
 provisioned = {}
+dead_letter_targets = {}
 # The methods of the requests to Lambda.
 methods = set()
 # Statuses with which the next requests to Lambda fail.
@@ -46,6 +48,8 @@ def serve(request):
         index = int(request.args.get("Marker", "+/=0").removeprefix("+/="))
         rest = body["Functions"][index:]
         body = {"Functions": rest[:1], "NextMarker": f"+/={index + 1}" if rest[1:] else None}
+    if target := dead_letter_targets.get(body.get("Configuration", {}).get("FunctionName")):
+        body["Configuration"]["DeadLetterConfig"] = {"TargetArn": target}
     if "ImageUri" in body.get("Code", {}):
         body["Code"]["ResolvedImageUri"] = IMAGE
     for place, described in [("Code", "Configuration"), ("Content", "Content")]:

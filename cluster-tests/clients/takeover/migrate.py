@@ -11,6 +11,7 @@ aws = client("lambda", account.URL)
 aws.meta.events.register("provide-client-params.lambda.*", account.keep_archive)
 ORDERS = {"FunctionName": "orders"}
 QUEUE = "arn:aws:sqs:us-east-1:123456789012:orders"
+BUS = "arn:aws:events:us-east-1:123456789012:event-bus/default"
 
 
 def source(number):
@@ -48,20 +49,25 @@ live = aws.create_alias(**ORDERS, Name="live", FunctionVersion="2", RoutingConfi
 aws.create_alias(**ORDERS, Name="dev", FunctionVersion="$LATEST")
 account.provisioned["orders"] = [{"FunctionArn": live["AliasArn"], "RequestedProvisionedConcurrentExecutions": 1}]
 aws.put_function_concurrency(**ORDERS, ReservedConcurrentExecutions=20)
-aws.put_function_event_invoke_config(**ORDERS, MaximumRetryAttempts=1, DestinationConfig={"OnFailure": {"Destination": QUEUE}})
+account.dead_letter_targets["orders"] = QUEUE
 aws.create_event_source_mapping(**ORDERS, EventSourceArn=QUEUE, BatchSize=5)
 create(aws, "web", "def handler(event, context): return 'web'", VpcConfig={"SubnetIds": ["subnet-1"], "SecurityGroupIds": ["sg-1"]})
 aws.create_function_url_config(FunctionName="web", AuthType="AWS_IAM", InvokeMode="BUFFERED", Cors={"AllowOrigins": ["*"]})
 aws.create_event_source_mapping(FunctionName="web", EventSourceArn="arn:aws:kinesis:us-east-1:123456789012:stream/clicks")
 aws.add_permission(FunctionName="web", StatementId="s3", Action="lambda:InvokeFunction", Principal="s3.amazonaws.com", SourceArn="arn:aws:s3:::in")
 aws.create_function(FunctionName="image", Role=ROLE, PackageType="Image", Code={"ImageUri": account.IMAGE}, ImageConfig={"Command": ["run"]})
+# It is copied after the function whose destination it is.
+web = aws.get_function(FunctionName="web")["Configuration"]["FunctionArn"]
+both = {"OnSuccess": {"Destination": web}, "OnFailure": {"Destination": QUEUE}}
+aws.put_function_event_invoke_config(**ORDERS, MaximumRetryAttempts=1, DestinationConfig=both)
+aws.put_function_event_invoke_config(FunctionName="web", DestinationConfig={"OnFailure": {"Destination": BUS}})
 
 account.failures.append(403)
 assert "not now" in migrate(code=77)
 assert "space of the credential" in migrate("--space", "other", code=64)
 account.failures.append(429)
 print(plan := migrate())
-for left in ["VpcConfig", "stream/clicks", "arn:aws:s3:::in", "orders:dev", "OnFailure", "1 that no alias", "Role"]:
+for left in ["VpcConfig", "stream/clicks", "arn:aws:s3:::in", "event-bus/default", "1 that no alias", "Role"]:
     assert any(line.startswith("skip") and left in line for line in plan.splitlines()), left
 planned = changes()
 check("a plan changes nothing", (hearth.list_functions()["Functions"], hearth.list_layers()["Layers"]), ([], []))
@@ -72,7 +78,12 @@ check("alias", (alias["FunctionVersion"], alias["RoutingConfig"]["AdditionalVers
 orders = hearth.get_function(**ORDERS)
 check("settings", (orders["Configuration"]["MemorySize"], orders["Tags"], *orders["Concurrency"].values()), (256, {"team": "shop"}, 20))
 check("provisioned", hearth.get_provisioned_concurrency_config(**ORDERS, Qualifier="live")["RequestedProvisionedConcurrentExecutions"], 1)
-check("retries", hearth.get_function_event_invoke_config(**ORDERS)["MaximumRetryAttempts"], 1)
+check("alias of $LATEST", hearth.get_alias(**ORDERS, Name="dev")["FunctionVersion"], "$LATEST")
+delivery = hearth.get_function_event_invoke_config(**ORDERS)
+check("retries", delivery["MaximumRetryAttempts"], 1)
+destinations = [delivery["DestinationConfig"][outcome]["Destination"] for outcome in ("OnSuccess", "OnFailure")]
+check("destinations", destinations, [hearth.get_function(FunctionName="web")["Configuration"]["FunctionArn"], QUEUE])
+check("dead letters", orders["Configuration"]["DeadLetterConfig"], {"TargetArn": QUEUE})
 check("URL", hearth.get_function_url_config(FunctionName="web")["AuthType"], "AWS_IAM")
 check("image", hearth.get_function(FunctionName="image")["Code"]["ImageUri"], account.IMAGE)
 check("the newest layer", hearth.get_layer_version(LayerName="shared", VersionNumber=2)["Content"]["CodeSha256"], layers[1]["Content"]["CodeSha256"])

@@ -5,6 +5,7 @@
 
 mod account;
 mod code;
+mod delivery;
 mod endpoint;
 mod function;
 mod layers;
@@ -21,6 +22,7 @@ use serde_json::Value;
 
 pub use self::account::{AccountArgs, AccountError, ConnectAccount, LambdaAccount};
 use self::endpoint::{Endpoint, Source, Target};
+use self::function::VersionNumbers;
 use self::plan::Plan;
 use crate::api::Api;
 use crate::console::Console;
@@ -65,6 +67,8 @@ struct Migration<'a> {
     layers: BTreeMap<String, String>,
     /// The account's event source mappings.
     mappings: Vec<Value>,
+    /// The functions that this pass has copied, by name.
+    copied: BTreeMap<String, VersionNumbers>,
 }
 
 /// Shows or carries out the plan.
@@ -90,6 +94,7 @@ pub(crate) async fn run(
         plan: Plan::default(),
         layers: BTreeMap::new(),
         mappings: Vec::new(),
+        copied: BTreeMap::new(),
     };
     migration
         .target
@@ -119,6 +124,11 @@ pub(crate) async fn run(
         }
         let copied = Box::pin(migration.copy_function(name)).await;
         migration.plan.check(&format!("function {name}"), copied);
+    }
+    // After all functions, since one may be the destination of another.
+    for name in &names {
+        let copied = Box::pin(migration.copy_event_invoke_configs(name)).await;
+        migration.plan.check(&format!("retries {name}"), copied);
     }
     // After the older versions that functions use, so that they get the higher numbers.
     if args.functions.is_empty() {

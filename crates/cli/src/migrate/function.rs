@@ -12,7 +12,7 @@ use super::{FUNCTIONS, Migration, is_empty, items, qualifier, text};
 use crate::failure::Failure;
 
 /// Settings that are not copied: where they are in a configuration, and what that means.
-const UNSUPPORTED: [(&str, &str); 7] = [
+const UNSUPPORTED: [(&str, &str); 6] = [
     (
         "/VpcConfig/SubnetIds",
         "it runs in the network of the nodes",
@@ -21,10 +21,6 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     (
         "/KMSKeyArn",
         "its variables are stored in plain text; move confidential ones to `hearth secret`",
-    ),
-    (
-        "/DeadLetterConfig",
-        "failed events are kept by `hearth dead-letter`",
     ),
     ("/SigningJobArn", "signatures of code are not checked"),
     ("/DurableConfig", "there are no durable executions"),
@@ -92,6 +88,7 @@ impl Migration<'_> {
             self.plan.check(&format!("provisioned {name}"), copied);
         }
         self.copy_mappings(name, &mappings, &numbers).await;
+        self.copied.insert(name.to_owned(), numbers);
         self.list_unsupported(name, config);
         self.list_triggers(name).await
     }
@@ -139,14 +136,6 @@ impl Migration<'_> {
             text(&alias["Name"]),
             numbers.translate(text(&alias["FunctionVersion"]))?,
         );
-        if version == "$LATEST" {
-            self.plan.add(
-                Action::Skip,
-                resource,
-                "an alias of $LATEST: create it with `aws lambda create-alias`",
-            );
-            return Ok(());
-        }
         let mut translated = BTreeMap::new();
         for (number, weight) in weights(alias) {
             translated.insert(numbers.translate(number)?, weight);

@@ -1,4 +1,4 @@
-//! Copies the settings that have operations of their own: tags, concurrency, retries, loops and URLs.
+//! Copies the settings that have operations of their own: tags, concurrency, loops and URLs.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -18,7 +18,10 @@ impl Migration<'_> {
                 "concurrency",
                 self.copy_reserved(name, &source["Concurrency"]).await,
             ),
-            ("retries", self.copy_retries(name).await),
+            (
+                "dead-letters",
+                self.copy_dead_letters(name, &source["Configuration"]).await,
+            ),
             ("loops", self.copy_loops(name).await),
             ("url", self.copy_url(name).await),
         ];
@@ -157,52 +160,6 @@ impl Migration<'_> {
         }
         self.plan
             .add(action, &format!("concurrency {name}"), reserved.to_string());
-        Ok(())
-    }
-
-    async fn copy_retries(&mut self, name: &str) -> Result<(), Failure> {
-        let path = qualified_path("2019-09-25", name, "event-invoke-config");
-        for source in self
-            .source
-            .list(&format!("{path}/list"), "FunctionEventInvokeConfigs")
-            .await?
-        {
-            if let Some(qualifier) = qualifier(&source["FunctionArn"]) {
-                self.plan.add(
-                    Action::Skip,
-                    &format!("retries {name}:{qualifier}"),
-                    "only those of the function are copied: set them with `aws lambda put-function-event-invoke-config`",
-                );
-                continue;
-            }
-            for outcome in ["OnSuccess", "OnFailure"] {
-                if let Some(arn) = source["DestinationConfig"][outcome]["Destination"].as_str() {
-                    self.plan.add(
-                        Action::Skip,
-                        &format!("destination {name}"),
-                        format!("{outcome}: {arn} is not copied: set it when the nodes have credentials for it"),
-                    );
-                }
-            }
-            let wanted = pick(
-                &source,
-                &["MaximumRetryAttempts", "MaximumEventAgeInSeconds"],
-            );
-            if is_empty(&wanted) {
-                continue;
-            }
-            let action = Action::to_reach(&wanted, self.target.get(&path).await?.as_ref());
-            if action != Action::Keep {
-                // An update keeps the destinations that were set here.
-                let method = if action == Action::Create {
-                    Method::PUT
-                } else {
-                    Method::POST
-                };
-                self.target.write(method, &path, &wanted).await?;
-            }
-            self.plan.add(action, &format!("retries {name}"), "");
-        }
         Ok(())
     }
 }

@@ -1,0 +1,152 @@
+//! Copies the settings of asynchronous invocations: retries, destinations and the target for dead letters.
+
+use protocol::destination::MessageArn;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::endpoint::{Endpoint, encode};
+use super::function::qualified_path;
+use super::plan::Action;
+use super::{FUNCTIONS, Migration, is_empty, pick, qualifier, text};
+use crate::failure::Failure;
+
+const LIMITS: [&str; 2] = ["MaximumRetryAttempts", "MaximumEventAgeInSeconds"];
+const OUTCOMES: [&str; 2] = ["OnSuccess", "OnFailure"];
+
+impl Migration<'_> {
+    /// `config` is the function's configuration in the account. If that has no target, one that was set here stays.
+    pub(super) async fn copy_dead_letters(
+        &mut self,
+        name: &str,
+        config: &Value,
+    ) -> Result<(), Failure> {
+        let wanted = pick(config, &["DeadLetterConfig"]);
+        if is_empty(&wanted) {
+            return Ok(());
+        }
+        let path = format!("{FUNCTIONS}/{name}/configuration");
+        let present = self.target.get(&path).await?;
+        let present = present.filter(|present| !is_empty(&present["DeadLetterConfig"]));
+        let action = Action::to_reach(&wanted, present.as_ref());
+        if action != Action::Keep {
+            self.target.write(Method::PUT, &path, &wanted).await?;
+        }
+        let arn = text(&wanted["DeadLetterConfig"]["TargetArn"]);
+        self.plan.add(action, &format!("dead-letters {name}"), arn);
+        Ok(())
+    }
+
+    /// Copies the retries and destinations of a function that was copied, and those of its versions and aliases.
+    pub(super) async fn copy_event_invoke_configs(&mut self, name: &str) -> Result<(), Failure> {
+        if !self.copied.contains_key(name) {
+            return Ok(());
+        }
+        let path = qualified_path("2019-09-25", name, "event-invoke-config/list");
+        let configs = self
+            .source
+            .list(&path, "FunctionEventInvokeConfigs")
+            .await?;
+        for config in &configs {
+            let (there, here) = match qualifier(&config["FunctionArn"]) {
+                None => (name.to_owned(), Ok(name.to_owned())),
+                Some(qualifier) => {
+                    let here = self.copied[name].translate(qualifier);
+                    (
+                        format!("{name}:{qualifier}"),
+                        here.map(|here| format!("{name}:{here}")),
+                    )
+                }
+            };
+            let resource = format!("retries {there}");
+            match here {
+                Ok(here) => {
+                    let copied = self.copy_event_invoke_config(&there, &here, config).await;
+                    self.plan.check(&resource, copied);
+                }
+                Err(failure) => self.plan.add(Action::Skip, &resource, failure.message),
+            }
+        }
+        Ok(())
+    }
+
+    /// `there` and `here` are the qualified names in the account and in the cluster.
+    async fn copy_event_invoke_config(
+        &mut self,
+        there: &str,
+        here: &str,
+        source: &Value,
+    ) -> Result<(), Failure> {
+        let mut wanted = pick(source, &LIMITS);
+        let mut destinations = Vec::new();
+        for outcome in OUTCOMES {
+            let Some(arn) = destination(source, outcome) else {
+                continue;
+            };
+            if self.is_reachable(arn, text(&source["FunctionArn"])).await? {
+                wanted["DestinationConfig"][outcome] = json!({"Destination": arn});
+                destinations.push(format!("{outcome}: {}", short_name(arn)));
+            } else {
+                self.plan.add(
+                    Action::Skip,
+                    &format!("destination {there}"),
+                    format!(
+                        "{outcome}: {arn} is no queue, topic or copied function without a qualifier"
+                    ),
+                );
+            }
+        }
+        if is_empty(&wanted) {
+            return Ok(());
+        }
+        let path = qualified_path("2019-09-25", here, "event-invoke-config");
+        let present = self.target.get(&path).await?;
+        let action = Action::to_reach(
+            &comparable(&wanted),
+            present.as_ref().map(comparable).as_ref(),
+        );
+        if action == Action::Create {
+            self.target.write(Method::PUT, &path, &wanted).await?;
+        } else if action == Action::Update {
+            // An update keeps the other values that were set here.
+            self.target.write(Method::POST, &path, &wanted).await?;
+        }
+        let resource = format!("retries {there}");
+        self.plan.add(action, &resource, destinations.join(", "));
+        Ok(())
+    }
+
+    /// Whether a destination means the same here. An event bus does not: here, its name is a type of events.
+    async fn is_reachable(&self, arn: &str, source_arn: &str) -> Result<bool, Failure> {
+        let Some((account, _)) = arn.split_once(":function:") else {
+            return Ok(arn.parse::<MessageArn>().is_ok());
+        };
+        let name = short_name(arn);
+        if !source_arn.starts_with(account) || name.contains(':') {
+            return Ok(false);
+        }
+        let path = format!("{FUNCTIONS}/{}", encode(name));
+        Ok(self.copied.contains_key(name) || self.target.get(&path).await?.is_some())
+    }
+}
+
+fn destination<'a>(config: &'a Value, outcome: &str) -> Option<&'a str> {
+    let arn = config["DestinationConfig"][outcome]["Destination"].as_str();
+    arn.filter(|arn| !arn.is_empty())
+}
+
+/// The name of a function, whose ARN has another account here. Other ARNs stay as they are.
+fn short_name(arn: &str) -> &str {
+    let name = arn.split_once(":function:").map_or(arn, |(_, name)| name);
+    name.trim_end_matches(":$LATEST")
+}
+
+/// The values of a configuration, in a form that both sides give alike.
+fn comparable(config: &Value) -> Value {
+    let mut members = pick(config, &LIMITS);
+    for outcome in OUTCOMES {
+        if let Some(arn) = destination(config, outcome) {
+            members[outcome] = json!(short_name(arn));
+        }
+    }
+    members
+}

@@ -1,5 +1,6 @@
 //! The command line of `hearth`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
@@ -58,6 +59,12 @@ pub struct NodeArguments {
     /// Host at which peers reach the node [default: the host of --peer-listen] [setting: node.advertise]
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
+    /// Failure domain of the node, such as a rack or an availability zone [setting: node.zone]
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Label of the node, which the placement of a function can select; repeatable [setting: node.labels]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_label)]
+    pub label: Vec<(String, String)>,
     /// File with the cluster's secrets, one per line, at least 32 bytes each [setting: cluster.secret_file]
     #[arg(long, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
@@ -106,6 +113,10 @@ fn parse_setting(text: &str) -> Result<(String, String), String> {
     }
 }
 
+fn parse_label(text: &str) -> Result<(String, String), String> {
+    parse_setting(text).map_err(|_| "expected NAME=VALUE, such as disk=ssd".to_owned())
+}
+
 /// Arguments of `hearth dev`.
 #[derive(Debug, Clone, Args)]
 pub struct DevArguments {
@@ -128,6 +139,7 @@ impl NodeArguments {
         let texts = [
             ("node.name", self.name.clone()),
             ("node.advertise", self.advertise.clone()),
+            ("node.zone", self.zone.clone()),
             ("listen.functions", self.functions_listen.clone()),
             ("listen.events", self.events_listen.clone()),
             ("listen.config", self.config_listen.clone()),
@@ -159,11 +171,13 @@ impl NodeArguments {
         let allow = self.allow_process.then_some(("process.allow", json!(true)));
         let plugins = self.plugin.iter().map(|path| json!({ "path": path }));
         let plugins = (!self.plugin.is_empty()).then(|| ("plugins.load", plugins.collect()));
+        let labels: BTreeMap<_, _> = self.label.iter().cloned().collect();
+        let labels = (!labels.is_empty()).then(|| ("node.labels", json!(labels)));
         let set = self.set.iter();
         let set = set.map(|(key, value)| (key.as_str(), json!(value)));
         // A setting's own flag overrides `--set`.
         let named = texts.chain(paths).chain(lists).chain(allow).chain(plugins);
-        let given = set.chain(named);
+        let given = set.chain(named).chain(labels);
         given.map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
@@ -188,6 +202,19 @@ mod tests {
         assert!(
             undecided.is_empty(),
             "add {undecided:?} to crates/cli/src/scope.rs"
+        );
+    }
+
+    #[test]
+    fn zone_and_labels_become_settings() {
+        let line = "hearth node --zone a --label disk=ssd --label example.com/gpu=1";
+        let Command::Node(node) = Arguments::parse_from(line.split(' ')).command else {
+            panic!("not a node");
+        };
+        let labels = json!({"disk": "ssd", "example.com/gpu": "1"});
+        assert_eq!(
+            json!(node.flags()),
+            json!({"node.zone": "a", "node.labels": labels})
         );
     }
 

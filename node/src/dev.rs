@@ -287,6 +287,12 @@ fn node_arguments(arguments: &DevArguments, node: &Settings, secret: &Path) -> V
     if let Some(host) = &node.docker.host {
         flag("--docker-host", host.into());
     }
+    if let Some(zone) = &arguments.node.zone {
+        flag("--zone", zone.into());
+    }
+    for (name, value) in &arguments.node.label {
+        flag("--label", format!("{name}={value}").into());
+    }
     // Only those of the command line: the settings file has its own, with their settings.
     for plugin in &arguments.node.plugin {
         flag("--plugin", plugin.into());

@@ -32,11 +32,13 @@ pub enum Feature {
     ArnDestinations,
     /// A version or an alias has attempts and destinations of its own.
     QualifiedDelivery,
+    /// A function runs only on nodes with certain labels.
+    Placement,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::DiskLimit,
         Self::LoopLimit,
         Self::ImportedAccessKey,
@@ -51,6 +53,7 @@ impl Feature {
         Self::LatestAlias,
         Self::ArnDestinations,
         Self::QualifiedDelivery,
+        Self::Placement,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -70,6 +73,7 @@ impl Feature {
             Self::LatestAlias => "alias.latest",
             Self::ArnDestinations => "delivery.arn",
             Self::QualifiedDelivery => "delivery.qualifier",
+            Self::Placement => "placement",
         }
     }
 

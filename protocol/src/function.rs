@@ -23,6 +23,7 @@ mod freeze;
 mod headers;
 mod hops;
 mod parse;
+mod placement;
 mod schema;
 mod user;
 mod variables;
@@ -68,6 +69,9 @@ pub struct Function {
     /// Sandbox rules that were set; see [`Function::sandbox`] for the effective ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<SandboxSpec>,
+    /// The labels that a node must have to run it; see [`Function::may_run_on`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub placement: BTreeMap<String, String>,
     /// The form of events that was set; see [`Function::event_format`] for the effective one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_format: Option<EventFormat>,
@@ -385,6 +389,7 @@ impl Record for Function {
         [disk, hops, retry_on, separators, headers, user, threads]
             .into_iter()
             .flatten()
+            .chain((!self.placement.is_empty()).then_some(Feature::Placement))
             .chain(self.attached_features())
             .collect()
     }
@@ -569,6 +574,9 @@ impl Function {
         }
         if let Some(user) = self.user() {
             shape["user"] = user.into();
+        }
+        if !self.placement.is_empty() {
+            shape["placement"] = serde_json::json!(self.placement);
         }
         let secrets = self.secrets();
         if !secrets.is_empty() {

@@ -16,6 +16,7 @@ pub mod function_url;
 pub mod id;
 pub mod invocation;
 pub mod json;
+pub mod label;
 pub mod lambda_error;
 mod nearest;
 mod origin;

@@ -1,8 +1,11 @@
 //! `[node]`: identity, data directory, start and shutdown of the node.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use protocol::label;
 
 use super::Error;
 use super::error::{CheckAboveZero, above_zero, is_host, is_name, require};
@@ -17,6 +20,12 @@ section! {
         pub data_dir: PathBuf = ".hearth".into(),
         /// Host at which peers reach the node. Without it, the host of `listen.peer`.
         pub advertise: Option<String> = None,
+        /// Failure domain of the node, such as a rack or an availability zone: up to 63 letters, digits, '.', '-' and '_'. The instances of `scaling.min` are spread over zones.
+        pub zone: Option<String> = None,
+        /// Labels of the node, which the `placement` of a function selects: at most 16, with names and values of up to 63 letters, digits, '.', '-' and '_'. Names are lower case, and may have '/'.
+        pub labels: BTreeMap<String, String> = BTreeMap::new(),
+        /// Number of processors that the node offers, such as 1.5. It guides placement and limits nothing. Without it, the lower of the node's CPU affinity and the CPU quota of its cgroup.
+        pub processors: Option<f64> = None,
         /// Time limit for the start of an instance. It is added to the deadline of each request.
         #[serde(with = "humantime_serde")]
         pub start_timeout: Duration = Duration::from_secs(30),
@@ -53,6 +62,7 @@ impl NodeSettings {
             "\"\"",
             "a path",
         )?;
+        self.check_placement()?;
         let Some(host) = &self.advertise else {
             return Ok(());
         };
@@ -67,5 +77,23 @@ impl NodeSettings {
             format!("{host:?}"),
             expected,
         )
+    }
+
+    fn check_placement(&self) -> Result<(), Error> {
+        if let Some(zone) = &self.zone {
+            let shown = format!("{zone:?}");
+            require(
+                label::is_value(zone),
+                "node.zone",
+                shown,
+                label::VALUE_EXPECTED,
+            )?;
+        }
+        if let Some(count) = self.processors {
+            let is_in_range = (0.01..=100_000.0).contains(&count);
+            require(is_in_range, "node.processors", count, "0.01 to 100000")?;
+        }
+        label::check(&self.labels)
+            .map_err(|invalid| Error::new("node.labels", invalid.found, invalid.expected))
     }
 }

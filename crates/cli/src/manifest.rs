@@ -52,6 +52,7 @@ struct File {
     scaling: Option<toml::Table>,
     delivery: Option<toml::Table>,
     sandbox: Option<toml::Table>,
+    placement: Option<toml::Table>,
     #[serde(default)]
     metadata: BTreeMap<String, String>,
 }
@@ -226,6 +227,7 @@ impl Manifest {
             ("scaling", &file.scaling),
             ("delivery", &file.delivery),
             ("sandbox", &file.sandbox),
+            ("placement", &file.placement),
         ];
         for (name, section) in sections {
             if let Some(section) = section {

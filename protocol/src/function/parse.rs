@@ -78,6 +78,8 @@ struct Sent {
     #[serde(default)]
     sandbox: Option<SandboxSpec>,
     #[serde(default)]
+    placement: Option<BTreeMap<String, String>>,
+    #[serde(default)]
     event_format: Option<EventFormat>,
     #[serde(default)]
     metadata: Option<BTreeMap<String, String>>,
@@ -130,6 +132,7 @@ impl Function {
             scaling: sent.scaling,
             delivery: sent.delivery,
             sandbox: sent.sandbox,
+            placement: sent.placement.unwrap_or_default(),
             event_format: sent.event_format,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
         };
@@ -137,6 +140,7 @@ impl Function {
         function.check_lambda()?;
         function.check_freeze()?;
         function.check_user()?;
+        function.check_placement()?;
         Ok((function, unknown))
     }
 
@@ -489,7 +493,14 @@ fn reserved_variable(field: &str, name: &str) -> Invalid {
 fn parse_object(body: &[u8]) -> Result<Value, Invalid> {
     let record: serde_json::Map<String, Value> =
         serde_json::from_slice(body).map_err(|error| Invalid(error.to_string()))?;
-    for section in ["limits", "scaling", "delivery", "sandbox", "metadata"] {
+    for section in [
+        "limits",
+        "scaling",
+        "delivery",
+        "sandbox",
+        "placement",
+        "metadata",
+    ] {
         if let Some(value) = record
             .get(section)
             .filter(|value| !value.is_object() && !value.is_null())

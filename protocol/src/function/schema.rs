@@ -41,6 +41,8 @@ struct Record {
     delivery: Option<DeliverySpec>,
     /// What its instances may do.
     sandbox: Option<SandboxSpec>,
+    /// The labels that a node must have to run its instances.
+    placement: Option<BTreeMap<String, String>>,
     /// The form in which it gets events.
     event_format: Option<EventFormat>,
     /// Names and values that the owner attaches.

@@ -8,6 +8,7 @@ use super::*;
 use crate::settings::Secret;
 
 mod as_written;
+mod placement;
 mod sign_up;
 
 /// Loads from a file's text, variables and flags.
@@ -293,7 +294,7 @@ fn a_refusal_names_key_value_expectation_and_origin() {
     );
     check(
         "node = 3",
-        "setting node is <redacted> (file hearth.toml), expected a table with the keys name, data_dir, advertise, start_timeout, drain_timeout, drain_delay, debug_kill",
+        "setting node is <redacted> (file hearth.toml), expected a table with the keys name, data_dir, advertise, zone, labels, processors, start_timeout, drain_timeout, drain_delay, debug_kill",
     );
     assert_eq!(
         refused("", &[("HEARTH_NODE__START_TIMEOUT", "soon")], &[]),

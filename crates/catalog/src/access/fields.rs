@@ -58,7 +58,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("function::ContainerProvider", ARCHIVE, "package"),
     ("function::ContainerProvider", Harmless, "contract port entrypoint command working_directory env secrets"),
     ("function::DeliverySpec", Harmless, "idempotent attempts max_age_seconds retry_on on_success on_failure hops_max"),
-    ("function::Function", Harmless, "space function_id version provider limits scaling delivery sandbox event_format metadata"),
+    ("function::Function", Harmless, "space function_id version provider limits scaling delivery sandbox placement event_format metadata"),
     ("function::HttpProvider", URL, "url headers"),
     ("function::LimitsSpec", Harmless, "memory_mb disk_mb threads cpus timeout_ms concurrency body_bytes rate concurrent"),
     ("function::ProcessProvider", PROCESS, "command contract env secrets"),

@@ -84,6 +84,7 @@ fn from_options(
             network: args.no_network.then_some(false),
             user: None,
         }),
+        placement: args.placement.iter().cloned().collect(),
         event_format: args.event_format.map(|format| match format {
             EventFormat::Envelope => function::EventFormat::Envelope,
             EventFormat::CloudeventsBinary => function::EventFormat::CloudeventsBinary,

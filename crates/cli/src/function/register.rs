@@ -76,7 +76,7 @@ pub struct RegisterArgs {
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "disk_mb", "timeout_ms", "concurrency",
-        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "idempotent", "attempts", "max_age_seconds", "retry_on", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format",
+        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "placement", "idempotent", "attempts", "max_age_seconds", "retry_on", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format",
     ])]
     pub(super) file: Option<PathBuf>,
 
@@ -163,6 +163,10 @@ pub struct RegisterArgs {
     /// Freeze idle containers until their next invocation [default: true for the lambda contract; with --update: unchanged]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = SCALING)]
     pub(super) freeze: Option<bool>,
+
+    /// Run instances only on nodes that have this label; repeatable
+    #[arg(long, value_name = "LABEL=VALUE", value_parser = variable, help_heading = SCALING)]
+    pub(super) placement: Vec<(String, String)>,
 
     /// Mark the function as idempotent: an interrupted invocation is retried, and so may run twice
     #[arg(long, help_heading = SCALING)]

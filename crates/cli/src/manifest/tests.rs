@@ -85,6 +85,9 @@ idempotent = true
 [sandbox]
 readOnlyRoot = true
 
+[placement]
+disk = "ssd"
+
 [metadata]
 team = "shop"
 "#;
@@ -95,7 +98,7 @@ fn manifest_covers_every_record_field() {
         json!({
             "space": "team", "functionId": "greet", "type": type_name, "provider": provider, "eventFormat": "raw",
             "limits": {"memoryMb": 64, "rate": {"perSecond": 5}}, "scaling": {"min": 1},
-            "delivery": {"idempotent": true}, "sandbox": {"readOnlyRoot": true},
+            "delivery": {"idempotent": true}, "sandbox": {"readOnlyRoot": true}, "placement": {"disk": "ssd"},
             "metadata": {"team": "shop", "madeBy": "hearth up"},
         })
     };

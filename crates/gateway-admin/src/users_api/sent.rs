@@ -43,6 +43,8 @@ pub(super) struct Wanted {
     scaling: Option<ScalingSpec>,
     /// What its instances may do.
     sandbox: Option<SandboxSpec>,
+    /// The labels that a node must have to run its instances.
+    placement: Option<BTreeMap<String, String>>,
     /// How queued events and invocations are delivered.
     delivery: Option<DeliverySpec>,
     /// The format in which it receives events.
@@ -64,10 +66,11 @@ const OF_PROVIDER: [&str; 8] = [
 ];
 
 /// Fields that the record has at its top level.
-const OF_RECORD: [&str; 6] = [
+const OF_RECORD: [&str; 7] = [
     "limits",
     "scaling",
     "sandbox",
+    "placement",
     "delivery",
     "eventFormat",
     "metadata",
@@ -159,11 +162,12 @@ mod tests {
     #[test]
     fn optional_fields_are_applied_to_function() {
         let body = r#"{"image":"i","name":"f","contract":"http","port":80,"command":["a"],"env":{"A":"1"},
-            "secrets":[{"name":"db","env":"DB"}],"limits":{"timeoutMs":5},"scaling":{"max":2},"metadata":{"by":"me"}}"#;
+            "secrets":[{"name":"db","env":"DB"}],"limits":{"timeoutMs":5},"scaling":{"max":2},"placement":{"disk":"ssd"},"metadata":{"by":"me"}}"#;
         let function = read(body).unwrap();
         assert_eq!(function.function_id.as_str(), "f");
         assert_eq!(function.limits().timeout.as_millis(), 5);
         assert_eq!(function.scaling().max, 2);
+        assert_eq!(function.placement["disk"], "ssd");
         assert_eq!(function.secrets()[0].name.as_str(), "db");
         let Provider::Container(container) = function.provider else {
             panic!("no container");

@@ -115,3 +115,23 @@ async fn alias_is_deleted_with_a_function_that_has_no_version() {
     assert_eq!(sandbox.register("f").await.status, 201);
     assert_eq!(get(&sandbox, "f/aliases").await["Aliases"], json!([]));
 }
+
+#[tokio::test]
+async fn placement_survives_updates_and_is_published() {
+    let (sandbox, placement) = (Sandbox::start(), json!({"disk": "ssd"}));
+    let record = json!({"functionId": "f", "type": "container", "provider": {"image": "present"}, "placement": placement});
+    let functions = "/v1/spaces/default/functions";
+    let created = sandbox
+        .admin(Call::post(functions, record.to_string()))
+        .await;
+    assert_eq!(created.status, 201, "{}", created.text());
+    let (status, body) = send(&sandbox, "PUT", "f/configuration", &json!({"Timeout": 7})).await;
+    assert_eq!(status, 200, "{body}");
+    let (status, body) = send(&sandbox, "POST", "f/versions", &json!({})).await;
+    assert_eq!(status, 201, "{body}");
+    for (path, pointer) in [("f", "/placement"), ("f/versions/1", "/function/placement")] {
+        let call = Call::new("GET", &format!("{functions}/{path}"));
+        let body: Value = serde_json::from_str(sandbox.admin(call).await.text()).unwrap();
+        assert_eq!(body.pointer(pointer), Some(&placement), "{body}");
+    }
+}

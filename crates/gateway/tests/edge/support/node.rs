@@ -103,7 +103,7 @@ impl ScriptedNode {
     }
 }
 
-/// A cluster that runs no commands. The image `missing` does not exist, and for all others no engine is available.
+/// A cluster that runs no commands. The image `present` exists, `missing` does not, and for all others no engine is available.
 #[derive(Debug)]
 struct NoProcesses;
 
@@ -111,6 +111,7 @@ struct NoProcesses;
 impl Capabilities for NoProcesses {
     async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
         let code = match image {
+            "present" => return Ok(format!("sha256:{}", "a".repeat(64))),
             "missing" => ErrorCode::ImageNotFound,
             _ => ErrorCode::EngineUnavailable,
         };

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::seccomp::Filter;
-use crate::{Cgroup, Program, ReadOnlyDir, wait};
+use crate::{Cgroup, Error, Program, ReadOnlyDir, wait};
 
 /// What a container needs whatever its image is.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,8 +45,33 @@ pub(crate) struct Start {
     pub(crate) refused_calls: Filter,
 }
 
-/// Success, or the message of an error.
-pub(crate) type Reply = Result<(), String>;
+/// The outcome of a step.
+pub(crate) type Reply = Result<(), StepError>;
+
+/// Why a step failed, with the message.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum StepError {
+    Invalid(String),
+    Other(String),
+}
+
+impl From<&Error> for StepError {
+    fn from(error: &Error) -> Self {
+        match error {
+            Error::Invalid(why) => Self::Invalid(why.clone()),
+            error => Self::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<StepError> for Error {
+    fn from(error: StepError) -> Self {
+        match error {
+            StepError::Invalid(why) => Self::Invalid(why),
+            StepError::Other(why) => Self::Init(why),
+        }
+    }
+}
 
 /// How long the node waits for a step that takes milliseconds. The init process has blocking pipes, and waits as long as the node runs.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -20,7 +20,7 @@ pub enum Error {
     /// The program cannot run as it was specified.
     #[error("{0}")]
     Invalid(String),
-    /// The container's init process reported this error.
+    /// The container's init process reported that the kernel refused a step.
     #[error("{0}")]
     Init(String),
 }

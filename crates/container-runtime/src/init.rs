@@ -29,7 +29,7 @@ pub(crate) use self::mount::open_read_only;
 pub(crate) use self::privileges::parse_capabilities;
 use self::user::User;
 use crate::Error;
-use crate::channel::{self, Mount, Prepare, Reply, Start};
+use crate::channel::{self, Mount, Prepare, Reply, Start, StepError};
 use crate::container::EXIT_FILE;
 use crate::error::Context;
 
@@ -66,7 +66,7 @@ fn serve() -> Option<u8> {
 
 fn handle<R: DeserializeOwned, T>(step: impl FnOnce(R) -> Result<T, Error>) -> Option<T> {
     let outcome = step(channel::receive(io::stdin().as_fd()).ok()?);
-    let reply: Reply = outcome.as_ref().map(drop).map_err(Error::to_string);
+    let reply: Reply = outcome.as_ref().map(drop).map_err(StepError::from);
     channel::send(io::stdout().as_fd(), &reply).ok()?;
     outcome.ok()
 }

@@ -101,6 +101,6 @@ impl Sandbox {
         }
         reply
             .context("waiting for the container's init process")?
-            .map_err(Error::Init)
+            .map_err(Error::from)
     }
 }

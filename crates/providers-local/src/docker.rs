@@ -10,6 +10,7 @@ mod discovery;
 mod disk;
 pub(crate) mod engine;
 mod extensions;
+mod fault;
 mod freeze;
 mod guard;
 pub(crate) mod image;

@@ -3,6 +3,7 @@
 mod adopt;
 mod background;
 mod disk;
+mod fault;
 mod images;
 mod instance;
 mod launch;

@@ -74,7 +74,7 @@ impl SecretDirs {
         if files.is_empty() {
             return Ok(None);
         }
-        let failed = |why: String| Error::StartFailed {
+        let failed = |why: String| Error::NodeFault {
             why: format!("the files with its secrets cannot be written: {why}"),
         };
         let parent = self.0.parent.display();

@@ -11,6 +11,13 @@ pub enum Error {
         /// What was tried, and what came back.
         why: String,
     },
+    /// The node lacks what any start needs, such as disk space, memory, process IDs or addresses; nothing ran. Never the fault of
+    /// the function, its image or its limits.
+    #[error("the node cannot start instances: {why}")]
+    NodeFault {
+        /// What is wrong with the node.
+        why: String,
+    },
     /// No engine and no registry has the image.
     #[error("image {image} was not found: {why}")]
     ImageNotFound {
@@ -157,6 +164,13 @@ const THROTTLE_PAUSE_MS: u64 = 1_000;
 const STILL_WORKING_PAUSE_MS: u64 = 100;
 
 impl Error {
+    /// A start failed because of the node.
+    pub fn node_fault(why: impl ToString) -> Self {
+        Self::NodeFault {
+            why: why.to_string(),
+        }
+    }
+
     /// An instance cannot be reached or controlled.
     pub fn unreachable(why: impl ToString) -> Self {
         Self::Unreachable {
@@ -179,7 +193,7 @@ impl Error {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::EngineUnavailable { .. } => ErrorCode::EngineUnavailable,
-            Self::ImageUnavailable { .. } => ErrorCode::EngineUnavailable,
+            Self::ImageUnavailable { .. } | Self::NodeFault { .. } => ErrorCode::EngineUnavailable,
             Self::ImageNotFound { .. } => ErrorCode::ImageNotFound,
             Self::StartFailed { .. } | Self::NotReady { .. } => ErrorCode::StartFailed,
             Self::InitFailed { .. } => ErrorCode::StartFailed,
@@ -201,7 +215,7 @@ impl Error {
         match self {
             Self::EngineUnavailable { .. } | Self::ImageNotFound { .. } => Component::Provider,
             Self::StartFailed { .. } | Self::NotReady { .. } => Component::Provider,
-            Self::InitFailed { .. } => Component::Provider,
+            Self::InitFailed { .. } | Self::NodeFault { .. } => Component::Provider,
             Self::Unreachable { .. } | Self::ImageUnavailable { .. } => Component::Provider,
             Self::Forbidden { .. } | Self::Refused { .. } => Component::Provider,
             Self::PayloadTooLarge { .. } | Self::PayloadRefused { .. } => Component::Provider,
@@ -218,7 +232,7 @@ impl Error {
         match self {
             Self::EngineUnavailable { .. } | Self::ImageNotFound { .. } => Effect::Refused,
             Self::StartFailed { .. } | Self::NotReady { .. } => Effect::Refused,
-            Self::InitFailed { .. } => Effect::Refused,
+            Self::InitFailed { .. } | Self::NodeFault { .. } => Effect::Refused,
             Self::Unreachable { .. } | Self::ImageUnavailable { .. } => Effect::Refused,
             Self::Forbidden { .. } | Self::Busy { .. } | Self::StillWorking => Effect::Refused,
             Self::Refused { .. } | Self::Throttled { .. } => Effect::Refused,

@@ -103,7 +103,9 @@ async fn full_disk_fails_starts_until_there_is_room() {
     })
     .await;
     disk.fill();
-    assert_fails_with(&call().await, "free some space in node.data_dir");
+    let refused = call().await;
+    assert_fails_with(&refused, "free some space in node.data_dir");
+    assert_eq!(refused.error.as_deref(), Some("engine_unavailable"));
     disk.free();
     until("it starts again", WAIT_MAX, || async {
         call().await.is_ok()

@@ -78,6 +78,8 @@ impl Attributes {
             match lsetxattr(path, name, value, XattrFlags::empty()) {
                 // Links, pipes and some file systems have no `user.` attributes.
                 Err(Errno::NOTSUP | Errno::PERM) if name != CAPABILITY => {}
+                // ext4 also reports this for attributes that do not fit into one block.
+                Err(Errno::NOSPC) if has_free_space(path) => return Err(Errno::TOOBIG.into()),
                 result => result?,
             }
         }
@@ -98,6 +100,12 @@ pub(super) fn set_time(path: &Path, time: Timespec) -> io::Result<()> {
         last_modification: time,
     };
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+/// Whether the file system of a file has more free blocks than any attribute needs.
+fn has_free_space(file: &Path) -> bool {
+    let disk = file.parent().and_then(|dir| rustix::fs::statvfs(dir).ok());
+    disk.is_some_and(|disk| disk.f_bavail > 256)
 }
 
 /// Other attributes would give instructions to overlayfs or to the machine's security modules.

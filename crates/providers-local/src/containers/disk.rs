@@ -54,6 +54,8 @@ const RESERVE_PART: u64 = 10;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 /// A container that wrote less is not why the disk is short.
 const CULPRIT_BYTES_MIN: u64 = 4 << 20;
+/// With less free space, a container may find no room for its own directories.
+const FULL_BYTES: u64 = 1 << 20;
 /// A free inode counts as this much space, the usual ratio of ext4.
 const INODE_BYTES: u64 = 16 << 10;
 
@@ -76,6 +78,11 @@ impl Disk {
             free_bytes: by_inodes
                 .min(u64::from(disk.blocks_available()).saturating_mul(block_bytes)),
         })
+    }
+
+    /// Whether it has too little space or too few inodes for another container.
+    pub(crate) fn is_full(self) -> bool {
+        self.size_bytes > 0 && self.free_bytes < FULL_BYTES
     }
 
     fn reserve_bytes(self, setting: Option<ByteSize>) -> u64 {

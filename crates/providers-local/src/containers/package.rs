@@ -1,6 +1,7 @@
 //! Turns a function with a zip package into a plain container with two mounts, laid out as on AWS Lambda.
 
 use std::borrow::Cow;
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use container::ReadOnlyDir;
@@ -43,13 +44,32 @@ pub(crate) async fn prepare<'a>(
     let packages = setup.packages.as_ref();
     let packages = packages.ok_or_else(|| failed("this node stores no zip archives".to_owned()))?;
     let unpacked = Box::pin(packages.unpack(&spec.function.space, package)).await;
-    let unpacked = unpacked.map_err(|error| failed(format!("unpacking its code: {error}")))?;
+    let unpacked = unpacked.map_err(|error| unpack_error(&error))?;
     let unpacked = packages.with_bytecode(&spec.function, unpacked);
     let mut spec = spec.clone();
     if let Provider::Container(container) = &mut Arc::make_mut(&mut spec.function).provider {
         complete(container, package, &unpacked)?;
     }
     Ok((Cow::Owned(spec), Some(unpacked)))
+}
+
+/// Blames the node for errors of its disk, except those that the names or the content of an archive can cause.
+fn unpack_error(error: &packages::Error) -> Error {
+    let why = format!("unpacking its code: {error}");
+    let packages::Error::Disk(cause) = error else {
+        return Error::StartFailed { why };
+    };
+    match cause.kind() {
+        ErrorKind::InvalidInput
+        | ErrorKind::InvalidData
+        | ErrorKind::InvalidFilename
+        | ErrorKind::UnexpectedEof
+        | ErrorKind::NotFound
+        | ErrorKind::AlreadyExists
+        | ErrorKind::TooManyLinks
+        | ErrorKind::Other => Error::StartFailed { why },
+        _ => Error::NodeFault { why },
+    }
 }
 
 /// The mounts of a package: its code, then its layers.
@@ -107,5 +127,29 @@ fn find_bootstrap(unpacked: &Unpacked) -> Result<String, Error> {
         None => Err(invalid_entrypoint(
             "Couldn't find valid bootstrap(s): [/var/task/bootstrap /opt/bootstrap]",
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::errno::Errno;
+    use protocol::ErrorCode::{EngineUnavailable, StartFailed};
+
+    use super::*;
+
+    #[test]
+    fn failed_unpacking_blames_the_node_only_for_its_disk() {
+        let disk = |errno: Errno| packages::Error::Disk(errno.into());
+        for (error, expected) in [
+            (disk(Errno::ENOSPC), EngineUnavailable),
+            (disk(Errno::EROFS), EngineUnavailable),
+            (disk(Errno::EIO), EngineUnavailable),
+            (disk(Errno::EMFILE), EngineUnavailable),
+            (disk(Errno::ENAMETOOLONG), StartFailed),
+            (packages::Error::TooLarge(1), StartFailed),
+            (packages::Error::Unavailable("no copy".into()), StartFailed),
+        ] {
+            assert_eq!(unpack_error(&error).code(), expected, "{error}");
+        }
     }
 }

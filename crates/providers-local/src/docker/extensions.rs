@@ -9,8 +9,8 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use protocol::{InstanceId, InstanceKey};
 
-use super::Docker;
 use super::engine::CallError;
+use super::{Docker, fault};
 use crate::Error;
 use crate::contract::lambda::{EXTENSIONS_MAX, ExtensionProcess, Server};
 
@@ -92,7 +92,7 @@ async fn run(
     Ok(())
 }
 
-async fn list(docker: &Docker, id: &InstanceId) -> Result<Vec<String>, CallError> {
+async fn list(docker: &Docker, id: &InstanceId) -> Result<Vec<String>, Error> {
     // With the dot, the engine follows a symbolic link to the directory.
     let options = DownloadFromContainerOptionsBuilder::new()
         .path(&format!("{DIRECTORY}/."))
@@ -119,7 +119,12 @@ async fn list(docker: &Docker, id: &InstanceId) -> Result<Vec<String>, CallError
         Err(CallError::Answered { message, .. }) if message.contains("not a directory") => {
             Ok(Vec::new())
         }
-        outcome => outcome,
+        // The image may have a loop of links there.
+        Err(CallError::Answered { status, message }) => {
+            let why = format!("listing {DIRECTORY}: {message}");
+            Err(fault::of_node(status, &message).unwrap_or(Error::StartFailed { why }))
+        }
+        outcome => Ok(outcome?),
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn listen(
     spec: &LaunchSpec,
     network: &ContainerNetwork,
 ) -> Result<Server, Error> {
-    let failed = |why: String| Error::StartFailed { why };
+    let failed = |why: String| Error::NodeFault { why };
     let bridge = network.bridge.as_ref();
     let (_, gateway) =
         bridge.ok_or_else(|| failed("its network has no gateway to listen at".to_owned()))?;
@@ -55,7 +55,7 @@ pub(super) async fn open(
     };
     let firewall = &docker.shared.networks.firewall;
     let opened = firewall.open_port(bridge, server.address().port()).await;
-    opened.map_err(|why| Error::StartFailed {
+    opened.map_err(|why| Error::NodeFault {
         why: format!("its Runtime API cannot be reached through the firewall: {why}"),
     })
 }

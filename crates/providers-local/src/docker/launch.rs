@@ -16,7 +16,7 @@ use super::body::{ContainerParameters, body};
 use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
-use super::{Docker, diagnostics, image, lambda, logs, name, sandbox, tmp};
+use super::{Docker, diagnostics, fault, image, lambda, logs, name, sandbox, tmp};
 use crate::containers::user::{passwd_entry, passwd_file};
 use crate::containers::{
     PORT_DEFAULT, micros, package, port, prefer_image_variables, start_failed, start_timeout_error,
@@ -138,7 +138,7 @@ pub(super) async fn create(
     // Only the base image of a package is known to have no users that its program needs.
     let passwd = if unpacked.is_some() && passwd_entry(&spec.function).is_some() {
         let file = passwd_file(&shared.setup).await;
-        Some(file.map_err(|error| Error::StartFailed {
+        Some(file.map_err(|error| Error::NodeFault {
             why: format!("writing its /etc/passwd in node.data_dir: {error}"),
         })?)
     } else {
@@ -202,8 +202,8 @@ pub(super) async fn create(
                 image = image::find_again(docker, &spec.function, &image).await?;
             }
             Err(CallError::Answered { .. }) if sandbox.is_some() => is_retry = true,
-            Err(CallError::Answered { message, .. }) => {
-                return Err(start_failed(&spec.function, &message, ""));
+            Err(CallError::Answered { status, message }) => {
+                return Err(refusal(&spec.function, status, &message));
             }
             Err(error) => return Err(error.into()),
         }
@@ -269,7 +269,12 @@ pub(super) async fn start_created(
         tracing::debug!(function = %spec.function.function_id, attempt, message, "starting a container again");
         return Ok(None);
     }
-    Err(start_failed(&spec.function, &message, ""))
+    Err(refusal(&spec.function, status, &message))
+}
+
+/// The error of a container that the engine did not create or start.
+fn refusal(function: &Function, status: u16, message: &str) -> Error {
+    fault::of_node(status, message).unwrap_or_else(|| start_failed(function, message, ""))
 }
 
 /// Records the address from which a started container may call the node. One that has exited makes no calls.

@@ -223,7 +223,7 @@ pub(super) fn free_port() -> Result<SocketAddr, Error> {
 
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes a value")]
 fn no_free_port(error: io::Error) -> Error {
-    Error::StartFailed {
+    Error::NodeFault {
         why: format!("no port of {LOOPBACK} is free for it: {error}"),
     }
 }

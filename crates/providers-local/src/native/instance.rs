@@ -257,7 +257,7 @@ pub(super) async fn wait(container: &Container) -> Exit {
 
 /// Standard output and standard error.
 pub(super) fn open_output(output: Output) -> Result<(Receiver, Receiver), Error> {
-    let open = |pipe| Receiver::from_owned_fd_unchecked(pipe).map_err(start_error);
+    let open = |pipe| Receiver::from_owned_fd_unchecked(pipe).map_err(Error::node_fault);
     Ok((open(output.stdout)?, open(output.stderr)?))
 }
 

@@ -7,10 +7,10 @@ use std::time::SystemTime;
 use protocol::{Function, Phases};
 use tokio::time::Instant;
 
+use super::Native;
 use super::adopt::Labels;
 use super::instance::Instance;
 use super::program::{self, StartedProgram};
-use super::{Native, start_error};
 use crate::callers::InstanceToken;
 use crate::containers::{micros, port, start_failed};
 use crate::contract::exit::BROKEN_RUNTIME;
@@ -46,14 +46,14 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
         started
             .container
             .save(&instance.labels)
-            .map_err(start_error)?;
+            .map_err(Error::node_fault)?;
     }
     if let (Some(api), Some(log)) = (&api, instance.log()) {
         let pidfd = started.container.as_fd().try_clone_to_owned();
         api.attach(InstanceAccess {
             log,
             memory_peak_file: Some(instance.cgroup.memory_peak_file()),
-            pidfd: Some(pidfd.map_err(start_error)?),
+            pidfd: Some(pidfd.map_err(Error::node_fault)?),
         });
     }
     instance.supervise(native, started.container, started.output)?;

@@ -9,8 +9,8 @@ use protocol::{Function, InstanceKey};
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 
+use super::Native;
 use super::background::blocking;
-use super::{Native, start_error};
 use crate::Error;
 use crate::containers::firewall::{Firewall, forwarding};
 use crate::containers::{BRIDGE_PREFIX, Setup};
@@ -93,13 +93,13 @@ impl Networks {
         if !known.as_ref().is_some_and(|bridge| bridge.exists()) {
             let (name, pool) = (cached.name.clone(), self.pool);
             let bridge = blocking(&self.tasks, move || Bridge::open(&name, pool));
-            let bridge = bridge.await.map_err(start_error)?;
+            let bridge = bridge.await.map_err(Error::node_fault)?;
             self.firewall
                 .add_bridge(bridge.name(), Some(bridge.gateway().into()))
                 .await;
             forwarding::set_up(&bridge, network == Network::Open)
                 .await
-                .map_err(start_error)?;
+                .map_err(Error::node_fault)?;
             *known = Some(Arc::new(bridge));
         }
         Ok(known.clone())

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::background::{DropInBackground, blocking};
 use super::networks::Network;
 use super::spares::{self, Spare};
-use super::{Native, start_error};
+use super::{Native, fault};
 use crate::callers::InstanceToken;
 use crate::containers::user::passwd_entry;
 use crate::containers::{
@@ -82,21 +82,20 @@ async fn create_and_start(
     };
     let mut program = program(spec, &image.config, env, limits)?;
     program.extensions_api = api.as_ref().map(Server::address);
-    let tasks = setup.tasks.clone();
+    let shared = Arc::clone(&native.0);
     let started = blocking(&setup.tasks, move || {
-        let started = spare.sandbox.into_inner().start(program, limits);
-        started.map(|started| DropInBackground::new(started, &tasks))
-    });
-    let started = started.await.map_err(|error| match error {
-        // The init process advises this field if the program is missing.
-        container::Error::Init(why)
-            if contract == Contract::Lambda && why.contains("provider.command") =>
-        {
-            invalid_entrypoint(&why)
+        match spare.sandbox.into_inner().start(program, limits) {
+            Ok(started) => Ok(DropInBackground::new(started, &shared.setup.tasks)),
+            // The init process advises this field if the program is missing.
+            Err(container::Error::Invalid(why))
+                if contract == Contract::Lambda && why.contains("provider.command") =>
+            {
+                Err(invalid_entrypoint(&why))
+            }
+            Err(error) => Err(fault::classify(&shared.runtime, &error)),
         }
-        error => start_error(error),
     });
-    let started = started?.into_inner();
+    let started = started.await?.into_inner();
     phases.start = Some(micros(began));
     Ok(StartedProgram {
         started,
@@ -121,8 +120,8 @@ fn issue_token(native: &Native, function: &Function, spare: &Spare) -> Option<In
 /// As on AWS, the Runtime API is on the container's own loopback interface. So it needs no rule in the firewall.
 fn listen(native: &Native, spec: &LaunchSpec, spare: &Spare) -> Result<Server, Error> {
     let setup = &native.0.setup;
-    let listener = spare.sandbox.listen().map_err(start_error)?;
-    listener.set_nonblocking(true).map_err(start_error)?;
+    let listener = spare.sandbox.listen().map_err(Error::node_fault)?;
+    listener.set_nonblocking(true).map_err(Error::node_fault)?;
     let server = listener.try_into().and_then(|listener| {
         Server::new(
             listener,
@@ -132,7 +131,7 @@ fn listen(native: &Native, spec: &LaunchSpec, spare: &Spare) -> Result<Server, E
             &setup.stop,
         )
     });
-    let server = server.map_err(start_error)?;
+    let server = server.map_err(Error::node_fault)?;
     server.set_instance_address(server.address().ip());
     Ok(server)
 }

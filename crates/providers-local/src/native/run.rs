@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::background::DropInBackground;
 use super::disk::DiskUse;
-use super::{Native, instance, program, start_error};
+use super::{Native, instance, program};
 use crate::containers::micros;
 use crate::contract::exit::out_of_memory;
 use crate::contract::stdio;
@@ -28,7 +28,8 @@ pub(super) async fn run(
     let container = DropInBackground::new(program.started.container, &setup.tasks);
     let disk = DiskUse::track(native, &container, limits.disk_mb);
     let (stdout, stderr) = instance::open_output(program.started.output)?;
-    let mut stdin = Sender::from_owned_fd_unchecked(program.started.stdin).map_err(start_error)?;
+    let mut stdin =
+        Sender::from_owned_fd_unchecked(program.started.stdin).map_err(Error::node_fault)?;
 
     let began = Instant::now();
     let until = (began + limits.timeout).min(Instant::from_std(invocation.deadline.instant()));

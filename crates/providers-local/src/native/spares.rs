@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::background::{DropInBackground, blocking};
 use super::networks::Network;
-use super::{Native, start_error};
+use super::{Native, fault};
 use crate::Error;
 use crate::containers::package::mounts;
 
@@ -110,10 +110,11 @@ impl Spare {
         let bridge = native.0.networks.bridge(network).await?;
         let shared = Arc::clone(&native.0);
         let prepared = blocking(&native.0.setup.tasks, move || {
+            // No step of this depends on a function.
             let sandbox = shared
                 .runtime
                 .prepare(bridge.as_deref())
-                .map_err(start_error)?;
+                .map_err(Error::node_fault)?;
             Ok(Self {
                 sandbox: DropInBackground::new(sandbox, &shared.setup.tasks),
                 bridge,
@@ -127,11 +128,12 @@ impl Spare {
         let Some(image) = kind.image.clone() else {
             return Ok(self);
         };
+        let shared = Arc::clone(&native.0);
         let mounted = blocking(&native.0.setup.tasks, move || {
             let directories = mounts(kind.package.as_ref());
             self.sandbox
                 .mount(&image.layers, &directories)
-                .map_err(start_error)?;
+                .map_err(|error| fault::classify(&shared.runtime, &error))?;
             self.kind = kind;
             Ok(self)
         });

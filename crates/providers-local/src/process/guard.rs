@@ -18,6 +18,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{WaitStatus, wait};
@@ -71,8 +72,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             send_report(&mut link, Report::Exited(code));
             ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
         }
-        Err(why) => {
-            send_report(&mut link, Report::Failed(why));
+        Err(report) => {
+            send_report(&mut link, report);
             send_report(&mut link, Report::Exited(EXIT_NOT_RUN.into()));
             ExitCode::from(EXIT_NOT_RUN)
         }
@@ -115,13 +116,16 @@ fn parse(arguments: impl IntoIterator<Item = OsString>) -> Option<Task> {
     (!task.command.is_empty()).then_some(task)
 }
 
-fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<Child, String> {
+fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<Child, Report> {
     let mut payload = vec![0; task.payload_bytes.unwrap_or(0)];
     link.read_exact(&mut payload)
-        .map_err(|error| format!("reading the payload: {error}"))?;
+        .map_err(|error| failure("reading the payload", &error))?;
     // A descendant whose parent ends becomes a child of the guard, whatever group or session it moved to.
-    set_child_subreaper(true).map_err(|error| format!("becoming the subreaper: {error}"))?;
-    let (program, arguments) = task.command.split_first().ok_or("no command")?;
+    set_child_subreaper(true).map_err(|errno| failure("becoming the subreaper", &errno.into()))?;
+    let (program, arguments) = task
+        .command
+        .split_first()
+        .ok_or_else(|| Report::Failed("no command".into()))?;
     let stdin = if task.payload_bytes.is_some() {
         Stdio::piped()
     } else {
@@ -132,10 +136,14 @@ fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<Child, String> {
         .stdin(stdin)
         .process_group(0)
         .spawn();
-    let mut command = spawned.map_err(|error| format!("running {}: {error}", program.display()))?;
+    let mut command =
+        spawned.map_err(|error| failure(&format!("running {}", program.display()), &error))?;
     if let Some(mut stdin) = command.stdin.take() {
         // A command that does not read its input must not keep the guard from noticing that the node is gone.
-        thread::spawn(move || stdin.write_all(&payload));
+        if let Err(error) = thread::Builder::new().spawn(move || stdin.write_all(&payload)) {
+            let _ = command.kill().and_then(|()| command.wait());
+            return Err(failure("starting the threads of its guard", &error));
+        }
     }
     let _ = writeln!(
         link,
@@ -145,6 +153,17 @@ fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<Child, String> {
     Ok(command)
 }
 
+/// The report of a failed step. The limits of the function do not apply to the guard, so a lack of resources is the machine's.
+fn failure(step: &str, error: &io::Error) -> Report {
+    let why = format!("{step}: {error}");
+    match error.raw_os_error().map(Errno::from_raw) {
+        Some(Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE | Errno::EIO) => {
+            Report::NodeFault(why)
+        }
+        _ => Report::Failed(why),
+    }
+}
+
 /// Waits until the command ends or must be killed, and leaves no process behind.
 fn watch(task: &Task, link: &mut UnixStream, command: Child) -> i64 {
     let group = Pid::from_raw(i32::try_from(command.id()).unwrap_or(i32::MAX));
@@ -152,12 +171,12 @@ fn watch(task: &Task, link: &mut UnixStream, command: Child) -> i64 {
         .memory_mb
         .map(|limit_mb| Memory::bound(group, limit_mb));
     let (events, received) = mpsc::channel();
-    if let Ok(link) = link.try_clone() {
-        let events = events.clone();
-        thread::spawn(move || listen(link, &events));
-    }
-    thread::spawn(move || reap(group, &events));
+    let threads = spawn_threads(link, group, events);
     let code = loop {
+        if let Err(error) = &threads {
+            send_report(link, failure("starting the threads of its guard", error));
+            break KILLED;
+        }
         match received.recv_timeout(SAMPLE_INTERVAL) {
             Ok(Event::CommandEnded(code)) => {
                 if let Some(why) = memory.as_ref().and_then(Memory::oom_kill_reason) {
@@ -184,6 +203,13 @@ fn watch(task: &Task, link: &mut UnixStream, command: Child) -> i64 {
     code
 }
 
+fn spawn_threads(link: &UnixStream, group: Pid, events: Sender<Event>) -> io::Result<()> {
+    let (link, of_link) = (link.try_clone()?, events.clone());
+    thread::Builder::new().spawn(move || listen(link, &of_link))?;
+    thread::Builder::new().spawn(move || reap(group, &events))?;
+    Ok(())
+}
+
 fn listen(mut link: UnixStream, events: &Sender<Event>) {
     let mut byte = [0];
     loop {
@@ -206,7 +232,7 @@ fn reap(command: Pid, events: &Sender<Event>) {
         let (pid, code) = match wait() {
             Ok(WaitStatus::Exited(pid, code)) => (pid, i64::from(code)),
             Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, 128 + signal as i64),
-            Ok(_) | Err(nix::errno::Errno::EINTR) => continue,
+            Ok(_) | Err(Errno::EINTR) => continue,
             // No child is left.
             Err(_) => return,
         };
@@ -227,6 +253,21 @@ mod tests {
             expected,
             "{line}"
         );
+    }
+
+    #[test]
+    fn only_a_lack_of_resources_is_a_fault_of_the_node() {
+        for (errno, expected) in [
+            (Errno::EAGAIN, true),
+            (Errno::ENOMEM, true),
+            (Errno::EMFILE, true),
+            (Errno::ENOENT, false),
+            (Errno::EACCES, false),
+            (Errno::E2BIG, false),
+        ] {
+            let report = failure("running a", &errno.into());
+            assert_eq!(matches!(report, Report::NodeFault(_)), expected, "{errno}");
+        }
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<Launch
     let (limits, stop) = (setup.answer_limits, &setup.stop);
     let lambda = setup.lambda.for_start(spec);
     let bound = Server::bind(local, function, &lambda, limits, stop).await;
-    let mut server = bound.map_err(|error| Error::StartFailed {
+    let mut server = bound.map_err(|error| Error::NodeFault {
         why: format!("listening for its runtime: {error}"),
     })?;
     server.set_instance_address(local);

@@ -1,6 +1,7 @@
 //! Spawning a command under its guard, and waiting until it listens.
 
 use std::ffi::OsStr;
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -49,8 +50,18 @@ pub(super) struct State {
     pub(super) note: Option<String>,
     /// Whether the guard killed it, or found that the kernel did, for the memory it used.
     pub(super) is_over_memory: bool,
+    /// Whether the machine lacked the resources to start it.
+    pub(super) is_node_fault: bool,
     /// Its exit code, once it and its descendants are gone.
     pub(super) exit_code: Option<i64>,
+}
+
+impl State {
+    /// The error of a command that the machine lacked the resources for.
+    pub(super) fn node_fault(&self) -> Option<Error> {
+        let why = self.note.as_ref().filter(|_| self.is_node_fault)?;
+        Some(Error::node_fault(why))
+    }
 }
 
 /// A command that was spawned, with its output still to be read.
@@ -195,6 +206,9 @@ impl StartingInstance {
 
     /// Makes the error of a start whose command ended.
     pub(super) async fn into_start_error(self, end: &State) -> Error {
+        if let Some(fault) = end.node_fault() {
+            return fault;
+        }
         let tail = tail(self.output).await;
         let describe =
             |tail: &str| describe_exit(end.exit_code.unwrap_or(-1), end.note.as_deref(), tail);
@@ -310,7 +324,7 @@ pub(super) fn spawn(
             why: format!("a function of type {} has no command", function.type_name()),
         });
     };
-    let failed = |what: &str, error: &dyn std::fmt::Display| Error::StartFailed {
+    let failed = |what: &str, error: &dyn std::fmt::Display| Error::NodeFault {
         why: format!("{what}: {error}"),
     };
     let (program, arguments) = setup
@@ -353,9 +367,14 @@ pub(super) fn spawn(
         .stderr(Stdio::piped())
         // A group of its own: the terminal's interrupt is for the node, which then drains.
         .process_group(0);
-    let mut child = command
-        .spawn()
-        .map_err(|error| failed(&format!("starting the guard {}", program.display()), &error))?;
+    let mut child = command.spawn().map_err(|error| {
+        let why = format!("starting the guard {}: {error}", program.display());
+        match error.kind() {
+            // The guard gets the arguments and variables of the function.
+            ErrorKind::ArgumentListTooLong | ErrorKind::InvalidInput => Error::StartFailed { why },
+            _ => Error::NodeFault { why },
+        }
+    })?;
     let missing = || failed("starting a guard", &"it has no output");
     let (stdout, stderr) = (
         child.stdout.take().ok_or_else(missing)?,
@@ -444,6 +463,10 @@ async fn read_reports(mut guard: Child, reports: OwnedReadHalf, state: watch::Se
                 state.is_over_memory = true;
             }),
             Some(Report::Failed(why)) => state.send_modify(|state| state.note = Some(why)),
+            Some(Report::NodeFault(why)) => state.send_modify(|state| {
+                state.note = Some(why);
+                state.is_node_fault = true;
+            }),
             Some(Report::Exited(code)) => exit_code = Some(code),
             None => tracing::warn!(report, "guard sent an unknown report"),
         }
@@ -499,7 +522,7 @@ fn free_port() -> Result<u16, Error> {
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
     bound
         .map(|address| address.port())
-        .map_err(|error| Error::StartFailed {
+        .map_err(|error| Error::NodeFault {
             why: format!("choosing a port: {error}"),
         })
 }

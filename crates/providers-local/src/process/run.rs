@@ -86,7 +86,8 @@ async fn exchange_stdio(
     read?;
     let end = wait(&mut handle.state(), |state| state.exit_code.is_some()).await;
     if let (None, Some(why)) = (end.group, &end.note) {
-        return Err(Error::StartFailed { why: why.clone() });
+        let failed = || Error::StartFailed { why: why.clone() };
+        return Err(end.node_fault().unwrap_or_else(failed));
     }
     Ok(end)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use config::settings::{LambdaSettings, LimitsSettings, LogsSettings};
 use futures_util::StreamExt;
-use protocol::{Effect, Function, Generation, NodeId};
+use protocol::{Effect, ErrorCode, Function, Generation, NodeId};
 use providers::output::Line;
 use providers::{AnswerLimits, Error, Launch, LaunchSpec, Outputs, ProviderEvent, Secrets};
 use providers_local::process::{Process, Setup};
@@ -31,8 +31,12 @@ fn provider(outputs: &Outputs) -> Process {
 const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 28_000);
 
 fn with_callers(outputs: &Outputs, callers: &Callers) -> Process {
+    with_guard(GUARD, outputs, callers)
+}
+
+fn with_guard(guard: &str, outputs: &Outputs, callers: &Callers) -> Process {
     Process::new(Setup {
-        guard: vec![GUARD.into()],
+        guard: vec![guard.into()],
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits {
             whole: 1 << 20,
@@ -227,6 +231,29 @@ async fn a_failed_start_names_the_reason() {
     let failed = process_provider.start(silent).await.unwrap_err();
     assert!(failed.to_string().contains("nothing listened"), "{failed}");
     assert!(process_provider.list().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn failed_start_blames_the_node_only_for_its_own_fault() {
+    let callers = Callers::new(LOCAL, mpsc::channel(1).0);
+    let too_long = "a".repeat(4 << 20);
+    for (guard, argument, expected) in [
+        ("/no/such/guard", "a", ErrorCode::EngineUnavailable),
+        (GUARD, "a", ErrorCode::StartFailed),
+        (GUARD, "a\0b", ErrorCode::StartFailed),
+        (GUARD, too_long.as_str(), ErrorCode::StartFailed),
+    ] {
+        let provider = json!({"command": ["/no/such/program", argument]});
+        let function =
+            function(json!({"functionId": "f", "type": "process", "provider": provider}));
+        let process_provider = with_guard(guard, &outputs(), &callers);
+        let failed = process_provider.start(spec(&function)).await.unwrap_err();
+        assert_eq!(
+            (failed.code(), failed.effect()),
+            (expected, Effect::Refused),
+            "{failed}"
+        );
+    }
 }
 
 #[tokio::test]

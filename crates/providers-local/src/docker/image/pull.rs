@@ -9,6 +9,7 @@ use crate::containers::credentials::credentials;
 use crate::containers::reference::Reference;
 use crate::containers::registry::count_pull;
 use crate::docker::engine::{CallError, Engine};
+use crate::docker::fault;
 
 /// Texts in the errors of a missing image or missing access to it: the codes of the OCI Distribution Specification (section
 /// "Error Codes") and the engine's wording of them.
@@ -50,7 +51,8 @@ const TRANSIENT: [&str; 11] = [
 /// Has the engine pull an image.
 ///
 /// # Errors
-/// [`Error::ImageNotFound`] if another attempt would fail too, else [`Error::EngineUnavailable`].
+/// [`Error::ImageNotFound`] or [`Error::StartFailed`] if another attempt would fail too, [`Error::NodeFault`] if the engine cannot
+/// store a layer, else [`Error::EngineUnavailable`].
 pub(crate) async fn pull(
     engine: &Engine,
     settings: &DockerSettings,
@@ -94,6 +96,14 @@ pub(crate) async fn pull(
 /// Classifies a failed pull. The engine reports most failures within an answer with status 200, and others with status 500, so
 /// the text decides.
 fn classify(image: &str, status: u16, message: String) -> Error {
+    if message.starts_with("failed to register layer")
+        || message.starts_with("failed to extract layer")
+    {
+        // ext4 reports a full disk for an extended attribute that is too large.
+        let of_node = fault::of_node(status, &message).filter(|_| !message.contains("xattr"));
+        let why = format!("image {image}: {message}");
+        return of_node.unwrap_or(Error::StartFailed { why });
+    }
     match is_permanent(status, &message) {
         true => Error::ImageNotFound {
             image: image.to_owned(),
@@ -118,6 +128,19 @@ pub(super) fn is_permanent(status: u16, message: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn layer_that_is_not_unpacked_blames_the_disk_or_the_image() {
+        use protocol::ErrorCode::{EngineUnavailable, StartFailed};
+        for (cause, expected) in [
+            ("write /a: no space left on device", EngineUnavailable),
+            ("lsetxattr /a: no space left on device", StartFailed),
+            ("archive/tar: invalid tar header", StartFailed),
+        ] {
+            let error = classify("a", 200, format!("failed to register layer: {cause}"));
+            assert_eq!(error.code(), expected, "{error}");
+        }
+    }
 
     #[test]
     fn only_permanent_pull_failures_are_final() {

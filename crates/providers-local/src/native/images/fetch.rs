@@ -145,7 +145,8 @@ fn classify(image: &str, error: &images::Error) -> Error {
             image: image.to_owned(),
             why: error.to_string(),
         },
-        Unavailable(_) | Disk(_) => unavailable(image, error.to_string()),
+        Unavailable(_) => unavailable(image, error.to_string()),
+        Disk(_) => Error::node_fault(error),
         Invalid(_) | BrokenLayer { .. } | TooLarge { .. } => Error::StartFailed {
             why: format!("image {image}: {error}"),
         },

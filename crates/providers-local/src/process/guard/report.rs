@@ -9,6 +9,8 @@ pub(crate) enum Report {
     Started(i32),
     /// It could not be run.
     Failed(String),
+    /// The machine lacks the memory, process IDs or file descriptors for it, or its disk fails.
+    NodeFault(String),
     /// The guard kills it, or found that the kernel did, for this reason.
     Killed(String),
     /// It is gone with all its descendants; this was its exit code, 128 and more for a signal.
@@ -26,6 +28,7 @@ impl Report {
         Some(match word {
             "started" => Self::Started(rest.parse().ok()?),
             "failed" => Self::Failed(rest.to_owned()),
+            "fault" => Self::NodeFault(rest.to_owned()),
             "killed" => Self::Killed(rest.to_owned()),
             "exited" => Self::Exited(rest.parse().ok()?),
             _ => return None,
@@ -39,6 +42,7 @@ impl fmt::Display for Report {
         match self {
             Self::Started(group) => write!(f, "started {group}"),
             Self::Failed(why) => write!(f, "failed {}", why.replace('\n', " ")),
+            Self::NodeFault(why) => write!(f, "fault {}", why.replace('\n', " ")),
             Self::Killed(why) => write!(f, "killed {}", why.replace('\n', " ")),
             Self::Exited(code) => write!(f, "exited {code}"),
         }
@@ -54,6 +58,7 @@ mod tests {
         for report in [
             Report::Started(7),
             Report::Failed("no such file".into()),
+            Report::NodeFault("no memory".into()),
             Report::Killed("x".into()),
             Report::Exited(-1),
         ] {

@@ -158,6 +158,14 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         max: usize,
     ) -> Result<Vec<Entry>, Error>;
 
+    /// Counts the records under a prefix that is not empty. The stores do so without reading them.
+    ///
+    /// # Errors
+    /// When the store does not answer in time.
+    async fn count(&self, prefix: &str) -> Result<usize, Error> {
+        Ok(self.list(prefix).await?.entries.len())
+    }
+
     /// Reads one record for a caller that can do without it. Fails after `timeout` if the store answers no requests at all, and
     /// at once while that is known. Waits for a store that is only slow.
     ///

@@ -97,6 +97,9 @@ pub async fn lists_page_by_page(store: &dyn Store) {
     );
     assert_eq!(list(Some("c/1"), 2).await, "", "or after it");
     assert_eq!(list(None, 0).await, "");
+    for (prefix, count) in [("b/", 4), ("b", 6), ("d/", 0)] {
+        assert_eq!(store.count(prefix).await.unwrap(), count, "{prefix}");
+    }
 }
 
 /// Absent, present and at a revision, for puts and deletes.

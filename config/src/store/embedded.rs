@@ -75,6 +75,10 @@ impl Store for EmbeddedStore {
         Ok(self.records.list_page(prefix, after, max))
     }
 
+    async fn count(&self, prefix: &str) -> Result<usize, Error> {
+        Ok(self.records.count(prefix))
+    }
+
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
         let (ticket, answer) = self.queue.add(transaction);
         let writer = self.records.writer();

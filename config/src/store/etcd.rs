@@ -146,6 +146,10 @@ impl Store for EtcdStore {
         self.cluster.list_page(prefix, after, max).await
     }
 
+    async fn count(&self, prefix: &str) -> Result<usize, Error> {
+        self.cluster.count(prefix).await
+    }
+
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
         self.cluster.commit(transaction).await
     }
@@ -294,6 +298,18 @@ impl Cluster {
         self.record_header(listed.header.as_ref());
         let entries = listed.records.into_iter();
         Ok(entries.filter_map(|record| self.entry(record)).collect())
+    }
+
+    async fn count(&self, prefix: &str) -> Result<usize, Error> {
+        let prefix = self.full_key(prefix);
+        let count = async |member: Arc<Member>| {
+            let options = GetOptions::new().with_prefix().with_count_only();
+            let mut client = member.kv().await?;
+            let response = client.get(prefix.as_str(), Some(options)).await?;
+            self.record_header(response.header());
+            Ok(usize::try_from(response.count()).unwrap_or(usize::MAX))
+        };
+        self.members.read(count).await
     }
 
     /// The current revision of the cluster, not only of one member.

@@ -48,6 +48,10 @@ impl Store for MemoryStore {
         Ok(self.records.list_page(prefix, after, max))
     }
 
+    async fn count(&self, prefix: &str) -> Result<usize, Error> {
+        Ok(self.records.count(prefix))
+    }
+
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
         self.records.writer().commit(transaction)
     }

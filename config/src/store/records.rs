@@ -101,6 +101,13 @@ impl Records {
             .collect()
     }
 
+    /// A range with an end compares no key in between, unlike a test of each key's prefix.
+    fn count(&self, prefix: &str) -> usize {
+        let end = format!("{prefix}{}", char::MAX);
+        let range = (Bound::Included(prefix), Bound::Excluded(end.as_str()));
+        self.entries.range::<str, _>(range).count()
+    }
+
     /// Checks the preconditions of a transaction, and returns its changes: none when it only removes missing records. `ahead` is
     /// the number of transactions that are prepared but not applied yet; they must have no key in common with it.
     pub(super) fn prepare(&self, transaction: Transaction, ahead: u64) -> Result<Commit, Error> {
@@ -293,6 +300,10 @@ impl LocalRecords {
 
     pub(super) fn list_page(&self, prefix: &str, after: Option<&str>, max: usize) -> Vec<Entry> {
         self.shared.records.lock().list_page(prefix, after, max)
+    }
+
+    pub(super) fn count(&self, prefix: &str) -> usize {
+        self.shared.records.lock().count(prefix)
     }
 
     /// Starts a watch; its task ends with the receiver or the store.

@@ -42,7 +42,7 @@ impl Actor for RegistryCache {
     ) -> Result<Incarnation, ActorProcessingErr> {
         let token = CancellationToken::new();
         let mailbox = Mailbox::new(myself, args.depth.clone());
-        let updater = Updater::start(&args.source, args.publisher, &args.tracker, &token);
+        let updater = Updater::start(&args.source, args.publisher, &args.tracker);
         let source = args.source;
         let follow = async move {
             let mailbox = &mailbox;

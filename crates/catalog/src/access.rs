@@ -165,14 +165,10 @@ impl Catalog {
     /// Checks that the caller may set a secret.
     pub(crate) fn authorize_secret(&self, space: &Space, name: &SecretName) -> Result<(), Error> {
         let registry = self.registry.load();
-        let current = registry.functions.of_space(space.as_str());
-        let versions = registry.versions.get(space).into_iter();
-        let versions = versions.flat_map(|functions| functions.values());
-        let published = versions.flat_map(|versions| versions.versions.values());
-        let mut functions = current.chain(published).map(|found| &*found.function);
-        let privileged = functions.find(|function| {
-            function.has_secret(name.as_str()) && function.grants(None, &self.access).is_some()
-        });
+        let mut users = registry.functions.naming(space.as_str(), name.as_str());
+        users.extend(registry.versions.naming(space.as_str(), name.as_str()));
+        let mut functions = users.into_iter().map(|found| &*found.function);
+        let privileged = functions.find(|function| function.grants(None, &self.access).is_some());
         self.require_admin_for(privileged.map(|function| Privilege::Secret {
             name: name.clone(),
             function: function.function_id.clone(),

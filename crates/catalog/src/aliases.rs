@@ -232,7 +232,7 @@ impl Catalog {
     async fn check_room_for_alias(&self, space: &str, id: &str) -> Result<(), Error> {
         let max = self.versions.aliases_per_function_max;
         let prefix = keys_of::<Alias>(space, id);
-        if self.store.list_page(&prefix, None, max).await?.len() < max {
+        if self.store.count(&prefix).await? < max {
             return Ok(());
         }
         let function = id.to_owned();

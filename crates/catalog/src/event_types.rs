@@ -80,18 +80,13 @@ impl Catalog {
         function_id: &str,
         guard: Revision,
     ) -> Result<Option<String>, Error> {
-        let authorizes = |event_type: &EventTypeRecord| {
-            let authorizer = event_type.authorizer_id.as_ref();
-            authorizer.is_some_and(|authorizer| authorizer.as_str() == function_id)
-        };
-        let all = match self.reaches::<EventTypeRecord>(guard, CATCH_UP).await {
-            true => {
-                let registry = self.registry.load();
-                registry.table::<EventTypeRecord>().in_space(space)
-            }
-            false => self.list_stored(space).await?,
-        };
-        let event_type = all.iter().find(|stored| authorizes(&stored.record));
+        let naming = self.naming(
+            space,
+            function_id,
+            guard,
+            Registry::table::<EventTypeRecord>,
+        );
+        let event_type = naming.await?.into_iter().next();
         Ok(event_type.map(|stored| stored.record.name.to_string()))
     }
 }

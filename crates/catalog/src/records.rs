@@ -7,8 +7,9 @@ use config::store::retry::pause_after_conflict;
 use config::store::{Error as StoreError, Precondition};
 use protocol::{Record, Space};
 
+use crate::registry::{Indexed, Registry, Table};
 use crate::rules::{Previous, Rules};
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Versioned, guards};
+use crate::{ATTEMPTS_MAX, CATCH_UP, Catalog, Change, Error, Versioned, guards};
 
 impl Catalog {
     /// Stores a new record.
@@ -199,6 +200,24 @@ impl Catalog {
         Ok(records.collect::<Result<_, _>>()?)
     }
 
+    /// The records of a space that have `target` among their [`Indexed::references`], as of the revision of a guard or later.
+    pub(crate) async fn naming<R: Rules + Indexed>(
+        &self,
+        space: &str,
+        target: &str,
+        guard: Revision,
+        table: fn(&Registry) -> &Table<R>,
+    ) -> Result<Vec<Versioned<R>>, Error> {
+        if self.reaches::<R>(guard, CATCH_UP).await {
+            let registry = self.registry.get();
+            let found = table(&registry).naming(space, target);
+            return Ok(found.into_iter().map(R::stored).collect());
+        }
+        let mut all = self.list_stored::<R>(space).await?;
+        all.retain(|stored| stored.record.references().contains(&target));
+        Ok(all)
+    }
+
     /// Reads the entry that a change replaces or deletes.
     async fn previous<R: Rules>(
         &self,
@@ -250,7 +269,7 @@ impl Catalog {
         let guard = guards::count::<R>(space.as_str());
         let entry = self.store.get(&guard).await?;
         let prefix = R::prefix_of(space.as_str());
-        if self.store.list_page(&prefix, None, max).await?.len() >= max {
+        if self.store.count(&prefix).await? >= max {
             return Err(Error::Full {
                 space: space.clone(),
                 kind: R::PREFIX.trim_end_matches('/'),

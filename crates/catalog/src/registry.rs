@@ -1,6 +1,6 @@
 //! The cluster's records as a node has them in memory: [`Registry`], the immutable value that each call reads.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::Revision;
@@ -10,24 +10,28 @@ use protocol::{
     EventTypeRecord, Function, FunctionId, InstanceKey, Record, ScheduleRecord, SecretRecord, Space,
 };
 
+mod changes;
 mod cors;
 mod disk;
 pub mod follow;
 mod records;
 mod replica;
+mod space_map;
 pub mod subscriptions;
 mod table;
 pub(crate) mod tables;
 pub(crate) mod versions;
 
 use crate::Versioned;
+pub use changes::FunctionChanges;
 pub use cors::CorsIndex;
 pub use subscriptions::{Matched, Subscribed, Subscriptions};
 pub use table::{Indexed, Table};
 pub use tables::Tables;
-pub use versions::{Unresolved, Versions};
+pub use versions::{Unresolved, VersionIndex, Versions};
 
 /// The functions, their versions and aliases, subscriptions, event types, CORS configurations, schedules and secrets this node knows, as of a revision of the store.
+/// Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Registry {
     /// The newest revision of the store that it was built from.
@@ -45,7 +49,7 @@ pub struct Registry {
     /// The revision as of which the aliases are complete.
     pub aliases_revision: Revision,
     /// The versions and aliases of functions that have some.
-    pub versions: HashMap<Space, Arc<BTreeMap<FunctionId, Arc<Versions>>>>,
+    pub versions: VersionIndex,
     /// All other kinds of records; see [`Registry::table`].
     pub tables: Tables,
 }
@@ -93,6 +97,10 @@ impl Indexed for Function {
             revision: entry.revision,
         }
     }
+
+    fn references(&self) -> Vec<&str> {
+        self.secret_names().map(|name| name.as_str()).collect()
+    }
 }
 
 impl Indexed for ScheduleRecord {
@@ -117,6 +125,10 @@ impl Indexed for ScheduleRecord {
             revision: entry.revision,
         }
     }
+
+    fn references(&self) -> Vec<&str> {
+        self.function_id.iter().map(FunctionId::as_str).collect()
+    }
 }
 
 impl Indexed for EventTypeRecord {
@@ -129,6 +141,10 @@ impl Indexed for EventTypeRecord {
 
     fn stored(entry: &Versioned<Self>) -> Versioned<Self> {
         entry.clone()
+    }
+
+    fn references(&self) -> Vec<&str> {
+        self.authorizer_id.iter().map(FunctionId::as_str).collect()
     }
 }
 
@@ -174,16 +190,14 @@ impl Registry {
         self.tables.set(table);
     }
 
-    /// All functions of all spaces.
+    /// All functions of all spaces, in no order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Registered>> {
         self.functions.iter()
     }
 
     /// The spaces that have records.
     pub fn spaces(&self) -> BTreeSet<Space> {
-        let subscribed = self.subscriptions.iter();
-        let subscribed = subscribed.map(|subscribed| &subscribed.subscription.space);
-        let spaces = self.functions.spaces().chain(subscribed);
+        let spaces = self.functions.spaces().chain(self.subscriptions.spaces());
         let spaces = spaces.chain(self.cors.spaces());
         spaces.chain(self.tables.spaces()).cloned().collect()
     }

@@ -11,7 +11,7 @@ use support::clock::now_ms;
 
 use crate::progress::{Progress, progress_key, progress_prefix, run_key};
 use crate::registry::Registry;
-use crate::{CATCH_UP, Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};
+use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};
 
 /// Slots that are checked to find the shortest time between two.
 const SLOTS_CHECKED: usize = 64;
@@ -118,18 +118,8 @@ impl Catalog {
         function_id: &str,
         guard: config::Revision,
     ) -> Result<Option<String>, Error> {
-        let is_for = |schedule: &ScheduleRecord| {
-            let named = schedule.function_id.as_ref();
-            named.is_some_and(|named| named.as_str() == function_id)
-        };
-        let all = match self.reaches::<ScheduleRecord>(guard, CATCH_UP).await {
-            true => {
-                let registry = self.registry.load();
-                registry.table::<ScheduleRecord>().in_space(space)
-            }
-            false => self.list_stored(space).await?,
-        };
-        let schedule = all.iter().find(|stored| is_for(&stored.record));
+        let naming = self.naming(space, function_id, guard, Registry::table::<ScheduleRecord>);
+        let schedule = naming.await?.into_iter().next();
         Ok(schedule.map(|stored| stored.record.schedule_id.to_string()))
     }
 

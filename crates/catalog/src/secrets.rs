@@ -10,8 +10,7 @@ use vault::Plaintext;
 use crate::records::contended;
 use crate::registry::Registry;
 use crate::{
-    ATTEMPTS_MAX, CATCH_UP, Catalog, Change, Error, Guarded, Index, Rules, Versioned, Written,
-    guards,
+    ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Index, Rules, Versioned, Written, guards,
 };
 
 /// The most functions that an error names.
@@ -103,9 +102,9 @@ impl Catalog {
     /// The functions that use a secret, by this node's registry.
     pub fn functions_with_secret(&self, secret: &SecretRecord) -> Vec<FunctionId> {
         let registry = self.registry.load();
-        let functions = registry.functions.of_space(secret.space.as_str());
+        let (space, name) = (secret.space.as_str(), secret.name.as_str());
+        let functions = registry.functions.naming(space, name).into_iter();
         functions
-            .filter(|registered| registered.function.has_secret(secret.name.as_str()))
             .map(|registered| registered.function.function_id.clone())
             .collect()
     }
@@ -117,12 +116,10 @@ impl Catalog {
         name: &str,
         guard: Revision,
     ) -> Result<Vec<String>, Error> {
-        let all = match self.reaches::<Function>(guard, CATCH_UP).await {
-            true => self.registry.load().functions.in_space(space),
-            false => self.list_stored(space).await?,
-        };
-        let naming = all.iter().filter(|stored| stored.record.has_secret(name));
+        let naming = self.naming::<Function>(space, name, guard, |registry| &registry.functions);
         Ok(naming
+            .await?
+            .iter()
             .map(|stored| stored.record.function_id.to_string())
             .collect())
     }
@@ -140,11 +137,13 @@ impl Catalog {
         };
         if self.reaches_versions(guard).await {
             let registry = self.registry.load();
-            let published = registry.published();
-            let in_space = published.filter(|found| found.function.space.as_str() == space);
-            return Ok(in_space
-                .filter_map(|found| shown(&found.function))
-                .collect());
+            let versions = registry.versions.naming(space, name).into_iter();
+            let versions = versions.map(|found| &*found.function);
+            let of_registered = versions.filter(|function| {
+                let current = registry.function(&function.space, &function.function_id);
+                current.is_some()
+            });
+            return Ok(of_registered.filter_map(shown).collect());
         }
         let all = self.list_stored::<PublishedVersion>(space).await?;
         let shown = all.iter().filter_map(|found| shown(&found.record.function));

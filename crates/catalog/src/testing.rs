@@ -9,7 +9,6 @@ use config::settings::{SchedulesSettings, SecretsSettings};
 use config::{Keyring, Revision, Store};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Subscription};
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use vault::Vault;
 
@@ -95,8 +94,7 @@ impl TestCatalog {
             snapshot_path: dir.path().join("records"),
             cluster_id: "test".into(),
         };
-        let token = CancellationToken::new();
-        let mut updater = Updater::start(&source, registry.clone(), &tracker, &token);
+        let mut updater = Updater::start(&source, registry.clone(), &tracker);
         let (sender, mut updates) = mpsc::channel(1);
         tracker.spawn(follow(source, move |update| {
             let sender = sender.clone();

@@ -66,10 +66,8 @@ impl Catalog {
             }
             let function = Versioned::<Function>::expect(&entry)?.record;
             let last = numbers.as_ref().map_or(Ok(0), last_number)?;
-            let prefix = keys_of::<PublishedVersion>(space, id);
-            let existing = self.store.list(&prefix).await?.entries;
-            if let Some(newest) = existing.last().map(Versioned::expect).transpose()?
-                && is_newest(&newest, last, &function)
+            if let Some(newest) = self.stored_version(space, id, last).await?
+                && is_unchanged(&newest, &function)
             {
                 self.wait_for_version(&newest).await;
                 return Ok(Written {
@@ -78,8 +76,10 @@ impl Catalog {
                 });
             }
             let max = self.versions.per_function_max;
+            let prefix = keys_of::<PublishedVersion>(space, id);
+            let has_room = self.store.count(&prefix).await? < max;
             let next = last.checked_add(1).and_then(Version::new);
-            let Some(next) = next.filter(|_| existing.len() < max) else {
+            let Some(next) = next.filter(|_| has_room) else {
                 let function = id.to_owned();
                 return Err(VersionError::TooMany { function, max }.into());
             };
@@ -104,6 +104,21 @@ impl Catalog {
             pause_after_conflict(attempt).await;
         }
         Err(contended(id))
+    }
+
+    /// Reads the version with a number from the store, if there is one.
+    async fn stored_version(
+        &self,
+        space: &str,
+        id: &str,
+        number: u32,
+    ) -> Result<Option<Versioned<PublishedVersion>>, Error> {
+        let Some(version) = Version::new(number) else {
+            return Ok(None);
+        };
+        let key = PublishedVersion::key_of(space, &PublishedVersion::id_of(id, version));
+        let entry = self.store.get(&key).await?;
+        Ok(entry.as_ref().map(Versioned::expect).transpose()?)
     }
 
     /// Reads the versions of all functions of a space from the store.
@@ -334,8 +349,8 @@ fn published(
     }
 }
 
-/// Whether a version is the newest one and equals the function's current record.
-fn is_newest(published: &Versioned<PublishedVersion>, last: u32, current: &Function) -> bool {
+/// Whether a version equals the function's current record.
+fn is_unchanged(published: &Versioned<PublishedVersion>, current: &Function) -> bool {
     let comparable = |function: &Function| {
         let mut function = without_attached(function.clone());
         function.version = None;
@@ -346,8 +361,7 @@ fn is_newest(published: &Versioned<PublishedVersion>, last: u32, current: &Funct
             .remove("aws:lastModified");
         function
     };
-    published.record.version.number() == last
-        && comparable(&published.record.function) == comparable(current)
+    comparable(&published.record.function) == comparable(current)
 }
 
 /// The key prefix of a function's versions, or of its aliases.

@@ -16,7 +16,7 @@ use crate::{Index, Versioned};
 pub struct CorsIndex {
     /// The store revision that it was built from.
     pub revision: Revision,
-    spaces: BTreeMap<Space, Arc<OfSpace>>,
+    spaces: Arc<BTreeMap<Space, Arc<OfSpace>>>,
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ impl CorsIndex {
     /// Replaces the configurations of a space; `all` are by id.
     pub fn set(&mut self, space: Space, all: Vec<Versioned<CorsRecord>>) {
         if all.is_empty() {
-            self.spaces.remove(&space);
+            Arc::make_mut(&mut self.spaces).remove(&space);
             return;
         }
         let mut paths: HashMap<Method, PathTree<_>> = HashMap::new();
@@ -84,7 +84,7 @@ impl CorsIndex {
                 tracing::error!(%space, id = %cors.cors_id, %error, "a CORS configuration in the store is ignored");
             }
         }
-        self.spaces.insert(space, Arc::new(OfSpace { all, paths }));
+        Arc::make_mut(&mut self.spaces).insert(space, Arc::new(OfSpace { all, paths }));
     }
 }
 

@@ -1,15 +1,19 @@
-//! The snapshot on disk that lets a node start while the store is unreachable.
+//! The snapshot on disk that lets a node start while the store is unreachable. Changes are appended to it, and it is written anew
+//! when half of it is obsolete. See docs/adr/0065.
 
-use std::io::{BufRead, BufReader, Write};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use config::Revision;
 use config::store::{Entry, Listing};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+use crate::persistent_map::PersistentMap;
 
 /// The first line of the file.
 #[derive(Debug, Serialize, Deserialize)]
@@ -17,101 +21,196 @@ struct Head {
     format: u32,
     cluster: String,
     revision: Revision,
+    /// The lines that were written together with this one. Further ones were appended.
     entries: usize,
 }
 
-/// Each further line.
+/// Each further line. It replaces earlier ones with its key.
 #[derive(Debug, Serialize, Deserialize)]
 struct Line {
     key: String,
-    value: serde_json::Value,
+    /// `null` for a record that was deleted.
+    value: Value,
     revision: Revision,
 }
 
 const FORMAT: u32 = 1;
 
-/// Everything that a node knows of the store.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// About what a line has besides its key and its value, in bytes.
+const LINE_OVERHEAD: usize = 40;
+
+/// Everything that a node knows of the store; cheap to clone.
+#[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     /// The newest revision it was built from.
     pub(crate) revision: Revision,
-    /// The records of all kinds.
-    pub(crate) entries: Vec<Arc<Entry>>,
+    /// The records of all kinds, by key.
+    pub(crate) entries: PersistentMap<String, Arc<Entry>>,
 }
 
 impl Snapshot {
     /// The records under a prefix.
     pub(super) fn listing(&self, prefix: &str) -> Listing {
-        let entries = self.entries.iter();
+        let entries = self.entries.values();
         let entries = entries.filter(|entry| entry.key.starts_with(prefix));
+        let mut entries: Vec<_> = entries.map(|entry| Entry::clone(entry)).collect();
+        entries.sort_unstable_by(|left, right| left.key.cmp(&right.key));
         Listing {
-            entries: entries.map(|entry| Entry::clone(entry)).collect(),
+            entries,
             revision: self.revision,
         }
     }
 }
 
-/// Writes the newest snapshot in the background; of those that arrive during a write, only the last one is written.
+/// Writes the newest snapshot in the background; of those that arrive during a write, only the last one is written. Its task ends
+/// when it was dropped and has written the last one.
 #[derive(Debug)]
 pub(super) struct Writer {
-    snapshot: watch::Sender<Option<Snapshot>>,
+    snapshot: watch::Sender<Snapshot>,
+}
+
+/// The file after a write.
+struct Written {
+    snapshot: Snapshot,
+    bytes: u64,
+    /// About how many of these bytes a new file would not have.
+    obsolete_bytes: u64,
 }
 
 impl Writer {
-    pub(super) fn start(
-        path: PathBuf,
-        cluster: String,
-        tracker: &TaskTracker,
-        token: &CancellationToken,
-    ) -> Self {
-        let (snapshot, mut newest) = watch::channel(None::<Snapshot>);
-        tracker.spawn(token.clone().run_until_cancelled_owned(async move {
+    pub(super) fn start(path: PathBuf, cluster: String, tracker: &TaskTracker) -> Self {
+        let (snapshot, mut newest) = watch::channel(Snapshot::default());
+        tracker.spawn(async move {
+            let mut written = None;
             while newest.changed().await.is_ok() {
-                let Some(snapshot) = newest.borrow_and_update().clone() else { continue };
-                let (path, cluster) = (path.clone(), cluster.clone());
-                let written = tokio::task::spawn_blocking(move || write(&path, &cluster, &snapshot)).await;
-                if let Ok(Err(error)) = written {
-                    tracing::warn!(%error, "writing the registry snapshot failed; a start without the store would miss the latest changes");
+                let snapshot = newest.borrow_and_update().clone();
+                let (path, cluster, before) = (path.clone(), cluster.clone(), written.take());
+                let writing = move || write(&path, &cluster, before, snapshot);
+                match tokio::task::spawn_blocking(writing).await {
+                    Ok(Ok(after)) => written = Some(after),
+                    Ok(Err(error)) => {
+                        tracing::warn!(%error, "writing the registry snapshot failed; a start without the store would miss the latest changes");
+                    }
+                    // The runtime shuts down.
+                    Err(_) => {}
                 }
             }
-        }));
+        });
         Self { snapshot }
     }
 
     pub(super) fn write(&self, snapshot: Snapshot) {
-        self.snapshot.send_replace(Some(snapshot));
+        self.snapshot.send_replace(snapshot);
     }
 }
 
-fn write(path: &Path, cluster: &str, snapshot: &Snapshot) -> std::io::Result<()> {
+/// Brings the file up to date. `before` is `None` at the start and after a failure, when its content is not known.
+fn write(
+    path: &Path,
+    cluster: &str,
+    before: Option<Written>,
+    snapshot: Snapshot,
+) -> io::Result<Written> {
+    if let Some(before) = before
+        && let Some(written) = append(path, &before, &snapshot)?
+    {
+        return Ok(written);
+    }
+    replace(path, cluster, snapshot)
+}
+
+/// Appends the changes; `None` if the file must be written anew instead.
+fn append(path: &Path, before: &Written, snapshot: &Snapshot) -> io::Result<Option<Written>> {
+    // A reader takes the highest revision in the file, but that of a restored store is lower.
+    if snapshot.revision < before.snapshot.revision {
+        return Ok(None);
+    }
+    let (mut changes, mut obsolete_bytes) = (Vec::new(), before.obsolete_bytes);
+    for change in snapshot.entries.changes_since(&before.snapshot.entries) {
+        let line_bytes = |value_len: usize| (LINE_OVERHEAD + change.key.len() + value_len) as u64;
+        obsolete_bytes += change.before.map_or(0, |old| line_bytes(old.value.len()));
+        let line = match change.after {
+            Some(entry) => Line::of(entry),
+            None => {
+                obsolete_bytes += line_bytes(0);
+                Line {
+                    key: change.key.clone(),
+                    value: Value::Null,
+                    revision: snapshot.revision,
+                }
+            }
+        };
+        changes.push(line);
+    }
+    // In the store's order, so that a write that is cut off leaves no record without one that it needs.
+    changes.sort_by_key(|line| (line.revision, line.value.is_null()));
+    let mut lines = Vec::new();
+    for line in &changes {
+        write_line(&mut lines, line)?;
+    }
+    let bytes = before.bytes + lines.len() as u64;
+    if obsolete_bytes > bytes / 2 {
+        return Ok(None);
+    }
+    let Ok(mut file) = File::options().append(true).open(path) else {
+        return Ok(None);
+    };
+    // Something else has written it, such as the writer of an actor that was restarted.
+    if file.metadata()?.len() != before.bytes {
+        return Ok(None);
+    }
+    if !lines.is_empty()
+        && let Err(error) = file.write_all(&lines).and_then(|()| file.sync_data())
+    {
+        // Earlier releases refuse a file with half a line. If this fails too, the next write replaces it.
+        let _ = file.set_len(before.bytes);
+        return Err(error);
+    }
+    Ok(Some(Written {
+        snapshot: snapshot.clone(),
+        bytes,
+        obsolete_bytes,
+    }))
+}
+
+fn replace(path: &Path, cluster: &str, snapshot: Snapshot) -> io::Result<Written> {
     let new = support::files::NewFile::begin(path)?;
-    let mut file = std::io::BufWriter::new(new.file());
+    let mut file = BufWriter::new(new.file());
     let head = Head {
         format: FORMAT,
         cluster: cluster.to_owned(),
         revision: snapshot.revision,
         entries: snapshot.entries.len(),
     };
-    serde_json::to_writer(&mut file, &head)?;
-    for entry in &snapshot.entries {
-        // A record that is not JSON could not be read from the store either.
-        let Ok(value) = serde_json::from_slice(&entry.value) else {
-            continue;
-        };
-        file.write_all(b"\n")?;
-        serde_json::to_writer(
-            &mut file,
-            &Line {
-                key: entry.key.clone(),
-                value,
-                revision: entry.revision,
-            },
-        )?;
+    write_line(&mut file, &head)?;
+    for entry in snapshot.entries.values() {
+        write_line(&mut file, &Line::of(entry))?;
     }
-    file.write_all(b"\n")?;
     file.flush()?;
     drop(file);
-    new.replace()
+    let bytes = new.file().metadata()?.len();
+    new.replace()?;
+    Ok(Written {
+        snapshot,
+        bytes,
+        obsolete_bytes: 0,
+    })
+}
+
+fn write_line(to: &mut impl Write, line: &impl Serialize) -> io::Result<()> {
+    serde_json::to_writer(&mut *to, line)?;
+    to.write_all(b"\n")
+}
+
+impl Line {
+    fn of(entry: &Entry) -> Self {
+        Self {
+            key: entry.key.clone(),
+            // A record that is not JSON could not be read from the store either, and counts as deleted.
+            value: serde_json::from_slice(&entry.value).unwrap_or_default(),
+            revision: entry.revision,
+        }
+    }
 }
 
 /// Reads the snapshot of this cluster, if there is a complete one.
@@ -121,7 +220,7 @@ pub(super) async fn read(path: PathBuf, cluster: String) -> Option<Snapshot> {
         .ok()?;
     match read {
         Ok(snapshot) => Some(snapshot),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => {
             tracing::warn!(%error, "registry snapshot cannot be used");
             None
@@ -129,67 +228,42 @@ pub(super) async fn read(path: PathBuf, cluster: String) -> Option<Snapshot> {
     }
 }
 
-fn read_file(path: &Path, cluster: &str) -> std::io::Result<Snapshot> {
-    let invalid = |why: String| std::io::Error::new(std::io::ErrorKind::InvalidData, why);
-    let mut lines = BufReader::new(std::fs::File::open(path)?).lines();
-    let head: Head = serde_json::from_str(
-        &lines
-            .next()
-            .ok_or_else(|| invalid("it is empty".into()))??,
-    )?;
+fn read_file(path: &Path, cluster: &str) -> io::Result<Snapshot> {
+    let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
+    let mut lines = BufReader::new(File::open(path)?).split(b'\n');
+    let head = lines.next().ok_or_else(|| invalid("it is empty".into()))?;
+    let head: Head = serde_json::from_slice(&head?)?;
     if head.format != FORMAT || head.cluster != cluster {
         return Err(invalid(format!(
             "it is of cluster {} and format {}",
             head.cluster, head.format
         )));
     }
-    let mut entries = Vec::with_capacity(head.entries.min(100_000));
-    for line in lines {
-        let Line {
-            key,
-            value,
-            revision,
-        } = serde_json::from_str(&line?)?;
-        entries.push(Arc::new(Entry {
-            key,
-            value: serde_json::to_vec(&value)?.into(),
-            revision,
-        }));
-    }
-    Ok(Snapshot {
-        entries,
+    let mut snapshot = Snapshot {
         revision: head.revision,
-    })
+        entries: PersistentMap::default(),
+    };
+    for (index, line) in lines.enumerate() {
+        let line = match serde_json::from_slice::<Line>(&line?) {
+            Ok(line) => line,
+            // A crash or a full disk has cut off the last changes.
+            Err(_) if index >= head.entries => break,
+            Err(error) => return Err(error.into()),
+        };
+        snapshot.revision = snapshot.revision.max(line.revision);
+        if line.value.is_null() {
+            snapshot.entries.remove(line.key.as_str());
+            continue;
+        }
+        let entry = Entry {
+            key: line.key.clone(),
+            value: serde_json::to_vec(&line.value)?.into(),
+            revision: line.revision,
+        };
+        snapshot.entries.insert(line.key, Arc::new(entry));
+    }
+    Ok(snapshot)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn snapshot_is_read_only_by_same_cluster() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("functions.snapshot");
-        let entry = Entry {
-            key: "functions/default/a".into(),
-            value: "{\"a\":1}".into(),
-            revision: Revision(3),
-        };
-        let other = Entry {
-            key: "subscriptions/default/a,f,%2F".into(),
-            ..entry.clone()
-        };
-        let snapshot = Snapshot {
-            entries: vec![Arc::new(entry.clone()), Arc::new(other)],
-            revision: Revision(7),
-        };
-        write(&path, "one", &snapshot).unwrap();
-        let read = read_file(&path, "one").unwrap();
-        assert_eq!(read, snapshot);
-        assert_eq!(read.listing("functions/").entries, [entry]);
-        assert_eq!(read.listing("subscriptions/").entries.len(), 1);
-        assert!(read_file(&path, "other").is_err());
-        std::fs::write(&path, "{").unwrap();
-        assert!(read_file(&path, "one").is_err());
-    }
-}
+mod tests;

@@ -11,7 +11,6 @@ use config::Store;
 use config::store::{Follower, Listing, WatchEvent};
 use futures_util::future::join_all;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::Registry;
@@ -53,18 +52,13 @@ pub struct Updater {
 }
 
 impl Updater {
-    /// Creates an updater without records. Its writes to the disk stop when the token is cancelled.
-    pub fn start(
-        source: &Source,
-        publisher: Publisher<Registry>,
-        tracker: &TaskTracker,
-        token: &CancellationToken,
-    ) -> Self {
+    /// Creates an updater without records. Its task writes the last snapshot to the disk and ends when it is dropped.
+    pub fn start(source: &Source, publisher: Publisher<Registry>, tracker: &TaskTracker) -> Self {
         let (path, cluster) = (source.snapshot_path.clone(), source.cluster_id.clone());
         Self {
             replica: Replica::default(),
             publisher,
-            disk: disk::Writer::start(path, cluster, tracker, token),
+            disk: disk::Writer::start(path, cluster, tracker),
         }
     }
 

@@ -22,6 +22,14 @@ struct Record<T> {
     value: Option<T>,
 }
 
+/// What the events of a watch have changed.
+#[derive(Debug)]
+pub(super) struct Applied<T> {
+    pub(super) keys: BTreeSet<String>,
+    /// The values that were replaced or deleted.
+    pub(super) replaced: Vec<T>,
+}
+
 /// The records of any kind.
 pub(crate) trait AnyRecords {
     /// The revision of the store as of which they are complete.
@@ -30,8 +38,8 @@ pub(crate) trait AnyRecords {
     /// Whether they were listed at least once.
     fn is_listed(&self) -> bool;
 
-    /// All records as the store has them.
-    fn entries(&self) -> Vec<Arc<Entry>>;
+    /// A record as the store has it.
+    fn entry(&self, key: &str) -> Option<&Arc<Entry>>;
 }
 
 impl<T> Records<T> {
@@ -45,54 +53,52 @@ impl<T> Records<T> {
         }
     }
 
-    /// Replaces all records: those that are not in the listing are gone. Returns the keys that changed.
-    fn on_listing(&mut self, listing: Listing) -> BTreeSet<String> {
-        let mut before = std::mem::take(&mut self.records);
-        let mut changed = BTreeSet::new();
-        for entry in listing.entries {
-            let key = entry.key.clone();
-            let record = match before.remove(&key) {
-                Some(record) if *record.entry == entry => record,
-                _ => {
-                    changed.insert(key.clone());
-                    self.record(entry)
+    /// Applies the events of a watch.
+    pub(super) fn apply(&mut self, events: Vec<WatchEvent>) -> Applied<T> {
+        let mut applied = Applied {
+            keys: BTreeSet::new(),
+            replaced: Vec::new(),
+        };
+        for event in events {
+            let changes = match event {
+                WatchEvent::Reset(listing) => {
+                    (self.revision, self.is_listed) = (listing.revision, true);
+                    self.changes_to(listing)
+                }
+                WatchEvent::Changes { revision, changes } => {
+                    self.revision = self.revision.max(revision);
+                    changes
                 }
             };
-            self.records.insert(key, record);
-        }
-        changed.extend(before.into_keys());
-        self.revision = listing.revision;
-        self.is_listed = true;
-        changed
-    }
-
-    /// Applies the events of a watch. Returns the keys that changed.
-    pub(super) fn apply(&mut self, events: Vec<WatchEvent>) -> BTreeSet<String> {
-        let changed = events.into_iter().flat_map(|event| self.on_event(event));
-        changed.collect()
-    }
-
-    fn on_event(&mut self, event: WatchEvent) -> BTreeSet<String> {
-        let (revision, changes) = match event {
-            WatchEvent::Reset(listing) => return self.on_listing(listing),
-            WatchEvent::Changes { revision, changes } => (revision, changes),
-        };
-        let changed = changes.iter().map(|change| change.key().to_owned());
-        let changed = changed.collect();
-        for change in changes {
-            match change {
-                Change::Put(entry) => {
-                    let key = entry.key.clone();
-                    let record = self.record(entry);
-                    self.records.insert(key, record);
-                }
-                Change::Deleted(key) => {
-                    self.records.remove(&key);
-                }
+            for change in changes {
+                applied.keys.insert(change.key().to_owned());
+                let replaced = match change {
+                    Change::Put(entry) => {
+                        let (key, record) = (entry.key.clone(), self.record(entry));
+                        self.records.insert(key, record)
+                    }
+                    Change::Deleted(key) => self.records.remove(&key),
+                };
+                let replaced = replaced.and_then(|record| record.value);
+                applied.replaced.extend(replaced);
             }
         }
-        self.revision = self.revision.max(revision);
-        changed
+        applied
+    }
+
+    /// The changes after which the records are those of a listing.
+    fn changes_to(&self, listing: Listing) -> Vec<Change> {
+        let listed: BTreeSet<&String> = listing.entries.iter().map(|entry| &entry.key).collect();
+        let gone = self.records.keys().filter(|key| !listed.contains(*key));
+        let mut changes: Vec<Change> = gone.cloned().map(Change::Deleted).collect();
+        let is_new = |entry: &Entry| self.entry(&entry.key).is_none_or(|known| **known != *entry);
+        changes.extend(listing.entries.into_iter().filter(is_new).map(Change::Put));
+        changes
+    }
+
+    /// The value of a key.
+    pub(super) fn get(&self, key: &str) -> Option<&T> {
+        self.records.get(key)?.value.as_ref()
     }
 
     /// The values under a prefix, by key.
@@ -120,8 +126,7 @@ impl<T> AnyRecords for Records<T> {
         self.is_listed
     }
 
-    fn entries(&self) -> Vec<Arc<Entry>> {
-        let records = self.records.values();
-        records.map(|record| Arc::clone(&record.entry)).collect()
+    fn entry(&self, key: &str) -> Option<&Arc<Entry>> {
+        self.records.get(key).map(|record| &record.entry)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use config::store::{Listing, WatchEvent};
+use config::store::{Entry, Listing, WatchEvent};
 use protocol::{
     Alias, CorsRecord, Function, PublishedVersion, Record, SecretRecord, Space, Subscription,
 };
@@ -18,6 +18,7 @@ use super::versions::read_version;
 use super::{Registered, Registry};
 use crate::Versioned;
 use crate::kinds::table_kinds;
+use crate::persistent_map::PersistentMap;
 
 /// The kinds of records that have an index of their own, by the prefix of their keys.
 const INDEXED: [&str; 5] = [
@@ -38,6 +39,8 @@ pub(crate) struct Replica {
     pub(super) aliases: Records<Versioned<Alias>>,
     /// All other kinds.
     tables: Vec<Box<dyn TableKind>>,
+    /// The records of all kinds, for the snapshot on disk.
+    entries: PersistentMap<String, Arc<Entry>>,
     registry: Arc<Registry>,
 }
 
@@ -50,6 +53,7 @@ impl Default for Replica {
             versions: Records::new(read_version),
             aliases: Records::new(Versioned::read),
             tables: table_kinds(),
+            entries: PersistentMap::default(),
             registry: Arc::default(),
         }
     }
@@ -88,30 +92,40 @@ impl Replica {
     pub(super) fn on_events(&mut self, prefix: &str, events: Vec<WatchEvent>) {
         let begun = Instant::now();
         let mut registry = Registry::clone(&self.registry);
-        match prefix {
+        let changed = match prefix {
             Function::PREFIX => {
-                let changed = self.functions.apply(events);
-                let spaces = spaces_of(Function::PREFIX, &changed);
-                self.set_functions(&mut registry, &spaces);
-                self.rescale_versions(&mut registry, &changed);
+                let applied = self.functions.apply(events);
+                let secrets = registry.tables.get::<SecretRecord>();
+                let complete = |stored: &Arc<Registered>| with_secrets(stored, secrets, None);
+                let functions = &mut registry.functions;
+                functions.update(&self.functions, &applied, complete);
+                self.rescale_versions(&mut registry, &applied.keys);
+                applied.keys
             }
             Subscription::PREFIX => {
-                let changed = self.subscriptions.apply(events);
+                let changed = self.subscriptions.apply(events).keys;
                 self.set_subscriptions(&mut registry, &changed);
+                changed
             }
             CorsRecord::PREFIX => {
-                let changed = self.cors.apply(events);
+                let changed = self.cors.apply(events).keys;
                 registry.cors.update(&self.cors, &changed);
+                changed
             }
             PublishedVersion::PREFIX => {
-                let changed = self.versions.apply(events);
+                let changed = self.versions.apply(events).keys;
                 self.set_versions(&mut registry, &changed);
+                changed
             }
             Alias::PREFIX => {
-                let changed = self.aliases.apply(events);
+                let changed = self.aliases.apply(events).keys;
                 self.set_versions(&mut registry, &changed);
+                changed
             }
             _ => self.update_table(prefix, events, &mut registry),
+        };
+        for key in changed {
+            self.update_entry(key);
         }
         registry.versions_revision = self.versions.revision;
         registry.aliases_revision = self.aliases.revision;
@@ -124,18 +138,48 @@ impl Replica {
             .record(begun.elapsed());
     }
 
-    fn update_table(&mut self, prefix: &str, events: Vec<WatchEvent>, registry: &mut Registry) {
+    /// Returns the keys that changed.
+    fn update_table(
+        &mut self,
+        prefix: &str,
+        events: Vec<WatchEvent>,
+        registry: &mut Registry,
+    ) -> BTreeSet<String> {
         let mut kinds = self.tables.iter_mut();
         let Some(kind) = kinds.find(|kind| kind.prefix() == prefix) else {
-            return;
+            return BTreeSet::new();
         };
-        let changed = kind.apply(events);
-        kind.publish(&mut registry.tables, &changed);
-        // The instance keys of functions and of their versions follow from the versions of their secrets.
+        let changed = kind.apply(events, &mut registry.tables);
         if prefix == SecretRecord::PREFIX {
-            let spaces = spaces_of(prefix, &changed);
-            self.set_functions(registry, &spaces);
-            self.set_versions_of(registry, &spaces);
+            for (space, name) in changed.iter().filter_map(|key| split(prefix, key)) {
+                self.rebuild_users_of_secret(registry, &space, name);
+            }
+        }
+        changed
+    }
+
+    /// The instance keys of functions and of their versions follow from the versions of their secrets.
+    fn rebuild_users_of_secret(&self, registry: &mut Registry, space: &Space, name: &str) {
+        let users = registry.functions.naming(space.as_str(), name).into_iter();
+        let users: Vec<Arc<Registered>> = users.cloned().collect();
+        for before in users {
+            let after = with_secrets(&before, registry.table(), Some(&before));
+            if !Arc::ptr_eq(&before, &after) {
+                registry.functions.insert(after);
+            }
+        }
+        let versions = registry.versions.naming(space.as_str(), name).into_iter();
+        let functions = versions.map(|it| (space.clone(), it.function.function_id.clone()));
+        let functions = functions.collect();
+        self.rebuild_versions(registry, functions);
+    }
+
+    fn update_entry(&mut self, key: String) {
+        let entry = self.all_records().find_map(|records| records.entry(&key));
+        let entry = entry.cloned();
+        match entry {
+            Some(entry) => self.entries.insert(key, entry),
+            None => drop(self.entries.remove(key.as_str())),
         }
     }
 
@@ -144,30 +188,10 @@ impl Replica {
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
-        let entries = self.all_records().flat_map(AnyRecords::entries);
         Snapshot {
             revision: self.registry.revision,
-            entries: entries.collect(),
+            entries: self.entries.clone(),
         }
-    }
-
-    /// Replaces the functions of these spaces, each with its known secrets.
-    fn set_functions(&self, registry: &mut Registry, spaces: &BTreeSet<Space>) {
-        let mut functions = std::mem::take(&mut registry.functions);
-        for space in spaces {
-            let prefix = Function::prefix_of(space.as_str());
-            let registered = self.functions.under(&prefix);
-            let registered: Vec<_> = registered
-                .map(|registered| {
-                    let id = registered.function.function_id.as_str();
-                    let before = functions.get(space.as_str(), id);
-                    with_secrets(registered, registry.table(), before)
-                })
-                .collect();
-            functions.set_space(space.clone(), registered.into_iter());
-        }
-        functions.revision = self.functions.revision;
-        registry.functions = functions;
     }
 
     /// Replaces each group of subscriptions that has a changed one.
@@ -186,7 +210,7 @@ impl Replica {
         }
         let spaces: BTreeSet<&Space> = groups.iter().map(GroupKey::space).collect();
         for space in spaces {
-            let count = registry.subscriptions.of_space(space).count();
+            let count = registry.subscriptions.len_of(space);
             gauge("gateway_subscriptions_total", space, count);
         }
         registry.subscriptions.revision = self.subscriptions.revision;
@@ -246,88 +270,4 @@ pub(super) fn with_secrets(
 }
 
 #[cfg(test)]
-mod tests {
-    use config::Revision;
-    use config::store::{Change, Entry};
-
-    use super::*;
-
-    fn entry(id: &str, revision: u64) -> Entry {
-        let value = format!(
-            r#"{{"space":"default","functionId":"{id}","type":"http","provider":{{"url":"http://a"}}}}"#
-        );
-        Entry {
-            key: format!("functions/default/{id}"),
-            value: value.into(),
-            revision: Revision(revision),
-        }
-    }
-
-    fn ids(state: &Replica) -> Vec<String> {
-        state
-            .registry()
-            .iter()
-            .map(|registered| registered.function.function_id.to_string())
-            .collect()
-    }
-
-    #[test]
-    fn changes_and_resets_are_applied() {
-        let mut state = Replica::default();
-        assert!(!state.registry().is_loaded);
-        state.on_listing(
-            Function::PREFIX,
-            Listing {
-                entries: vec![entry("a", 1), entry("b", 2)],
-                revision: Revision(2),
-            },
-        );
-        let changes = vec![
-            Change::Deleted("functions/default/a".into()),
-            Change::Put(entry("c", 3)),
-        ];
-        state.on_events(
-            Function::PREFIX,
-            vec![WatchEvent::Changes {
-                revision: Revision(3),
-                changes,
-            }],
-        );
-        assert_eq!(ids(&state), ["b", "c"]);
-        assert_eq!(state.registry().revision, Revision(3));
-        state.on_listing(
-            Function::PREFIX,
-            Listing {
-                entries: vec![entry("d", 9)],
-                revision: Revision(9),
-            },
-        );
-        assert_eq!(
-            ids(&state),
-            ["d"],
-            "a reset removes records that were deleted in between"
-        );
-    }
-
-    #[test]
-    fn unreadable_record_does_not_hide_others() {
-        let mut state = Replica::default();
-        let broken = Entry {
-            key: "functions/default/x".into(),
-            value: "{".into(),
-            revision: Revision(1),
-        };
-        let moved = Entry {
-            key: "functions/default/y".into(),
-            ..entry("z", 1)
-        };
-        state.on_listing(
-            Function::PREFIX,
-            Listing {
-                entries: vec![broken, moved, entry("a", 1)],
-                revision: Revision(1),
-            },
-        );
-        assert_eq!(ids(&state), ["a"]);
-    }
-}
+mod tests;

@@ -5,8 +5,7 @@
 //! rebuilds its group; all other groups are shared with the previous index. Typed subscriptions are in the same groups: a sync
 //! one to `http.request` is in a group of `http`, and any other is in the group of its event.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::Revision;
@@ -17,6 +16,8 @@ use protocol::subscription::{EventType, Method, Mode};
 use protocol::{FunctionId, PathTree, Space, Subscription, SubscriptionId};
 use serde::Deserialize;
 
+use super::space_map::SpaceMap;
+use crate::persistent_map::PersistentMap;
 use crate::versioned::parse;
 use crate::{Index, Versioned};
 
@@ -28,12 +29,14 @@ mod tests;
 pub struct Subscriptions {
     /// The store revision that it was built from.
     pub revision: Revision,
-    /// By space and key prefix, and so in the order of the keys.
-    groups: BTreeMap<Arc<str>, Arc<Group>>,
-    http: HashMap<Method, Spaces>,
-    events: HashMap<Arc<str>, Spaces>,
+    /// By space and key prefix.
+    groups: SpaceMap<Arc<Group>>,
+    /// The number of subscriptions of each space that has some.
+    counts: PersistentMap<Space, usize>,
+    http: PersistentMap<Method, Spaces>,
+    events: PersistentMap<Arc<str>, Spaces>,
     /// By the text before the `*`.
-    patterns: HashMap<Arc<str>, Spaces>,
+    patterns: PersistentMap<Arc<str>, Spaces>,
 }
 
 /// The groups of one method, event or pattern.
@@ -242,9 +245,8 @@ impl Subscriptions {
 
     /// Finds a subscription.
     pub fn get(&self, space: &Space, id: &SubscriptionId) -> Option<&Arc<Subscribed>> {
-        let group = self
-            .groups
-            .get(GroupKey::of(space, &id.key())?.text().as_str())?;
+        let key = GroupKey::of(space, &id.key())?;
+        let group = self.groups.get(space.as_str(), &key.prefix)?;
         let known = &group.subscriptions;
         let at = known
             .binary_search_by(|subscribed| subscribed.subscription.subscription_id.cmp(id))
@@ -252,21 +254,28 @@ impl Subscriptions {
         known.get(at)
     }
 
-    /// The subscriptions of a space.
+    /// The subscriptions of a space, in the order of their keys.
     pub fn of_space<'a>(&'a self, space: &'a Space) -> impl Iterator<Item = &'a Arc<Subscribed>> {
-        let from: Arc<str> = format!("{space}/").into();
-        let groups = self
-            .groups
-            .range::<str, _>((Bound::Included(&*from), Bound::Unbounded));
-        groups
-            .map(|(_, group)| group)
-            .take_while(move |group| group.space() == Some(space))
-            .flat_map(|group| &group.subscriptions)
+        let groups = self.groups.sorted(space.as_str()).into_iter();
+        groups.flat_map(|group| &group.subscriptions)
     }
 
-    /// All subscriptions of all spaces.
+    /// All subscriptions of all spaces, by space and key.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Subscribed>> {
-        self.groups.values().flat_map(|group| &group.subscriptions)
+        let spaces: BTreeSet<&Space> = self.spaces().collect();
+        spaces
+            .into_iter()
+            .flat_map(move |space| self.of_space(space))
+    }
+
+    /// The spaces that have some.
+    pub(super) fn spaces(&self) -> impl Iterator<Item = &Space> {
+        self.groups.spaces()
+    }
+
+    /// The number of subscriptions of a space.
+    pub(super) fn len_of(&self, space: &Space) -> usize {
+        self.counts.get(space.as_str()).copied().unwrap_or(0)
     }
 
     /// Finds a subscription that needs a function: one that calls it, or else one that has it as authorizer.
@@ -315,10 +324,18 @@ impl Subscriptions {
                 group.clone(),
             ),
         }
-        match group {
-            Some(group) => self.groups.insert(key.text().into(), group),
-            None => self.groups.remove(key.text().as_str()),
-        };
+        let (space, mut count) = (&key.space, self.len_of(&key.space));
+        if let Some(before) = self.groups.remove(space, &key.prefix) {
+            count -= before.subscriptions.len();
+        }
+        if let Some(group) = group {
+            count += group.subscriptions.len();
+            self.groups.insert(space, &key.prefix, group);
+        }
+        self.counts.remove(space.as_str());
+        if count > 0 {
+            self.counts.insert(space.clone(), count);
+        }
     }
 }
 
@@ -364,26 +381,19 @@ fn oldest<'a>(
     })
 }
 
-fn put<K: std::hash::Hash + Eq>(
-    index: &mut HashMap<K, Spaces>,
+fn put<K: Clone + std::hash::Hash + Eq>(
+    index: &mut PersistentMap<K, Spaces>,
     key: K,
     space: &Space,
     group: Option<Arc<Group>>,
 ) {
+    let mut spaces = index.remove(&key).unwrap_or_default();
     match group {
-        Some(group) => {
-            let spaces = Arc::make_mut(index.entry(key).or_default());
-            spaces.insert(space.clone(), group);
-        }
-        None => {
-            let Some(spaces) = index.get_mut(&key) else {
-                return;
-            };
-            Arc::make_mut(spaces).remove(space);
-            if spaces.is_empty() {
-                index.remove(&key);
-            }
-        }
+        Some(group) => Arc::make_mut(&mut spaces).insert(space.clone(), group),
+        None => Arc::make_mut(&mut spaces).remove(space),
+    };
+    if !spaces.is_empty() {
+        index.insert(key, spaces);
     }
 }
 
@@ -400,11 +410,6 @@ impl Group {
             subscriptions,
             routes,
         }
-    }
-
-    fn space(&self) -> Option<&Space> {
-        let first = self.subscriptions.first()?;
-        Some(&first.subscription.space)
     }
 
     fn at(&self, path: &str) -> &[Arc<Subscribed>] {

@@ -1,16 +1,17 @@
 //! The records of one kind by space and id, for lookups without a lock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Borrow;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use config::Revision;
 use config::store::Entry;
-use foldhash::HashMap;
 use protocol::{Record, Space};
 
-use super::records::Records;
+use super::records::{Applied, Records};
 use super::replica::{gauge, spaces_of};
+use super::space_map::{References, SpaceMap};
+use crate::persistent_map::PersistentMap;
 use crate::{Index, Versioned};
 
 /// A kind of record that each node has in a [`Table`].
@@ -31,25 +32,29 @@ pub trait Indexed: Record {
     fn global_id(_entry: &Self::Entry) -> Option<&str> {
         None
     }
+
+    /// The ids that it names of one other kind of record, for [`Table::naming`].
+    fn references(&self) -> Vec<&str> {
+        Vec::new()
+    }
 }
 
-/// The records of a space.
-type OfSpace<R> = BTreeMap<<R as Record>::Id, <R as Indexed>::Entry>;
-
-/// The records of one kind that this node knows, as of a revision of the store.
+/// The records of one kind that this node knows, as of a revision of the store. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Table<R: Indexed> {
-    pub(super) revision: Revision,
-    spaces: HashMap<Space, Arc<OfSpace<R>>>,
-    by_global_id: HashMap<Arc<str>, R::Entry>,
+    revision: Revision,
+    entries: SpaceMap<R::Entry>,
+    by_global_id: PersistentMap<Arc<str>, R::Entry>,
+    references: References,
 }
 
 impl<R: Indexed> Default for Table<R> {
     fn default() -> Self {
         Self {
             revision: Revision::default(),
-            spaces: HashMap::default(),
-            by_global_id: HashMap::default(),
+            entries: SpaceMap::default(),
+            by_global_id: PersistentMap::default(),
+            references: References::default(),
         }
     }
 }
@@ -57,7 +62,7 @@ impl<R: Indexed> Default for Table<R> {
 impl<R: Indexed> Table<R> {
     /// Finds a record.
     pub fn get(&self, space: &str, id: &str) -> Option<&R::Entry> {
-        self.spaces.get(space)?.get(id)
+        self.entries.get(space, id)
     }
 
     /// Finds a record by its [`Indexed::global_id`].
@@ -67,66 +72,83 @@ impl<R: Indexed> Table<R> {
 
     /// The records of a space, by id.
     pub fn of_space(&self, space: &str) -> impl Iterator<Item = &R::Entry> {
-        let records = self.spaces.get(space).into_iter();
-        records.flat_map(|records| records.values())
+        self.entries.sorted(space).into_iter()
     }
 
-    /// All records of all spaces.
+    /// The records of a space that have `target` among their [`Indexed::references`], by id.
+    pub fn naming(&self, space: &str, target: &str) -> Vec<&R::Entry> {
+        let ids = self.references.to(space, target).into_iter();
+        ids.filter_map(|id| self.get(space, id)).collect()
+    }
+
+    /// All records of all spaces, in no order.
     pub fn iter(&self) -> impl Iterator<Item = &R::Entry> {
-        self.spaces.values().flat_map(|records| records.values())
+        self.entries.values()
     }
 
     /// Whether a space has records.
     pub fn has_space(&self, space: &Space) -> bool {
-        self.spaces.contains_key(space)
+        self.entries.len_of(space.as_str()) > 0
     }
 
     /// The spaces that have records.
     pub fn spaces(&self) -> impl Iterator<Item = &Space> {
-        self.spaces.keys()
+        self.entries.spaces()
+    }
+
+    /// The spaces and ids of the records that were added, replaced or removed since an earlier table. Visits no others, unless the
+    /// registry was built anew in between: then it has all.
+    pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> Vec<(&'a Space, &'a str)> {
+        self.entries.changes_since(&earlier.entries)
     }
 
     /// Adds a record, or replaces it.
-    #[cfg(any(test, feature = "test-util"))]
     pub fn insert(&mut self, entry: R::Entry) {
         let record = R::stored(&entry).record;
-        self.index_globally(&entry);
-        let space = self.spaces.entry(record.space().clone()).or_default();
-        Arc::make_mut(space).insert(record.id(), entry);
+        self.remove(&record);
+        let (space, id) = (record.space(), record.id());
+        let id: &str = id.borrow();
+        if let Some(global_id) = R::global_id(&entry) {
+            self.by_global_id.insert(global_id.into(), entry.clone());
+        }
+        for target in record.references() {
+            self.references.add(space, target, id);
+        }
+        self.entries.insert(space, id, entry);
     }
 
-    /// Replaces the records of a space.
-    pub(super) fn set_space(&mut self, space: Space, entries: impl Iterator<Item = R::Entry>) {
-        let entries = entries.map(|entry| (R::stored(&entry).record.id(), entry));
-        let entries: BTreeMap<R::Id, R::Entry> = entries.collect();
-        gauge(R::GAUGE, &space, entries.len());
-        let previous = self.spaces.get(&space).into_iter();
-        for id in previous
-            .flat_map(|records| records.values())
-            .filter_map(R::global_id)
-        {
-            self.by_global_id.remove(id);
-        }
-        for entry in entries.values() {
-            self.index_globally(entry);
-        }
-        match entries.is_empty() {
-            true => self.spaces.remove(&space),
-            false => self.spaces.insert(space, Arc::new(entries)),
+    /// Removes the record that has the space and the id of this one.
+    fn remove(&mut self, record: &R) {
+        let (space, id) = (record.space(), record.id());
+        let id: &str = id.borrow();
+        let Some(entry) = self.entries.remove(space, id) else {
+            return;
         };
-    }
-
-    fn index_globally(&mut self, entry: &R::Entry) {
-        if let Some(id) = R::global_id(entry) {
-            self.by_global_id.insert(id.into(), entry.clone());
+        if let Some(global_id) = R::global_id(&entry) {
+            self.by_global_id.remove(global_id);
+        }
+        let removed = R::stored(&entry).record;
+        for target in removed.references() {
+            self.references.remove(space, target, id);
         }
     }
 
-    /// Replaces the records of each space that has a changed one.
-    pub(super) fn update(&mut self, records: &Records<R::Entry>, changed: &BTreeSet<String>) {
-        for space in spaces_of(R::PREFIX, changed) {
-            let prefix = R::prefix_of(space.as_str());
-            self.set_space(space, records.under(&prefix).cloned());
+    /// Replaces the changed records; `complete` makes the table's entry of each.
+    pub(super) fn update(
+        &mut self,
+        records: &Records<R::Entry>,
+        applied: &Applied<R::Entry>,
+        complete: impl Fn(&R::Entry) -> R::Entry,
+    ) {
+        // Removals come first, as a global id may have passed from one record to another.
+        for replaced in &applied.replaced {
+            self.remove(&R::stored(replaced).record);
+        }
+        for entry in applied.keys.iter().filter_map(|key| records.get(key)) {
+            self.insert(complete(entry));
+        }
+        for space in spaces_of(R::PREFIX, &applied.keys) {
+            gauge(R::GAUGE, &space, self.entries.len_of(space.as_str()));
         }
         self.revision = records.revision;
     }

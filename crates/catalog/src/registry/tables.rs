@@ -30,8 +30,8 @@ impl<R: Indexed> AnyTable for Table<R> {
 impl Default for Tables {
     fn default() -> Self {
         let mut tables = Self(BTreeMap::new());
-        for kind in table_kinds() {
-            kind.publish(&mut tables, &BTreeSet::new());
+        for mut kind in table_kinds() {
+            kind.apply(Vec::new(), &mut tables);
         }
         tables
     }
@@ -69,11 +69,8 @@ pub(crate) trait TableKind: Debug + Send {
 
     fn records(&self) -> &dyn AnyRecords;
 
-    /// Applies the events of a watch. Returns the keys that changed.
-    fn apply(&mut self, events: Vec<WatchEvent>) -> BTreeSet<String>;
-
-    /// Updates the table with the changed records.
-    fn publish(&self, tables: &mut Tables, changed: &BTreeSet<String>);
+    /// Applies the events of a watch to the records and to their table. Returns the keys that changed.
+    fn apply(&mut self, events: Vec<WatchEvent>, tables: &mut Tables) -> BTreeSet<String>;
 }
 
 #[derive(Debug)]
@@ -93,13 +90,11 @@ impl<R: Indexed> TableKind for TableRecords<R> {
         &self.0
     }
 
-    fn apply(&mut self, events: Vec<WatchEvent>) -> BTreeSet<String> {
-        self.0.apply(events)
-    }
-
-    fn publish(&self, tables: &mut Tables, changed: &BTreeSet<String>) {
+    fn apply(&mut self, events: Vec<WatchEvent>, tables: &mut Tables) -> BTreeSet<String> {
+        let applied = self.0.apply(events);
         let mut table = tables.find::<R>().cloned().unwrap_or_default();
-        table.update(&self.0, changed);
+        table.update(&self.0, &applied, Clone::clone);
         tables.set(table);
+        applied.keys
     }
 }

@@ -14,9 +14,11 @@ use protocol::{
 };
 
 use super::replica::{Replica, gauge, split, with_secrets};
+use super::space_map::{References, SpaceMap};
 use super::{Registered, Registry};
 use crate::Versioned;
 use crate::attached::{Attached, provisioned_instances};
+use crate::persistent_map::PersistentMap;
 
 /// The published versions and the aliases of a function.
 #[derive(Debug, Clone, Default)]
@@ -25,6 +27,16 @@ pub struct Versions {
     pub versions: BTreeMap<Version, Arc<Registered>>,
     /// Its aliases. All versions that they name are in `versions`.
     pub aliases: BTreeMap<AliasName, Versioned<Alias>>,
+}
+
+/// The versions and aliases of the functions that have some. It may still have those of a function that was just deleted.
+#[derive(Debug, Clone, Default)]
+pub struct VersionIndex {
+    functions: SpaceMap<Arc<Versions>>,
+    /// For each secret, the functions of which a version names it.
+    secrets: References,
+    /// The numbers of versions and of aliases.
+    counts: PersistentMap<Space, (usize, usize)>,
 }
 
 /// Why a qualifier cannot be resolved.
@@ -72,6 +84,56 @@ impl From<Unresolved> for Failure {
     }
 }
 
+impl VersionIndex {
+    pub(super) fn get(&self, space: &str, id: &str) -> Option<&Arc<Versions>> {
+        self.functions.get(space, id)
+    }
+
+    /// The versions that name a secret, by function and number.
+    pub(crate) fn naming(&self, space: &str, secret: &str) -> Vec<&Arc<Registered>> {
+        let ids = self.secrets.to(space, secret).into_iter();
+        ids.filter_map(|id| self.get(space, id))
+            .flat_map(|of_function| of_function.versions.values())
+            .filter(|registered| registered.function.has_secret(secret))
+            .collect()
+    }
+
+    /// The spaces and ids of the functions whose versions or aliases may have changed since an earlier index.
+    pub(super) fn changes_since<'a>(&'a self, earlier: &'a Self) -> Vec<(&'a Space, &'a str)> {
+        self.functions.changes_since(&earlier.functions)
+    }
+
+    /// Replaces the versions and aliases of a function.
+    fn set(&mut self, space: &Space, id: &str, after: Versions) {
+        let before = self.functions.remove(space, id).unwrap_or_default();
+        for secret in before.secret_names() {
+            self.secrets.remove(space, secret, id);
+        }
+        for secret in after.secret_names() {
+            self.secrets.add(space, secret, id);
+        }
+        let (versions, aliases) = self.counts.remove(space.as_str()).unwrap_or_default();
+        let versions = versions + after.versions.len() - before.versions.len();
+        let aliases = aliases + after.aliases.len() - before.aliases.len();
+        gauge("hearth_versions", space, versions);
+        gauge("hearth_aliases", space, aliases);
+        if versions + aliases > 0 {
+            self.counts.insert(space.clone(), (versions, aliases));
+        }
+        if !after.versions.is_empty() || !after.aliases.is_empty() {
+            self.functions.insert(space, id, Arc::new(after));
+        }
+    }
+}
+
+impl Versions {
+    fn secret_names(&self) -> BTreeSet<&str> {
+        let versions = self.versions.values();
+        let names = versions.flat_map(|registered| registered.function.secret_names());
+        names.map(|name| name.as_str()).collect()
+    }
+}
+
 impl Registry {
     /// Finds a version of a function.
     pub fn version(
@@ -108,7 +170,7 @@ impl Registry {
 
     /// The published versions and the aliases of a function; `None` when it is not registered.
     pub fn versions_of(&self, space: &Space, id: &FunctionId) -> Option<&Arc<Versions>> {
-        let versions = self.versions.get(space)?.get(id)?;
+        let versions = self.versions.get(space.as_str(), id.as_str())?;
         self.function(space, id).map(|_| versions)
     }
 
@@ -154,68 +216,44 @@ impl Registry {
 
     /// All versions of all functions.
     pub fn published(&self) -> impl Iterator<Item = &Arc<Registered>> {
-        self.versions.iter().flat_map(move |(space, functions)| {
-            let registered = functions
-                .iter()
-                .filter(move |(id, _)| self.function(space, id).is_some());
-            registered.flat_map(|(_, of_function)| of_function.versions.values())
-        })
+        let functions = self.versions.functions.values();
+        functions
+            .flat_map(|of_function| of_function.versions.values())
+            .filter(move |registered| {
+                let (space, id) = (&registered.function.space, &registered.function.function_id);
+                self.function(space, id).is_some()
+            })
     }
 }
 
 impl Replica {
     /// Rebuilds the versions and aliases of each function that has a changed one.
     pub(super) fn set_versions(&self, registry: &mut Registry, changed: &BTreeSet<String>) {
-        let functions: BTreeSet<(Space, FunctionId)> =
-            changed.iter().filter_map(|key| function_of(key)).collect();
-        let mut spaces = BTreeSet::new();
-        for (space, id) in functions {
-            let versions = self.versions_of_function(registry, &space, &id);
-            let of_space = registry.versions.entry(space.clone()).or_default();
-            let of_space = Arc::make_mut(of_space);
-            match versions.versions.is_empty() && versions.aliases.is_empty() {
-                true => of_space.remove(&id),
-                false => of_space.insert(id, Arc::new(versions)),
-            };
-            spaces.insert(space);
-        }
-        for space in spaces {
-            let of_space = registry.versions.get(&space);
-            let all = of_space
-                .into_iter()
-                .flat_map(|functions| functions.values());
-            let (versions, aliases) = all.fold((0, 0), |(versions, aliases), each| {
-                (versions + each.versions.len(), aliases + each.aliases.len())
-            });
-            gauge("hearth_versions", &space, versions);
-            gauge("hearth_aliases", &space, aliases);
-            if of_space.is_some_and(|functions| functions.is_empty()) {
-                registry.versions.remove(&space);
-            }
-        }
-    }
-
-    /// Rebuilds the versions and aliases of all functions in spaces whose secrets have changed.
-    pub(super) fn set_versions_of(&self, registry: &mut Registry, spaces: &BTreeSet<Space>) {
-        let functions = spaces.iter().flat_map(|space| {
-            let functions = registry.versions.get(space).into_iter();
-            let ids = functions.flat_map(|functions| functions.keys());
-            ids.map(move |id| keys_of::<PublishedVersion>(space, id))
-        });
-        let functions: BTreeSet<String> = functions.collect();
-        self.set_versions(registry, &functions);
+        let functions = changed.iter().filter_map(|key| function_of(key));
+        self.rebuild_versions(registry, functions.collect());
     }
 
     /// Rebuilds the versions of changed functions, whose records hold their reserved and provisioned concurrency.
     pub(super) fn rescale_versions(&self, registry: &mut Registry, changed: &BTreeSet<String>) {
         let functions = changed.iter().filter_map(|key| {
             let (space, id) = split(Function::PREFIX, key)?;
-            let id = id.parse().ok()?;
+            let id: FunctionId = id.parse().ok()?;
             registry.versions_of(&space, &id)?;
-            Some(keys_of::<PublishedVersion>(&space, &id))
+            Some((space, id))
         });
-        let functions: BTreeSet<String> = functions.collect();
-        self.set_versions(registry, &functions);
+        let functions = functions.collect();
+        self.rebuild_versions(registry, functions);
+    }
+
+    pub(super) fn rebuild_versions(
+        &self,
+        registry: &mut Registry,
+        functions: BTreeSet<(Space, FunctionId)>,
+    ) {
+        for (space, id) in functions {
+            let versions = self.versions_of_function(registry, &space, &id);
+            registry.versions.set(&space, id.as_str(), versions);
+        }
     }
 
     fn versions_of_function(
@@ -224,7 +262,7 @@ impl Replica {
         space: &Space,
         id: &FunctionId,
     ) -> Versions {
-        let before = (registry.versions.get(space)).and_then(|functions| functions.get(id));
+        let before = registry.versions.get(space.as_str(), id.as_str());
         let prefix = keys_of::<PublishedVersion>(space, id);
         let stored: BTreeMap<Version, &Arc<Registered>> = self
             .versions

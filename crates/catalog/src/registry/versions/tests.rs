@@ -181,7 +181,9 @@ fn versions_of_deleted_function_are_not_resolved() {
             revision: Revision(3),
         },
     );
-    assert!(cache.0.registry().versions.is_empty());
+    let registry = cache.0.registry();
+    assert_eq!(registry.versions.functions.spaces().count(), 0);
+    assert!(registry.versions.counts.is_empty());
 }
 
 proptest! {

@@ -11,7 +11,6 @@ use std::time::{Duration, SystemTime};
 use catalog::registry::{Registered, Registry};
 use catalog::snapshot::{Publisher, Reader};
 use config::settings::ExecutorSettings;
-use foldhash::HashMap;
 use futures_util::future::BoxFuture;
 use protocol::{Deadline, Failure, Generation, InstanceId, InstanceKey, NodeId};
 use providers::{
@@ -31,6 +30,7 @@ pub mod journal;
 mod launchers;
 pub mod pool;
 pub mod pool_checks;
+mod pools;
 pub mod runs;
 mod state;
 
@@ -39,6 +39,7 @@ pub use journal::Journal;
 pub use launchers::{Kind, Launchers};
 pub(crate) use pool::THAW_TIMEOUT;
 pub use pool::{Checkout, Pool, WaitError};
+pub use pools::Pools;
 pub use runs::Runs;
 
 use crate::function_log;
@@ -48,13 +49,6 @@ use crate::secrets::SecretResolver;
 use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use pool_checks::PoolChecks;
 use state::{Action, Dependencies, FreezerTask, InstancePlacement, State};
-
-/// The pools of every pooled function this node knows.
-#[derive(Debug, Default)]
-pub struct Pools {
-    /// The pools and the records they were opened for.
-    pub pools: HashMap<InstanceKey, (PoolKind, Arc<Registered>)>,
-}
 
 /// How a function's instances are used.
 #[derive(Debug, Clone)]
@@ -169,6 +163,10 @@ impl Actor for Executor {
     ) -> Result<(), ActorProcessingErr> {
         incarnation.args.depth.taken();
         let actions = incarnation.on_message(message);
+        if incarnation.state.take_pool_changes() {
+            let pools = Arc::new(incarnation.state.pools());
+            incarnation.args.publisher.store(pools);
+        }
         for action in actions {
             incarnation.execute(action);
         }
@@ -249,8 +247,9 @@ impl Incarnation {
                 }
                 let actions = self.state.on_registry(&registry, now, &placement);
                 // With the registry loaded, instances of an earlier generation can be adopted or removed.
-                self.has_registry = true;
-                self.list_all();
+                if !std::mem::replace(&mut self.has_registry, true) {
+                    self.list_all();
+                }
                 actions
             }
             Message::PoolChecksRequested(keys, _) => self.state.check_pools(keys, now, &placement),
@@ -338,7 +337,6 @@ impl Incarnation {
                 self.args.outputs.forget(&space, &id);
                 self.args.remotes.forget(&space, &id);
             }
-            Action::Publish => self.args.publisher.store(Arc::new(self.state.pools())),
             Action::Start {
                 key,
                 registered,
@@ -525,13 +523,6 @@ impl InstancePlacement for Routes<'_> {
     fn is_home(&self, registered: &Registered) -> bool {
         let can_run = self.launchers.can_run(Kind::of(&registered.function));
         self.routes.is_home(self.node_id, can_run, registered)
-    }
-}
-
-impl Pools {
-    /// The pool of an instance key.
-    pub fn get(&self, key: InstanceKey) -> Option<&PoolKind> {
-        self.pools.get(&key).map(|(pool, _)| pool)
     }
 }
 

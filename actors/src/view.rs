@@ -75,8 +75,8 @@ impl View {
 
     /// The cluster as this node sees it.
     pub fn cluster(&self) -> api::Cluster {
-        let names = self.function_names();
         let members = Arc::clone(&self.parts.members.borrow());
+        let names = self.function_names(&members);
         let routes = self.parts.routes.load();
         let peers = members.values().map(|member| {
             let is_silent = routes
@@ -107,7 +107,7 @@ impl View {
     /// The pools of this node that have instances, with their functions.
     pub fn running_pools(&self) -> Vec<(Arc<protocol::Function>, PoolStatus)> {
         let pools = self.parts.pools.get();
-        let running = pools.pools.values().filter_map(|(pool, registered)| {
+        let running = pools.active().filter_map(|(_, pool, registered)| {
             let status = pool.pool()?.status();
             (status.open > 0).then(|| (Arc::clone(&registered.function), status))
         });
@@ -168,15 +168,19 @@ impl View {
         }
     }
 
-    fn function_names(&self) -> BTreeMap<InstanceKey, String> {
-        let name =
-            |function: &protocol::Function| format!("{}/{}", function.space, function.function_id);
-        self.parts
-            .registry
-            .load()
-            .iter()
-            .map(|registered| (registered.key, name(&registered.function)))
-            .collect()
+    /// The names of the current functions of which a node may have instances.
+    fn function_names(&self, members: &Members) -> BTreeMap<InstanceKey, String> {
+        let (pools, registry) = (self.parts.pools.get(), self.parts.registry.get());
+        let hints = members
+            .values()
+            .flat_map(|member| member.state.hints.iter());
+        let own = pools.active().map(|(key, ..)| key);
+        let named = hints.map(|hint| hint.key).chain(own).filter_map(|key| {
+            let function = &pools.pools.get(&key)?.1.function;
+            let (space, id) = (&function.space, &function.function_id);
+            (registry.function(space, id)?.key == key).then(|| (key, format!("{space}/{id}")))
+        });
+        named.collect()
     }
 
     fn own_node(&self, names: &BTreeMap<InstanceKey, String>) -> api::ClusterNode {

@@ -94,11 +94,6 @@ impl History {
     pub(crate) fn clear(&self) {
         self.entries.lock().clear();
     }
-
-    /// Whether there is another handle.
-    pub(crate) fn is_shared(&self) -> bool {
-        Arc::strong_count(&self.entries) > 1
-    }
 }
 
 impl Step {

@@ -1,7 +1,7 @@
 //! Runs of a `stdio` function: one instance each, never warm, as many at once as `max` and the node's budget allow.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use protocol::InstanceKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -28,6 +28,8 @@ pub struct Runs {
     waiting: AtomicUsize,
     /// Waiting invocations that have a permit, but no share of the node's budget yet.
     without_budget: AtomicUsize,
+    /// Whether an invocation has requested a check since the last sweep, which makes the pool active.
+    is_check_requested: AtomicBool,
 }
 
 /// The right to run once; returns its share of the budget when dropped.
@@ -70,6 +72,7 @@ impl Runs {
             running: AtomicU32::new(0),
             waiting: AtomicUsize::new(0),
             without_budget: AtomicUsize::new(0),
+            is_check_requested: AtomicBool::new(false),
         })
     }
 
@@ -84,6 +87,9 @@ impl Runs {
         let _waiting = Waiting::count(&self.waiting);
         if self.waiting() > self.waiters_max {
             return Err(WaitError::Full);
+        }
+        if !self.is_check_requested.swap(true, Ordering::AcqRel) {
+            self.pool_checks.request(self.key);
         }
         let mut is_closed = self.is_closed.subscribe();
         let granted = async {
@@ -146,6 +152,11 @@ impl Runs {
     pub(crate) fn needs_room(&self) -> bool {
         self.without_budget.load(Ordering::Acquire) > 0
             && !self.budget.has_room(self.key, self.memory_mb)
+    }
+
+    /// Makes the next invocation request a check. Those before it are visible in [`Runs::waiting`] or [`Runs::running`] afterwards.
+    pub(crate) fn clear_check_request(&self) {
+        self.is_check_requested.swap(false, Ordering::AcqRel);
     }
 
     /// Applies a changed `max`.

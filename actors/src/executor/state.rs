@@ -18,6 +18,7 @@ use super::pool_checks::PoolChecks;
 use super::runs::Runs;
 use super::{PoolKind, Pools};
 
+mod active;
 mod adoption;
 mod demand;
 mod evict;
@@ -57,8 +58,6 @@ pub(super) enum Action {
     Freezer { kind: Kind, task: FreezerTask },
     /// Delete what is kept of a function that is gone.
     Forget { space: Space, id: FunctionId },
-    /// Publish the pools.
-    Publish,
 }
 
 /// What the executor needs besides its own state; each incarnation gets a copy.
@@ -85,7 +84,17 @@ pub(super) struct State {
     dependencies: Dependencies,
     known: KnownFunctions,
     entries: BTreeMap<InstanceKey, PoolEntry>,
-    histories: HashMap<(Space, FunctionId), History>,
+    /// The entries as they are published, and whether they have changed since.
+    pools: Pools,
+    has_pool_changes: bool,
+    /// The pools that each sweep visits; see [`State::needs_sweeps`].
+    active: BTreeSet<InstanceKey>,
+    /// Pools with a record that no sweep has seen. The next one visits them too.
+    unswept: BTreeSet<InstanceKey>,
+    /// Pools that are removed once they are empty.
+    closed: BTreeSet<InstanceKey>,
+    /// The history of each function, and the number of pools that share it.
+    histories: HashMap<(Space, FunctionId), (History, usize)>,
     /// Pools that wait for room, a start permit or the first listing.
     blocked: BTreeSet<InstanceKey>,
     /// Instances that are being removed, and since when: neither adopted nor removed twice.
@@ -131,15 +140,27 @@ impl State {
             let entry = PoolEntry::new(pool.clone(), Arc::clone(registered));
             (*key, entry)
         });
-        let histories = (published.pools.values()).filter_map(|(pool, registered)| {
-            Some((name_of(registered), pool.pool()?.history().clone()))
-        });
+        let mut histories: HashMap<_, (History, usize)> = HashMap::new();
+        for (pool, registered) in published.pools.values() {
+            if let Some(pool) = pool.pool() {
+                let first = || (pool.history().clone(), 0);
+                histories.entry(name_of(registered)).or_insert_with(first).1 += 1;
+            }
+        }
+        let entries: BTreeMap<InstanceKey, PoolEntry> = entries.collect();
+        let closed = entries.iter().filter(|(_, entry)| !entry.is_current);
+        let closed = closed.map(|(key, _)| *key).collect();
+        let records = entries.values().map(|entry| Arc::clone(&entry.registered));
+        let known = KnownFunctions::new(records.collect());
         Self {
-            known: KnownFunctions::new(
-                (published.pools.values()).map(|(_, registered)| &**registered),
-            ),
-            entries: entries.collect(),
-            histories: histories.collect(),
+            known,
+            pools: published.clone(),
+            has_pool_changes: false,
+            active: published.active.keys().copied().collect(),
+            unswept: entries.keys().copied().collect(),
+            closed,
+            entries,
+            histories,
             blocked: BTreeSet::new(),
             dependencies,
             stopping: HashMap::new(),
@@ -154,13 +175,12 @@ impl State {
     }
 
     pub(super) fn pools(&self) -> Pools {
-        let pools = self
-            .entries
-            .iter()
-            .map(|(key, entry)| (*key, (entry.pool.clone(), Arc::clone(&entry.registered))));
-        Pools {
-            pools: pools.collect(),
-        }
+        self.pools.clone()
+    }
+
+    /// Whether [`State::pools`] has changed since the last call of this.
+    pub(super) fn take_pool_changes(&mut self) -> bool {
+        std::mem::take(&mut self.has_pool_changes)
     }
 
     /// Opens pools of new functions and versions, and closes those of replaced and deleted ones. A function that had instances here
@@ -174,64 +194,79 @@ impl State {
         if self.is_draining {
             return Vec::new();
         }
-        let mut current = HashSet::new();
-        let mut opened = Vec::new();
-        let mut is_changed = false;
-        for registered in registry
-            .iter()
-            .chain(registry.published())
-            .filter(|registered| registered.function.contract().is_some())
-        {
-            current.insert(registered.key);
-            match self.entries.get_mut(&registered.key) {
-                Some(entry) => {
-                    is_changed |= !Arc::ptr_eq(&entry.registered, registered);
-                    entry.registered = Arc::clone(registered);
-                    if !std::mem::replace(&mut entry.is_current, true) {
-                        opened.push(registered.key);
-                    }
-                    entry.pool.reopen(registered.function.scaling().max);
-                }
-                None => {
-                    let entry = PoolEntry::new(self.open(registered), Arc::clone(registered));
-                    self.entries.insert(registered.key, entry);
+        let (changes, mut actions) = self.known.on_registry(registry);
+        let mut outdated = BTreeSet::new();
+        for registered in &changes.removed {
+            outdated.insert(registered.key);
+            self.clear_history_if_deleted(registered);
+        }
+        let (mut current, mut opened) = (Vec::new(), Vec::new());
+        for registered in &changes.added {
+            if registered.function.contract().is_some() {
+                outdated.remove(&registered.key);
+                current.push(registered.key);
+                if self.set_record(registered) {
                     opened.push(registered.key);
-                    is_changed = true;
                 }
             }
         }
         self.start_ahead(&opened);
-        let mut actions = self.known.on_registry(registry);
-        for entry in self
-            .entries
-            .values_mut()
-            .filter(|entry| !current.contains(&entry.registered.key))
-        {
-            entry.is_current = false;
-            entry.pool.close();
+        for key in outdated {
+            actions.extend(self.close(key, now));
         }
-        let closed: Vec<_> = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| !entry.is_current)
-            .map(|(key, _)| *key)
-            .collect();
-        for key in closed {
-            actions.extend(self.stop_drained(key, now));
-        }
-        self.histories.retain(|(space, id), history| {
-            if !self.known.contains(space, id) {
-                history.clear();
-            }
-            history.is_shared()
-        });
         for key in opened {
             actions.extend(self.scale(key, now, placement));
         }
-        if is_changed {
-            actions.push(Action::Publish);
+        for key in current {
+            self.unswept.insert(key);
+            if self.needs_sweeps(key) {
+                self.activate(key);
+            }
         }
         actions
+    }
+
+    /// Gives a pool its current record. Returns whether it had to be opened for that, or opened again.
+    fn set_record(&mut self, registered: &Arc<Registered>) -> bool {
+        let key = registered.key;
+        let (pool, is_opened) = match self.entries.get_mut(&key) {
+            Some(entry) => {
+                entry.registered = Arc::clone(registered);
+                entry.pool.reopen(registered.function.scaling().max);
+                let was_current = std::mem::replace(&mut entry.is_current, true);
+                (entry.pool.clone(), !was_current)
+            }
+            None => {
+                let pool = self.open(registered);
+                let entry = PoolEntry::new(pool.clone(), Arc::clone(registered));
+                self.entries.insert(key, entry);
+                (pool, true)
+            }
+        };
+        self.closed.remove(&key);
+        self.pools.pools.insert(key, (pool, Arc::clone(registered)));
+        self.has_pool_changes = true;
+        is_opened
+    }
+
+    /// Closes a pool, and stops its idle instances.
+    fn close(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {
+        if let Some(entry) = self.entries.get_mut(&key) {
+            entry.is_current = false;
+            entry.pool.close();
+            self.closed.insert(key);
+        }
+        self.stop_drained(key, now)
+    }
+
+    /// Returns whether the function of a record was deleted.
+    fn clear_history_if_deleted(&self, registered: &Registered) -> bool {
+        let name = name_of(registered);
+        let is_deleted = !self.known.contains(&name.0, &name.1);
+        if is_deleted && let Some((history, _)) = self.histories.get(&name) {
+            history.clear();
+        }
+        is_deleted
     }
 
     /// Checks the pools that requested it, starting with the one whose invocations wait longest.
@@ -260,6 +295,7 @@ impl State {
         if let PoolKind::Pool(pool) = &entry.pool {
             pool.clear_check_request();
         }
+        self.activate(key);
         let mut actions = self.stop_drained(key, now);
         actions.extend(self.scale(key, now, placement));
         actions
@@ -333,6 +369,7 @@ impl State {
             }
             None => drop(reservation),
         }
+        self.activate(key);
         self.blocked.insert(key);
         actions.extend(self.on_capacity_freed(now, placement));
         actions
@@ -347,27 +384,31 @@ impl State {
     /// Removes the closed pools that are empty.
     fn drop_closed_pools(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
-        let known = &self.known;
-        self.entries.retain(|_, entry| {
-            let is_gone = !entry.is_current && entry.is_empty();
-            if is_gone {
-                let Function {
-                    space, function_id, ..
-                } = &*entry.registered.function;
-                // A start that was under way when the function was deleted may have written output since.
-                if !known.contains(space, function_id) {
-                    if let Some(history) = self.histories.get(&name_of(&entry.registered)) {
-                        history.clear();
-                    }
-                    actions.push(Action::Forget {
-                        space: space.clone(),
-                        id: function_id.clone(),
-                    });
-                }
-                actions.push(Action::Publish);
+        let is_empty = |key: &InstanceKey| self.entries.get(key).is_none_or(PoolEntry::is_empty);
+        let empty: Vec<_> = self.closed.iter().copied().filter(is_empty).collect();
+        for key in empty {
+            self.closed.remove(&key);
+            self.deactivate(key);
+            self.pools.pools.remove(&key);
+            self.has_pool_changes = true;
+            let Some(entry) = self.entries.remove(&key) else {
+                continue;
+            };
+            let name = name_of(&entry.registered);
+            // A start that was under way when the function was deleted may have written output since.
+            if self.clear_history_if_deleted(&entry.registered) {
+                let (space, id) = name.clone();
+                actions.push(Action::Forget { space, id });
             }
-            !is_gone
-        });
+            if entry.pool.pool().is_some()
+                && let Some((_, pools)) = self.histories.get_mut(&name)
+            {
+                *pools -= 1;
+                if *pools == 0 {
+                    self.histories.remove(&name);
+                }
+            }
+        }
         actions
     }
 
@@ -377,19 +418,27 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        let keys: Vec<_> = self.entries.keys().copied().collect();
+        let mut keys = std::mem::take(&mut self.unswept);
+        keys.extend(&self.active);
         let mut actions = Vec::new();
         let memory_share = self.dependencies.settings.memory_share;
         self.memory_use.begin_sweep(now, memory_share);
         self.short_of_room.clear();
         for key in keys {
-            if let Some(PoolKind::Pool(pool)) = self.entries.get(&key).map(|entry| &entry.pool) {
-                pool.grant_waiters();
+            match self.entries.get(&key).map(|entry| &entry.pool) {
+                Some(PoolKind::Pool(pool)) => pool.grant_waiters(),
+                Some(PoolKind::Runs(runs)) => runs.clear_check_request(),
+                None => continue,
             }
             self.plan(key);
             actions.extend(self.stop_idle(key, now, placement));
             actions.extend(self.stop_drained(key, now));
             actions.extend(self.scale(key, now, placement));
+            if self.needs_sweeps(key) {
+                self.activate(key);
+            } else {
+                self.deactivate(key);
+            }
         }
         let budget = &self.dependencies.budget;
         budget.retain_claims(|key| self.short_of_room.contains(key));
@@ -405,7 +454,8 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        let removed = self.entries.iter_mut().find_map(|(key, entry)| {
+        let removed = self.active.iter().find_map(|key| {
+            let entry = self.entries.get_mut(key)?;
             let pool = entry.pool.pool()?;
             let reservation = pool.remove(id)?;
             pool.history().record(
@@ -465,19 +515,16 @@ impl State {
     pub(super) fn on_drain(&mut self, now: Instant) -> Vec<Action> {
         self.is_draining = true;
         let keys: Vec<_> = self.entries.keys().copied().collect();
-        for entry in self.entries.values_mut() {
-            entry.pool.close();
-            entry.is_current = false;
-        }
         keys.into_iter()
-            .flat_map(|key| self.stop_drained(key, now))
+            .flat_map(|key| self.close(key, now))
             .collect()
     }
 
     /// Instances and starts that are left; a drain waits until there are none.
     pub(super) fn remaining(&self) -> usize {
-        let up: usize = (self.entries.values())
-            .filter_map(|entry| entry.pool.pool())
+        let up: usize = self
+            .active_entries()
+            .filter_map(|(_, entry)| entry.pool.pool())
             .map(|pool| pool.instance_ids().len())
             .sum();
         up + self.starting.len() + self.adopting.len() + self.stopping.len()
@@ -489,7 +536,8 @@ impl State {
         let pool_checks = self.dependencies.pool_checks.clone();
         if registered.function.is_pooled() {
             let journal = self.dependencies.journal.clone();
-            let history = self.histories.entry(name_of(registered)).or_default();
+            let (history, pools) = self.histories.entry(name_of(registered)).or_default();
+            *pools += 1;
             PoolKind::Pool(Pool::new(
                 key,
                 limits.concurrency,

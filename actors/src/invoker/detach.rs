@@ -52,7 +52,7 @@ impl Invoker {
     pub async fn finish_detached(&self, until: Instant) {
         let is_working = || {
             let pools = self.parts.pools.load();
-            let mut pools = pools.pools.values().filter_map(|(pool, _)| pool.pool());
+            let mut pools = pools.active().filter_map(|(_, pool, _)| pool.pool());
             !self.parts.tasks.is_empty() || pools.any(|pool| pool.has_unfinished_calls())
         };
         while Instant::now() < until && is_working() {

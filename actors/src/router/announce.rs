@@ -96,16 +96,16 @@ impl Announcer {
     /// Keys with instances, those with most free slots first.
     fn hints(&self) -> Vec<Hint> {
         let pools = self.pools.load();
-        let hint = |(key, (pool, _)): (&_, &(crate::executor::PoolKind, _))| {
+        let hint = |(key, pool, _): (_, &crate::executor::PoolKind, _)| {
             let hint = Hint {
-                key: *key,
+                key,
                 free_slots: pool.free_slots(),
                 instances: pool.instances(),
                 frozen: pool.pool().map_or(0, |pool| pool.status().frozen),
             };
             (hint.instances > 0).then_some(hint)
         };
-        let mut hints: Vec<Hint> = pools.pools.iter().filter_map(hint).collect();
+        let mut hints: Vec<Hint> = pools.active().filter_map(hint).collect();
         hints.sort_by_key(|hint| (std::cmp::Reverse(hint.free_slots), hint.key));
         hints.truncate(self.hints_max);
         hints

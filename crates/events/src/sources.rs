@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use catalog::registry::Table;
 use catalog::{Reader, Registry};
 use cluster::Members;
 use config::{Settings, Store};
@@ -133,10 +134,10 @@ async fn run_pollers(
     tasks: TaskTracker,
     abort: CancellationToken,
 ) {
-    let mut changes = args.registry.changes();
     let mut pollers: BTreeMap<String, DropGuard> = BTreeMap::new();
     loop {
-        let mut mappings = enabled_mappings(&args.registry.get());
+        let table = args.registry.get().table::<EventSourceMapping>().clone();
+        let mut mappings = enabled_mappings(&table);
         let keys: Keys = mappings.keys().cloned().collect();
         enabled_keys.send_if_modified(|known| std::mem::replace(known, keys) != *known);
         let held = held_keys.borrow_and_update().clone();
@@ -158,18 +159,33 @@ async fn run_pollers(
         }
         metrics::gauge!("hearth_event_source_pollers").set(pollers.len() as f64);
         tokio::select! {
-            Ok(()) = changes.changed() => {}
+            true = wait_for_change(&args.registry, &table) => {}
             Ok(()) = held_keys.changed() => {}
             else => return,
         }
     }
 }
 
-fn enabled_mappings(registry: &Registry) -> BTreeMap<String, Arc<EventSourceMapping>> {
-    let all = registry
-        .table::<EventSourceMapping>()
-        .iter()
-        .map(|stored| &stored.record);
+/// Waits until the registry has other mappings than these; false when it will change no more.
+async fn wait_for_change(registry: &Reader<Registry>, known: &Table<EventSourceMapping>) -> bool {
+    let mut changes = registry.changes();
+    let is_unchanged = || {
+        let registry = registry.load();
+        let table = registry.table::<EventSourceMapping>();
+        table.changes_since(known).is_empty()
+    };
+    while is_unchanged() {
+        if changes.changed().await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+fn enabled_mappings(
+    table: &Table<EventSourceMapping>,
+) -> BTreeMap<String, Arc<EventSourceMapping>> {
+    let all = table.iter().map(|stored| &stored.record);
     all.filter(|mapping| mapping.enabled)
         .map(|mapping| {
             (

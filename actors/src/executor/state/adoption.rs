@@ -21,8 +21,8 @@ impl State {
             self.first_listing.insert(kind);
         }
         let of_kind = self
-            .entries
-            .values()
+            .active_entries()
+            .map(|(_, entry)| entry)
             .filter(|entry| Kind::of(&entry.registered.function) == kind);
         of_kind
             .filter_map(|entry| entry.pool.pool())
@@ -52,8 +52,9 @@ impl State {
             .into_iter()
             .flat_map(|id| self.on_instance_gone(kind, id, now, placement))
             .collect();
-        let pooled: HashSet<InstanceId> = (self.entries.values())
-            .filter_map(|entry| entry.pool.pool())
+        let pooled: HashSet<InstanceId> = self
+            .active_entries()
+            .filter_map(|(_, entry)| entry.pool.pool())
             .flat_map(|pool| pool.instance_ids())
             .collect();
         for found in found {
@@ -75,6 +76,7 @@ impl State {
                 {
                     self.adopting.insert(found.id.clone(), found.key);
                     let registered = Arc::clone(&entry.registered);
+                    self.activate(found.key);
                     actions.push(Action::Adopt {
                         kind,
                         found,

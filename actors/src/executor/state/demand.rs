@@ -24,6 +24,8 @@ pub(super) struct PoolDemand {
     watched_since: Option<Seconds>,
     need: Need,
     decision: Option<Decision>,
+    /// The most instances that were needed in the last ten minutes.
+    recent_peak: u32,
     /// Instances to start before an invocation needs them.
     pub(super) ahead: u32,
 }
@@ -72,6 +74,12 @@ impl PoolDemand {
     /// The number of instances to have; `None` before the first one.
     pub(super) fn instances(&self) -> Option<u32> {
         self.decision.map(|decision| decision.instances)
+    }
+
+    /// Whether sweeps must go on without another invocation: one is expected, or recent ones still count for the price of memory.
+    pub(super) fn is_active(&self) -> bool {
+        let expects = |decision: Decision| decision.instances > 0 || decision.next_call.is_some();
+        self.recent_peak > 0 || self.decision.is_some_and(expects)
     }
 
     /// Why that number of instances is wanted.
@@ -133,13 +141,13 @@ impl State {
             });
         }
         planned.need = need;
+        planned.recent_peak = planned.demand.recent_peak(now);
         if function.scaling().idle.is_some() {
             // The demand only decides whose instance stops when memory is short.
             planned.ahead = 0;
             return;
         }
-        let peak = planned.demand.recent_peak(now);
         memory.used += f64::from(up) * f64::from(memory_mb) * memory.passed;
-        memory.usual += f64::from(peak) * f64::from(memory_mb) * memory.passed;
+        memory.usual += f64::from(planned.recent_peak) * f64::from(memory_mb) * memory.passed;
     }
 }

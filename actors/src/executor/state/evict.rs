@@ -105,7 +105,7 @@ impl State {
     /// The instances that may give way, in that order: frozen before running ones, then by value.
     fn candidates(&self, for_key: InstanceKey) -> Vec<Candidate> {
         let mut candidates = Vec::new();
-        for (&key, entry) in &self.entries {
+        for (key, entry) in self.active_entries() {
             let Some(pool) = entry.pool.pool() else {
                 continue;
             };

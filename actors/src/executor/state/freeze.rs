@@ -27,7 +27,7 @@ impl State {
     ) -> Vec<Action> {
         let idle_min = self.dependencies.settings.freeze_after;
         let (mut actions, mut frozen) = (Vec::new(), 0);
-        for entry in self.entries.values() {
+        for (_, entry) in self.active_entries() {
             let Some(pool) = entry.pool.pool() else {
                 continue;
             };

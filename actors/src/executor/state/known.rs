@@ -1,58 +1,60 @@
 //! The functions of the last registry snapshot. What is kept of functions that are gone is deleted, so that a new function with
 //! the same id does not inherit it.
 
-use std::collections::HashMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use catalog::registry::{Registered, Registry};
-use protocol::{FunctionId, InstanceKey, Space};
+use catalog::registry::{FunctionChanges, Registered, Registry};
+use protocol::{FunctionId, Space};
 
-use super::Action;
+use super::{Action, name_of};
 
 /// The functions of the last registry.
 #[derive(Debug, Default)]
 pub(super) struct KnownFunctions {
-    functions: HashMap<(Space, FunctionId), (InstanceKey, &'static str)>,
+    registry: Registry,
+    /// Until the first registry: the records of an earlier incarnation's pools.
+    inherited: Vec<Arc<Registered>>,
 }
 
 impl KnownFunctions {
-    /// Starts with what an earlier incarnation knew: at least the functions that have pools. Published versions are skipped, as
-    /// they are not the current records of their functions.
-    pub(super) fn new<'a>(pooled: impl Iterator<Item = &'a Registered>) -> Self {
-        let current = pooled.filter(|registered| registered.function.version.is_none());
+    /// Starts with what an earlier incarnation knew: at least the functions and versions that have pools.
+    pub(super) fn new(inherited: Vec<Arc<Registered>>) -> Self {
         Self {
-            functions: current.map(entry).collect(),
+            registry: Registry::default(),
+            inherited,
         }
     }
 
     pub(super) fn contains(&self, space: &Space, id: &FunctionId) -> bool {
-        self.functions.contains_key(&(space.clone(), id.clone()))
+        let mut inherited = self.inherited.iter().map(|registered| &registered.function);
+        self.registry.function(space, id).is_some()
+            || inherited.any(|function| function.space == *space && function.function_id == *id)
     }
 
-    /// Finds the functions that are gone: deleted, or replaced by one that shares only the id, such as one of another type or a
-    /// webhook with another URL.
-    pub(super) fn on_registry(&mut self, registry: &Registry) -> Vec<Action> {
-        let before = std::mem::take(&mut self.functions);
-        self.functions = registry
-            .iter()
-            .map(|registered| entry(registered))
-            .collect();
-        let is_gone = |(name, (key, type_name)): &(_, (InstanceKey, &'static str))| {
-            let same_type = (self.functions.get(name)).filter(|(_, newest)| newest == type_name);
-            same_type.is_none_or(|(newest, _)| *type_name == HTTP && newest != key)
-        };
-        let gone = before.into_iter().filter(is_gone);
-        gone.map(|((space, id), _)| Action::Forget { space, id })
-            .collect()
+    /// Returns what has changed since the last registry, and an action for each function that is gone.
+    pub(super) fn on_registry(&mut self, registry: &Registry) -> (FunctionChanges, Vec<Action>) {
+        let mut changes = registry.function_changes_since(&self.registry);
+        changes.removed.append(&mut self.inherited);
+        self.registry = registry.clone();
+        let gone = changes.removed.iter().filter(|old| is_gone(old, registry));
+        let gone: BTreeSet<_> = gone.map(|old| name_of(old)).collect();
+        let forget = |(space, id)| Action::Forget { space, id };
+        (changes, gone.into_iter().map(forget).collect())
     }
 }
 
 /// The type of webhooks. What is kept of a webhook belongs to its URL.
 const HTTP: &str = "http";
 
-fn entry(registered: &Registered) -> ((Space, FunctionId), (InstanceKey, &'static str)) {
-    let function = &registered.function;
-    let name = (function.space.clone(), function.function_id.clone());
-    (name, (registered.key, function.type_name()))
+/// Whether a function was deleted, or replaced by one that shares only the id, such as one of another type or a webhook with
+/// another URL. A published version is not the current record of its function, and says nothing about that.
+fn is_gone(old: &Registered, registry: &Registry) -> bool {
+    let (function, type_name) = (&old.function, old.function.type_name());
+    let newest = registry.function(&function.space, &function.function_id);
+    let same_type = newest.filter(|newest| newest.function.type_name() == type_name);
+    function.version.is_none()
+        && same_type.is_none_or(|newest| type_name == HTTP && newest.key != old.key)
 }
 
 #[cfg(test)]
@@ -69,13 +71,10 @@ mod tests {
     /// How many functions are forgotten when one record replaces another, or none does.
     fn forgotten(old: &Value, new: Option<&Value>) -> usize {
         let mut known = KnownFunctions::default();
-        assert!(
-            known
-                .on_registry(&registry(&[&registered("f", old)]))
-                .is_empty()
-        );
+        let (_, actions) = known.on_registry(&registry(&[&registered("f", old)]));
+        assert!(actions.is_empty());
         let new = new.map(|new| registered("f", new));
-        let actions = known.on_registry(&registry(&new.iter().collect::<Vec<_>>()));
+        let (_, actions) = known.on_registry(&registry(&new.iter().collect::<Vec<_>>()));
         assert!(
             actions
                 .iter()
@@ -104,7 +103,7 @@ mod tests {
     #[test]
     fn restarted_executor_knows_functions_with_pools() {
         let known = registered("f", &json!({}));
-        let mut known = KnownFunctions::new([&*known].into_iter());
-        assert_eq!(known.on_registry(&registry(&[])).len(), 1);
+        let mut known = KnownFunctions::new(vec![known]);
+        assert_eq!(known.on_registry(&registry(&[])).1.len(), 1);
     }
 }

@@ -112,7 +112,7 @@ impl State {
             return;
         }
         let id = |entry: &PoolEntry| name_of(&entry.registered);
-        let with_instances = self.entries.values().filter_map(|entry| {
+        let with_instances = self.active_entries().filter_map(|(_, entry)| {
             let pool = entry.pool.pool().filter(|pool| pool.status().open > 0)?;
             // Also what the next sweep would see, which this pool may need itself.
             let needed = pool.take_need().peak;

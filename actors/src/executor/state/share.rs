@@ -144,7 +144,7 @@ impl State {
     /// What each space holds besides the `idle` instances. The last of each gives way first.
     fn holders(&self, idle: &HashSet<&InstanceId>) -> BTreeMap<&Space, Vec<Holder>> {
         let mut spaces: BTreeMap<&Space, Vec<Holder>> = BTreeMap::new();
-        for (&key, entry) in &self.entries {
+        for (key, entry) in self.active_entries() {
             let (instances, passing) = match &entry.pool {
                 PoolKind::Pool(pool) => (pool.instances(), entry.starting),
                 PoolKind::Runs(runs) => (Vec::new(), runs.running()),
@@ -186,7 +186,7 @@ impl State {
 }
 
 impl PoolEntry {
-    fn has_waiters(&self) -> bool {
+    pub(super) fn has_waiters(&self) -> bool {
         match &self.pool {
             PoolKind::Pool(pool) => pool.waited_since().is_some(),
             PoolKind::Runs(runs) => runs.waiting() > 0,

@@ -9,6 +9,7 @@ use super::*;
 use crate::executor::Checkout;
 use crate::fixtures::{Echo, instance_id, journal, launched, registered, registry};
 
+mod active;
 mod adoption;
 mod demand;
 mod eviction;

@@ -8,7 +8,7 @@ use actors::router::pick::rank;
 use bytes::Bytes;
 use catalog::Registry;
 use catalog::progress::{Claim, Progress};
-use catalog::registry::RegisteredSchedule;
+use catalog::registry::{RegisteredSchedule, Table};
 use cluster::Members;
 use config::Revision;
 use config::settings::SchedulesSettings;
@@ -43,6 +43,9 @@ pub(super) struct State {
     settings: SchedulesSettings,
     node: NodeId,
     generation: Generation,
+    /// The schedules of the last registry.
+    schedules: Table<ScheduleRecord>,
+    /// Those that are enabled.
     entries: BTreeMap<Key, Entry>,
     progress: HashMap<Key, Known>,
     /// When to check which schedule again, in cluster time.
@@ -126,6 +129,7 @@ impl State {
             settings,
             node,
             generation,
+            schedules: Table::default(),
             entries: BTreeMap::new(),
             progress: HashMap::new(),
             due: BTreeSet::new(),
@@ -147,41 +151,38 @@ impl State {
         self.entries.is_empty()
     }
 
-    /// Updates the enabled schedules.
+    /// Updates the schedules that have changed.
     pub(super) fn on_registry(&mut self, registry: &Registry, now_ms: u64) {
-        let schedules = registry.table::<ScheduleRecord>().iter();
-        let enabled = schedules.filter(|registered| registered.schedule.enabled);
-        let mut before = std::mem::take(&mut self.entries);
-        let mut changed = Vec::new();
-        for registered in enabled {
-            let schedule = &registered.schedule;
-            let key: Key = format!("{}/{}", schedule.space, schedule.schedule_id).into();
-            let entry = match before.remove(&key) {
-                Some(entry) if Arc::ptr_eq(&entry.registered, registered) => entry,
-                other => {
-                    changed.push(Arc::clone(&key));
-                    Entry {
-                        registered: Arc::clone(registered),
-                        hash: InstanceKey::hash([key.as_bytes()]),
-                        noted_ms: now_ms,
-                        passed_ms: 0,
-                        at_ms: other.as_ref().and_then(|entry| entry.at_ms),
-                        not_before: None,
-                        refused_times: 0,
-                        queued: other.and_then(|entry| entry.queued),
-                    }
+        let schedules = registry.table::<ScheduleRecord>();
+        let earlier = std::mem::replace(&mut self.schedules, schedules.clone());
+        for (space, id) in schedules.changes_since(&earlier) {
+            let key: Key = format!("{space}/{id}").into();
+            match schedules.get(space.as_str(), id) {
+                Some(registered) if registered.schedule.enabled => {
+                    self.set_schedule(&key, registered, now_ms);
                 }
-            };
-            self.entries.insert(key, entry);
-        }
-        for (key, entry) in before {
-            if let Some(at_ms) = entry.at_ms {
-                self.due.remove(&(at_ms, key));
+                _ => {
+                    self.set_due_time(&key, None);
+                    self.entries.remove(&key);
+                }
             }
         }
-        for key in changed {
-            self.reschedule(&key, now_ms);
-        }
+    }
+
+    fn set_schedule(&mut self, key: &Key, registered: &Arc<RegisteredSchedule>, now_ms: u64) {
+        let before = self.entries.get(key);
+        let entry = Entry {
+            registered: Arc::clone(registered),
+            hash: InstanceKey::hash([key.as_bytes()]),
+            noted_ms: now_ms,
+            passed_ms: 0,
+            at_ms: before.and_then(|entry| entry.at_ms),
+            not_before: None,
+            refused_times: 0,
+            queued: before.and_then(|entry| entry.queued),
+        };
+        self.entries.insert(Arc::clone(key), entry);
+        self.reschedule(key, now_ms);
     }
 
     /// Updates the stored progress of one schedule; `None` if it has none.

@@ -168,6 +168,21 @@ fn new_schedule_starts_when_node_learns_of_it() {
 }
 
 #[test]
+fn change_of_one_schedule_visits_no_other() {
+    let all: Vec<_> = (0..100)
+        .map(|number| registered(&format!("s{number}"), &json!({}), 1))
+        .collect();
+    let mut registry = registry(&all.iter().collect::<Vec<_>>());
+    let mut state = State::new(SchedulesSettings::default(), node_id("n1"), Generation(1));
+    state.on_registry(&registry, T);
+    registry.insert::<ScheduleRecord>(registered("s7", &json!({"every": "2s"}), 2));
+    state.on_registry(&registry, T + 5);
+    let visited = state.entries.iter().filter(|(_, entry)| entry.noted_ms > T);
+    let visited: Vec<&str> = visited.map(|(key, _)| &**key).collect();
+    assert_eq!((visited, state.due.len()), (vec!["default/s7"], 100));
+}
+
+#[test]
 fn disabled_or_deleted_schedule_does_not_fire() {
     for off in [
         registry(&[]),

@@ -1,6 +1,6 @@
 //! Copies the archives that this node lacks, and removes unused archives and trees. Every node sweeps by itself.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use config::Revision;
@@ -20,6 +20,13 @@ use crate::{ArchiveRecord, Error};
 /// How often the log says that archives are kept after a restore.
 const KEPT_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// What the records of a space use is read again after `packages.keep_unused` divided by this number.
+const READS_PER_KEEP: u32 = 6;
+
+/// For each space, what its records used when they were read last, and when that was.
+#[derive(Default)]
+pub(super) struct KnownUses(HashMap<Space, (InUse, Instant)>);
+
 /// The names of the files and trees that records use.
 #[derive(Default)]
 struct InUse {
@@ -31,11 +38,12 @@ impl Packages {
     /// Sweeps until it is dropped.
     pub async fn run_maintenance(self) {
         let (mut unused, mut failing) = (UnusedSince::default(), FailureLog::default());
+        let mut uses = KnownUses::default();
         let mut keeping = FailureLog::every(KEPT_LOG_INTERVAL);
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             self.log_keeping(&mut keeping);
-            let Err(error) = self.sweep(&mut unused).await else {
+            let Err(error) = self.sweep(&mut unused, &mut uses).await else {
                 failing.reset(Instant::now());
                 continue;
             };
@@ -46,17 +54,17 @@ impl Packages {
     }
 
     /// Removes nothing unless it has read all records. After that, one archive's failure does not hold up the others.
-    pub(super) async fn sweep(&self, unused_since: &mut UnusedSince) -> Result<(), Error> {
+    pub(super) async fn sweep(
+        &self,
+        unused_since: &mut UnusedSince,
+        uses: &mut KnownUses,
+    ) -> Result<(), Error> {
         // Read before their uses, so a use that is not seen has moved the revision.
         let mut records: Vec<(ArchiveRecord, Revision)> = Vec::new();
         for entry in self.0.args.store.list(ArchiveRecord::PREFIX).await?.entries {
             records.push((decode(&entry)?, entry.revision));
         }
-        let spaces = records
-            .iter()
-            .map(|(record, _)| record.space.clone())
-            .collect();
-        let in_use = self.read_uses(spaces).await?;
+        let in_use = self.update_uses(&records, uses).await?;
         let present = self.blocking(|shared| Ok(shared.archives.names()?)).await?;
         let (mut kept, mut missing, mut unused) = (HashSet::new(), Vec::new(), HashMap::new());
         for (record, revision) in records {
@@ -120,30 +128,57 @@ impl Packages {
         }
     }
 
-    async fn read_uses(&self, spaces: BTreeSet<Space>) -> Result<InUse, Error> {
+    /// Finds what the records of the spaces with archives use. A recent result stands for a space if it has all its archives: it
+    /// can only delay a removal then.
+    async fn update_uses(
+        &self,
+        records: &[(ArchiveRecord, Revision)],
+        known: &mut KnownUses,
+    ) -> Result<InUse, Error> {
+        let mut spaces: BTreeMap<Space, Vec<String>> = BTreeMap::new();
+        for (record, _) in records {
+            let names = spaces.entry(record.space.clone()).or_default();
+            names.push(file_name(&record.space, &record.archive));
+        }
+        let age_max = self.settings().keep_unused / READS_PER_KEEP;
+        let (mut before, mut all) = (std::mem::take(&mut known.0), InUse::default());
+        for (space, names) in spaces {
+            let recent = before.remove(&space).filter(|(in_use, read_at)| {
+                read_at.elapsed() < age_max && names.iter().all(|it| in_use.archives.contains(it))
+            });
+            let (in_use, read_at) = match recent {
+                Some(recent) => recent,
+                None => (self.read_uses(&space).await?, Instant::now()),
+            };
+            all.archives.extend(in_use.archives.iter().cloned());
+            all.trees.extend(in_use.trees.iter().cloned());
+            known.0.insert(space, (in_use, read_at));
+        }
+        Ok(all)
+    }
+
+    async fn read_uses(&self, space: &Space) -> Result<InUse, Error> {
         let mut in_use = InUse::default();
-        for space in &spaces {
-            // Functions before versions: publishing passes archives that way without writing their records.
-            let mut functions = self.list::<Function>(space).await?;
-            let versions = self.list::<PublishedVersion>(space).await?;
-            functions.extend(versions.into_iter().map(|version| version.function));
-            for layer in self.list::<LayerVersion>(space).await? {
-                in_use.archives.insert(file_name(space, &layer.content));
-            }
-            for function in &functions {
-                let copies = self.compiled_trees(function).into_iter();
-                in_use.trees.extend(copies.map(|copy| copy.name));
-            }
-            for tree in functions
-                .iter()
-                .filter_map(Function::package)
-                .flat_map(trees_of)
-            {
-                in_use.trees.insert(self.tree_name(space, &tree));
-                in_use
-                    .archives
-                    .extend(tree.iter().map(|archive| file_name(space, archive)));
-            }
+        // Functions before versions: publishing passes archives that way without writing their records.
+        let mut functions = self.list::<Function>(space).await?;
+        let versions = self.list::<PublishedVersion>(space).await?;
+        functions.extend(versions.into_iter().map(|version| version.function));
+        for layer in self.list::<LayerVersion>(space).await? {
+            in_use.archives.insert(file_name(space, &layer.content));
+        }
+        for function in &functions {
+            let copies = self.compiled_trees(function).into_iter();
+            in_use.trees.extend(copies.map(|copy| copy.name));
+        }
+        for tree in functions
+            .iter()
+            .filter_map(Function::package)
+            .flat_map(trees_of)
+        {
+            in_use.trees.insert(self.tree_name(space, &tree));
+            in_use
+                .archives
+                .extend(tree.iter().map(|archive| file_name(space, archive)));
         }
         Ok(in_use)
     }

@@ -12,6 +12,7 @@ use protocol::package::Package;
 use serde_json::json;
 use tempfile::TempDir;
 
+use super::sweep::KnownUses;
 use super::*;
 use crate::archive::tests::zip;
 use crate::unused::UnusedSince;
@@ -65,6 +66,7 @@ struct Node {
     store: Arc<dyn Store>,
     network: Arc<Network>,
     unused: UnusedSince,
+    uses: KnownUses,
     _dir: TempDir,
 }
 
@@ -89,6 +91,7 @@ fn nodes<const N: usize>(settings: &PackagesSettings) -> [Node; N] {
             store: store.clone(),
             network,
             unused: UnusedSince::default(),
+            uses: KnownUses::default(),
             _dir: dir,
         }
     })
@@ -136,8 +139,12 @@ impl Node {
     async fn sweep(&mut self, times: usize) {
         for _ in 0..times {
             tokio::time::advance(self.packages.settings().keep_unused * 2).await;
-            self.packages.sweep(&mut self.unused).await.unwrap();
+            self.sweep_now().await.unwrap();
         }
+    }
+
+    async fn sweep_now(&mut self) -> Result<(), Error> {
+        self.packages.sweep(&mut self.unused, &mut self.uses).await
     }
 
     /// The numbers of archives and of trees on its disk.
@@ -198,6 +205,19 @@ async fn sweep_keeps_only_what_records_or_instances_use() {
     node.sweep(2).await;
     assert_eq!(node.counts(), [1, 1]);
     assert_eq!(node.read(&new).await, "2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn sweep_reads_functions_again_only_when_an_archive_may_be_unused() {
+    let [mut node] = nodes(&PackagesSettings::default());
+    node.deploy("1").await;
+    node.sweep_now().await.unwrap();
+    // A sweep that reads this record fails.
+    let damaged = node.store.put("functions/default/x", "{".into(), None);
+    damaged.await.unwrap();
+    node.sweep_now().await.unwrap();
+    node.upload("2").await.unwrap();
+    assert!(node.sweep_now().await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

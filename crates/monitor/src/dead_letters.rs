@@ -187,7 +187,10 @@ impl Monitor {
             }
             let mut after = 0;
             loop {
-                let page = queue.list_dlq(after, PAGE_LEN).await?;
+                let page = match &selection.space {
+                    Some(space) => queue.list_dlq_of(space, after, PAGE_LEN).await?,
+                    None => queue.list_dlq(after, PAGE_LEN).await?,
+                };
                 visit_page(&page);
                 match page.last() {
                     Some(last) if page.len() >= PAGE_LEN => after = last.position,

@@ -276,6 +276,18 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// [`Error::Unavailable`].
     async fn list_dlq(&self, after: u64, max: usize) -> Result<Vec<DlqEntry>, Error>;
 
+    /// Like [`Queue::list_dlq`], for the dead letters of one space. Those of others are not read, except that a shared queue reads
+    /// a new one to learn its space.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`].
+    async fn list_dlq_of(
+        &self,
+        space: &Space,
+        after: u64,
+        max: usize,
+    ) -> Result<Vec<DlqEntry>, Error>;
+
     /// The dead letter with this id.
     ///
     /// # Errors

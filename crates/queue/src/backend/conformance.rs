@@ -74,6 +74,7 @@ where
         backlogs::failing_functions_leave_room,
         spaces::space_that_hangs_leaves_permits,
         spaces::space_with_most_dead_letters_loses_first,
+        spaces::dead_letters_are_listed_by_space,
     );
     // These wait for leases to expire, so they run at the same time.
     let expiring = Limits {

@@ -379,6 +379,23 @@ impl Queue for EmbeddedQueue {
         self.read_dlq(letters).await
     }
 
+    async fn list_dlq_of(
+        &self,
+        space: &Space,
+        after: u64,
+        max: usize,
+    ) -> Result<Vec<DlqEntry>, Error> {
+        let letters = {
+            let index = self.shared.index.lock();
+            let later = index.dead.range(after.saturating_add(1)..);
+            let own = later.filter(|(_, dead)| dead.space() == space).take(max);
+            let letters =
+                own.filter_map(|(position, dead)| IndexedDlqEntry::of(&index, *position, dead));
+            letters.collect()
+        };
+        self.read_dlq(letters).await
+    }
+
     async fn find_in_dlq(&self, id: DeliveryId) -> Result<Option<DlqEntry>, Error> {
         let letter = {
             let index = self.shared.index.lock();

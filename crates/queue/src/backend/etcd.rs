@@ -40,6 +40,7 @@ mod handover;
 mod held;
 mod keys;
 mod maintenance;
+mod search;
 mod session;
 mod shared;
 mod takeover;
@@ -337,6 +338,15 @@ impl Queue for EtcdQueue {
 
     async fn list_dlq(&self, after: u64, max: usize) -> Result<Vec<DlqEntry>, Error> {
         self.shared.list_dlq(after, max).await
+    }
+
+    async fn list_dlq_of(
+        &self,
+        space: &Space,
+        after: u64,
+        max: usize,
+    ) -> Result<Vec<DlqEntry>, Error> {
+        self.shared.list_dlq_of(space, after, max).await
     }
 
     async fn find_in_dlq(&self, id: DeliveryId) -> Result<Option<DlqEntry>, Error> {

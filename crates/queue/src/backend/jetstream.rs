@@ -8,7 +8,7 @@
 //! `accept.rs` accepts deliveries, `held.rs` is what the node holds in memory, `persist.rs` writes its changes, and `audit.rs` compares
 //! it with NATS. `session.rs` knows which nodes are alive, `sweep.rs` takes over the deliveries of dead ones, `handover.rs` gives
 //! away those of a node that stops, and `run.rs` has the tasks.
-//! `dead.rs` has the dead letters, `trim.rs` limits their number, and `cancel.rs` cancels deliveries on any node. `api.rs` has
+//! `dead.rs` has the dead letters, `search.rs` lists those of a space, `trim.rs` limits their number, and `cancel.rs` cancels deliveries on any node. `api.rs` has
 //! the requests to JetStream, `connect.rs` the connection, `streams.rs` the streams, and `reserve.rs` makes room in a full one.
 
 use std::fmt;
@@ -45,6 +45,7 @@ mod held;
 mod persist;
 mod reserve;
 mod run;
+mod search;
 mod session;
 mod streams;
 mod sweep;
@@ -177,6 +178,7 @@ struct Shared {
     sweeping: tokio::sync::Mutex<()>,
     /// Held while dead letters are dropped.
     dlq_index: tokio::sync::Mutex<trim::DlqIndex>,
+    known_spaces: Mutex<search::KnownSpaces>,
     reserve: reserve::Reserve,
     /// Why the streams are not set up, until they are.
     setup_error: Mutex<Option<String>>,
@@ -226,6 +228,7 @@ impl JetStreamQueue {
             sweep: Notify::new(),
             sweeping: tokio::sync::Mutex::default(),
             dlq_index: tokio::sync::Mutex::default(),
+            known_spaces: Mutex::default(),
             reserve: reserve::Reserve::default(),
             setup_error: Mutex::default(),
             warnings: Warnings::default(),
@@ -382,6 +385,15 @@ impl Queue for JetStreamQueue {
 
     async fn list_dlq(&self, after: u64, max: usize) -> Result<Vec<DlqEntry>, Error> {
         self.shared.list_dlq(after, max).await
+    }
+
+    async fn list_dlq_of(
+        &self,
+        space: &Space,
+        after: u64,
+        max: usize,
+    ) -> Result<Vec<DlqEntry>, Error> {
+        self.shared.list_dlq_of(space, after, max).await
     }
 
     async fn find_in_dlq(&self, id: DeliveryId) -> Result<Option<DlqEntry>, Error> {

@@ -169,6 +169,10 @@ impl Queue for MemoryQueue {
         Ok(Vec::new())
     }
 
+    async fn list_dlq_of(&self, _: &Space, _: u64, _: usize) -> Result<Vec<DlqEntry>, Error> {
+        Ok(Vec::new())
+    }
+
     async fn find_in_dlq(&self, _id: DeliveryId) -> Result<Option<DlqEntry>, Error> {
         Ok(None)
     }

@@ -56,6 +56,35 @@ pub(super) async fn space_with_most_dead_letters_loses_first(queue: &dyn Queue) 
     wait_for_letters(queue, &[&quiet, &large[5..], &many[9..]]).await;
 }
 
+/// Pages of a space have all its dead letters and no others, also after some came and went.
+pub(super) async fn dead_letters_are_listed_by_space(queue: &dyn Queue) {
+    if queue.guarantee() == DeliveryGuarantee::AtMostOnce {
+        return;
+    }
+    let mut own = Vec::new();
+    for _ in 0..2 {
+        give_up(queue, in_space("other", deliveries("f", 2))).await;
+        own.extend(give_up(queue, in_space("own", deliveries("f", 3))).await);
+        assert!(letters_of(queue, "empty").await.is_empty());
+        assert_eq!(letters_of(queue, "own").await, own);
+        assert_eq!(queue.purge(own.remove(1)).await, Ok(true));
+        assert_eq!(letters_of(queue, "own").await, own);
+    }
+}
+
+/// Lists the dead letters of a space in pages of two.
+async fn letters_of(queue: &dyn Queue, space: &str) -> Vec<DeliveryId> {
+    let (space, mut ids, mut after) = (space.parse::<Space>().unwrap(), Vec::new(), 0);
+    loop {
+        let page = queue.list_dlq_of(&space, after, 2).await.unwrap();
+        ids.extend(page.iter().map(|letter| letter.delivery.id));
+        match page.last() {
+            Some(last) if page.len() >= 2 => after = last.position,
+            _ => return ids,
+        }
+    }
+}
+
 /// Makes dead letters of deliveries, in their order.
 async fn give_up(queue: &dyn Queue, deliveries: Vec<Delivery>) -> Vec<DeliveryId> {
     let ids: Vec<_> = deliveries.iter().map(|delivery| delivery.id).collect();

@@ -184,7 +184,7 @@ impl Shared {
         ]
     }
 
-    fn read_or_log(&self, record: &KeyValue) -> Option<StoredDlqEntry> {
+    pub(super) fn read_or_log(&self, record: &KeyValue) -> Option<StoredDlqEntry> {
         let read = self.read(record);
         if read.is_none() {
             let key = String::from_utf8_lossy(record.key());

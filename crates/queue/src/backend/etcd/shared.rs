@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::held::{Batch, HandoverEntry, HeldDeliveries, UnwrittenChanges};
 use super::keys::{Keys, SessionId};
+use super::search::KnownSpaces;
 use super::transaction::{Changes, CommitError};
 use super::{Meters, Options};
 use crate::backend::books::{Change, Ledger};
@@ -28,6 +29,7 @@ pub(super) struct Shared {
     pub(super) clock: Clock,
     pub(super) meters: Meters,
     pub(super) state: Mutex<State>,
+    pub(super) known_spaces: Mutex<KnownSpaces>,
     /// Wakes the delivery loop, as there may be something to lease.
     pub(super) changed: Notify,
     /// Wakes the writer.
@@ -122,6 +124,7 @@ impl Shared {
                 cluster: Cluster::default(),
                 stats: Stats::default(),
             }),
+            known_spaces: Mutex::default(),
             members,
             keys,
             options,

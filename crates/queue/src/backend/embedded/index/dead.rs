@@ -38,6 +38,12 @@ pub(in super::super) struct Retention {
     pub(in super::super) age_max: u64,
 }
 
+impl Dead {
+    pub(in super::super) fn space(&self) -> &Space {
+        &self.class.owner
+    }
+}
+
 impl Index {
     /// Ends a lease and makes the delivery a dead letter; `None` when the lease was lost.
     pub(in super::super) fn move_to_dlq(

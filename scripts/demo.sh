@@ -110,8 +110,8 @@ start_node() {
   free_port && config_port[$node]=$REPLY
   free_port && events=$REPLY
   free_port && peer_port[$node]=$REPLY
-  # A container engine that is there is left alone.
-  HEARTH_CONTAINERS__RUNTIME=$runtime "$hearth" node --name "$node" --data-dir "$dir/$node" \
+  # A container engine that is there is left alone. With 64 processors, other load of the machine does not move the function.
+  HEARTH_CONTAINERS__RUNTIME=$runtime HEARTH_NODE__PROCESSORS=64 "$hearth" node --name "$node" --data-dir "$dir/$node" \
     --etcd "$etcd_url" --seed "127.0.0.1:${peer_port[n1]}" \
     --cluster-secret-file "$dir/secret" --functions-listen "127.0.0.1:${functions_port[$node]}" \
     --events-listen "127.0.0.1:$events" --config-listen "127.0.0.1:${config_port[$node]}" \

@@ -12,7 +12,7 @@ use catalog::registry::{Registered, Registry};
 use catalog::snapshot::{Publisher, Reader};
 use config::settings::ExecutorSettings;
 use futures_util::future::BoxFuture;
-use protocol::{Deadline, Failure, Generation, InstanceId, InstanceKey, NodeId};
+use protocol::{Deadline, Failure, Generation, InstanceId, InstanceKey};
 use providers::{
     Error as ProviderError, FoundInstance, Invoke, LaunchSpec, Launched, Outputs, ProviderEvent,
 };
@@ -28,6 +28,7 @@ pub mod budget;
 mod history;
 pub mod journal;
 mod launchers;
+mod placement;
 pub mod pool;
 pub mod pool_checks;
 mod pools;
@@ -45,10 +46,12 @@ pub use runs::Runs;
 use crate::function_log;
 use crate::remotes::Remotes;
 use crate::router::RouteTable;
+use crate::router::site_reader::SiteReader;
 use crate::secrets::SecretResolver;
 use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
+use placement::Routes;
 use pool_checks::PoolChecks;
-use state::{Action, Dependencies, FreezerTask, InstancePlacement, State};
+use state::{Action, Dependencies, FreezerTask, State};
 
 /// How a function's instances are used.
 #[derive(Debug, Clone)]
@@ -62,7 +65,7 @@ pub enum PoolKind {
 /// The executor's dependencies; each incarnation gets a copy.
 #[derive(Debug, Clone)]
 pub(crate) struct Args {
-    pub(crate) node_id: NodeId,
+    pub(crate) site_reader: SiteReader,
     pub(crate) generation: Generation,
     pub(crate) settings: ExecutorSettings,
     pub(crate) start_timeout: Duration,
@@ -90,6 +93,7 @@ pub(crate) enum Message {
     PoolChecksRequested(HashSet<InstanceKey>, AckGuard),
     RoomFreed(AckGuard),
     SweepDue(AckGuard),
+    PeerLeaves(AckGuard),
     ReconcileDue(AckGuard),
     ProviderUpdated(Kind, ProviderEvent, AckGuard),
     InstanceStarted(
@@ -193,6 +197,10 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
     spawn(Box::pin(async move {
         while changes.changed().await.is_ok() && executor.send(Message::RegistryChanged).await {}
     }));
+    spawn(Box::pin(placement::report_leaving_peers(
+        args.routes.clone(),
+        mailbox.clone(),
+    )));
     let (executor, pool_checks) = (mailbox.clone(), args.pool_checks.clone());
     spawn(Box::pin(async move {
         let mut is_alive = true;
@@ -236,8 +244,7 @@ impl Incarnation {
         let routes = self.args.routes.get();
         let placement = Routes {
             routes: &routes,
-            node_id: &self.args.node_id,
-            launchers: &self.args.launchers,
+            site_reader: &self.args.site_reader,
         };
         match message {
             Message::RegistryChanged(_) => {
@@ -264,6 +271,7 @@ impl Incarnation {
                 );
                 actions
             }
+            Message::PeerLeaves(_) => self.state.help_peers(now, &placement),
             Message::ReconcileDue(_) => {
                 self.list_all();
                 Vec::new()
@@ -399,6 +407,7 @@ impl Incarnation {
         );
         let span = tracing::info_span!("start_instance", %space, %function);
         let secret_resolver = self.args.secrets.clone();
+        let condition = self.args.site_reader.condition.clone();
         let (outputs, registry) = (self.args.outputs.clone(), self.args.registry.clone());
         let task = async move {
             let result = match launch {
@@ -429,6 +438,7 @@ impl Incarnation {
                     function_log::add_failed_start(&outputs, &registry.load(), record, None, error);
                 }
             }
+            condition.note_start(&registered.function, result.as_ref().err());
             let result = result.map_err(|error| Failure::from(&error));
             actor.cast(Message::InstanceStarted(key, Box::new(result), reservation));
         };
@@ -508,24 +518,6 @@ fn on_listed(
     actions
 }
 
-/// Implements [`InstancePlacement`] on the route table.
-struct Routes<'a> {
-    routes: &'a RouteTable,
-    node_id: &'a NodeId,
-    launchers: &'a Launchers,
-}
-
-impl InstancePlacement for Routes<'_> {
-    fn instances(&self, key: InstanceKey) -> u32 {
-        self.routes.instances(key)
-    }
-
-    fn is_home(&self, registered: &Registered) -> bool {
-        let can_run = self.launchers.can_run(Kind::of(&registered.function));
-        self.routes.is_home(self.node_id, can_run, registered)
-    }
-}
-
 impl PoolKind {
     pub(crate) fn pool(&self) -> Option<&Arc<Pool>> {
         match self {
@@ -534,9 +526,19 @@ impl PoolKind {
         }
     }
 
-    /// Free slots. Runs have none: each one needs a start.
-    pub fn free_slots(&self) -> u32 {
-        self.pool().map_or(0, |pool| pool.status().free_slots)
+    /// Its state at this moment. Runs have no free slots: each one needs a start.
+    pub fn status(&self) -> pool::PoolStatus {
+        match self {
+            Self::Pool(pool) => pool.status(),
+            Self::Runs(runs) => runs.status(),
+        }
+    }
+
+    pub(crate) fn may_wait(&self) -> bool {
+        match self {
+            Self::Pool(pool) => pool.may_wait(),
+            Self::Runs(runs) => runs.may_wait(),
+        }
     }
 
     /// Instances that take work, or current runs.

@@ -28,6 +28,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::executor::{Journal, Launchers};
 use crate::invoker::Request;
+use crate::processors::{ProcessorMeter, ProcessorSample};
 use crate::router::announce::Announce;
 use crate::supervisor::{self, Running};
 
@@ -122,6 +123,25 @@ impl Announce for RecordedState {
     }
 }
 
+/// Processors that a test sets; at first there are many, and all are idle.
+#[derive(Debug)]
+pub(crate) struct FakeMeter(pub(crate) Mutex<ProcessorSample>);
+
+impl Default for FakeMeter {
+    fn default() -> Self {
+        Self(Mutex::new(ProcessorSample {
+            processors: 64.0,
+            utilization: 0.0,
+        }))
+    }
+}
+
+impl ProcessorMeter for FakeMeter {
+    fn sample(&self) -> ProcessorSample {
+        *self.0.lock()
+    }
+}
+
 /// A node with a fake provider, a store in memory and scripted peers.
 pub(crate) struct TestNode {
     pub(crate) running: Running,
@@ -129,6 +149,7 @@ pub(crate) struct TestNode {
     pub(crate) peers: ScriptedPeer,
     pub(crate) members: watch::Sender<Arc<Members>>,
     pub(crate) store: Arc<MemoryStore>,
+    pub(crate) meter: Arc<FakeMeter>,
     requests: AtomicU32,
     _dir: tempfile::TempDir,
 }
@@ -154,6 +175,7 @@ impl TestNode {
         change(&mut settings);
         let (store, peers) = (Arc::new(MemoryStore::new()), ScriptedPeer::new());
         let (members, members_receiver) = watch::channel(Arc::default());
+        let meter = Arc::new(FakeMeter::default());
         let parts = supervisor::Parts {
             node_id: node_id("n1"),
             generation: Generation(2),
@@ -172,6 +194,7 @@ impl TestNode {
             client: Arc::new(peers.clone()) as Arc<dyn PeerClient>,
             journal: Journal::open_file(&dir.path().join("busy")).unwrap(),
             memory_max_mb: 10_000,
+            processors: Arc::clone(&meter) as Arc<dyn ProcessorMeter>,
             snapshot_path: dir.path().join("functions"),
             quotas: None,
             packages: None,
@@ -186,6 +209,7 @@ impl TestNode {
             peers,
             members,
             store,
+            meter,
             requests: AtomicU32::new(0),
             _dir: dir,
         }

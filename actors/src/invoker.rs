@@ -34,16 +34,18 @@ mod open_pool;
 mod remote;
 mod run;
 mod serve;
+mod wait;
 
 use self::attempt::{Attempt, Mode};
 use self::detach::Detach;
 use self::job::{Job, Jobs};
 pub use self::job::{OpenGate, StartGate};
-use crate::executor::{Budget, Checkout, Launchers, Pools};
+use crate::executor::{Checkout, Launchers, Pools};
 use crate::function_log;
 use crate::remotes::Remotes;
 use crate::router::RouteTable;
 use crate::router::pick::Choice;
+use crate::router::site_reader::SiteReader;
 use crate::secrets::SecretResolver;
 
 /// How often an invocation tries to take a slot that looked free before it queues: others may take the slot first.
@@ -135,8 +137,8 @@ pub struct Parts {
     pub launchers: Launchers,
     /// Opens the secrets of functions.
     pub(crate) secrets: SecretResolver,
-    /// This node's memory and instance limits.
-    pub budget: Budget,
+    /// Describes this node and its peers.
+    pub(crate) site_reader: SiteReader,
     /// This node's remote providers.
     pub remotes: Remotes,
     /// Calls peers.
@@ -145,8 +147,6 @@ pub struct Parts {
     pub start_timeout: Duration,
     /// Peers tried after a refusal, besides the first.
     pub refusals_max: u32,
-    /// The load up to which cold starts are packed.
-    pub pack_until: f64,
     /// Rate and concurrency limits; `None` for no limits.
     pub quotas: Option<Quotas>,
     /// Invocations in flight on this node.
@@ -245,7 +245,7 @@ impl Invoker {
                 Box::pin(self.attempt_nested(&*caller, &registered, invocation, attempt)).await
             } else if registered.function.contract().is_none() {
                 self.call_remote(&registered, invocation, attempt).await
-            } else if let Some(checkout) = self.free_slot(&registered) {
+            } else if let Some(checkout) = self.unshared_slot(&registered) {
                 attempt.routed();
                 self.run(checkout, &registered, invocation, attempt).await
             } else {
@@ -343,7 +343,7 @@ impl Invoker {
         self.registered(&invocation.space, &invocation.function_id, version)
     }
 
-    /// Makes one attempt for which this node had no free slot.
+    /// Makes one attempt for which this node took no free slot at once.
     async fn route(
         &self,
         registered: &Arc<Registered>,
@@ -372,6 +372,7 @@ impl Invoker {
         attempt.routed();
         match choice {
             Choice::Local | Choice::Wait | Choice::Cold => {
+                attempt.may_return = self.may_return(registered, attempt);
                 Box::pin(self.wait_and_run(&pool, registered, invocation, attempt)).await
             }
             Choice::Peer(id) => {
@@ -450,6 +451,16 @@ impl Invoker {
     fn free_slot(&self, registered: &Registered) -> Option<Checkout> {
         let pools = self.parts.pools.load();
         pools.get(registered.key)?.pool()?.try_checkout()
+    }
+
+    /// Takes a free slot on this node, unless a peer's may be the better choice.
+    fn unshared_slot(&self, registered: &Registered) -> Option<Checkout> {
+        let pools = self.parts.pools.load();
+        let pool = pools.get(registered.key)?.pool()?;
+        match pool.shares_calls(self.parts.site_reader.condition.is_saturated()) {
+            true => None,
+            false => pool.try_checkout(),
+        }
     }
 
     /// Adds a line to the function's output if the invocation failed by exceeding a time limit.

@@ -1,6 +1,7 @@
 //! One node's control plane: four actors, the snapshots they publish, and the warm path that reads them.
 
 pub mod calls;
+mod condition;
 pub mod control;
 pub mod executor;
 #[cfg(test)]
@@ -9,6 +10,7 @@ mod function_log;
 pub mod images;
 pub mod invoker;
 pub mod output;
+pub mod processors;
 pub mod queries;
 mod registry_cache;
 mod remotes;

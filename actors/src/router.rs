@@ -1,6 +1,6 @@
 //! The router owns what this node knows of its peers and publishes [`RouteTable`].
 //!
-//! It reacts to gossip and timers: it probes peers that have calls in flight or missed a probe, and publishes this node's state
+//! It reacts to gossip and timers: it probes peers that have calls in flight, missed a probe or are slow, and publishes this node's state
 //! to gossip. Outcomes of calls correct the table directly, without the router.
 
 use std::collections::HashSet;
@@ -18,7 +18,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 pub mod announce;
+mod latency;
+pub(crate) mod outlier;
 pub mod pick;
+pub mod plan;
+pub mod site;
+pub(crate) mod site_reader;
+pub mod slots;
 pub mod table;
 
 pub use announce::Announcer;
@@ -26,6 +32,9 @@ pub use table::{PeerRoute, RouteTable};
 
 use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use table::Change;
+
+/// So many other peers are probed while one may be slow.
+const COMPARED_PEERS: usize = 2;
 
 /// The router's dependencies; each incarnation gets a copy.
 #[derive(Debug, Clone)]
@@ -157,17 +166,32 @@ impl Incarnation {
 
     fn probe(&mut self) {
         let routes = self.args.publisher.reader().get();
-        let needs_probe =
-            |route: &&Arc<PeerRoute>| route.health.in_flight() > 0 || route.health.is_suspect();
-        for route in routes.peers.values().filter(needs_probe) {
+        let needs_probe = |route: &&Arc<PeerRoute>| {
+            let health = &route.health;
+            health.in_flight() > 0
+                || health.is_suspect()
+                || health.latency.is_doubtful()
+                || health.latency.is_slow()
+        };
+        let (mut probed, others): (Vec<_>, Vec<_>) = routes.peers.values().partition(needs_probe);
+        if probed
+            .iter()
+            .any(|route| route.health.latency.is_doubtful())
+        {
+            probed.extend(others.into_iter().take(COMPARED_PEERS));
+        }
+        latency::compare(probed.iter().map(|route| &route.health.latency));
+        for route in probed {
             if !self.probing.insert(route.peer.id.clone()) {
                 continue;
             }
             let (router, client) = (self.mailbox.clone(), Arc::clone(&self.args.client));
             let (route, timeout) = (Arc::clone(route), self.args.probe_interval);
             let task = async move {
+                let begun = Instant::now();
                 match client.probe(&route.peer, timeout).await {
                     Ok(()) => {
+                        route.health.latency.add(begun.elapsed());
                         if route.health.is_silent() {
                             tracing::info!(peer = %route.peer.name, "peer reachable again");
                         }
@@ -178,6 +202,11 @@ impl Incarnation {
                         route.health.note_missed();
                         if route.health.is_silent() && !was_silent {
                             tracing::warn!(peer = %route.peer.name, %error, "peer unreachable, sending it no calls");
+                        }
+                        // Gossip may still arrive from it, if only the way there is cut.
+                        if route.health.is_unreachable() && route.health.in_flight() > 0 {
+                            tracing::warn!(peer = %route.peer.name, "peer stays unreachable, calls in flight interrupted");
+                            client.disconnect(&route.peer);
                         }
                     }
                 }

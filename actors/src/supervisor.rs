@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub mod actor_table;
+pub mod handoff;
 pub mod start;
 
 pub use start::{Parts, Running, StartError, start};

@@ -79,17 +79,19 @@ impl View {
         let names = self.function_names(&members);
         let routes = self.parts.routes.load();
         let peers = members.values().map(|member| {
-            let is_silent = routes
-                .peers
-                .get(&member.id)
-                .is_some_and(|route| route.health.is_silent());
+            let route = routes.peers.get(&member.id);
+            let is_silent = route.is_some_and(|route| route.health.is_silent());
             let state = match (member.is_alive, member.state.is_draining, is_silent) {
                 (false, ..) => "dead",
                 (true, _, true) => "silent",
                 (true, true, false) => "draining",
                 (true, false, false) => "alive",
             };
-            node(member, state, &names)
+            let mut entry = node(member, state, &names);
+            if let Some(route) = route {
+                entry.problem = route.problem();
+            }
+            entry
         });
         let mut nodes: Vec<_> = std::iter::once(self.own_node(&names))
             .chain(peers)
@@ -102,6 +104,11 @@ impl View {
             store_staleness_seconds: self.parts.store.staleness().as_secs_f64(),
             nodes,
         }
+    }
+
+    /// The processors of this node; `None` until they were measured.
+    pub fn processors(&self) -> Option<api::NodeProcessors> {
+        processors_of(&self.parts.announcer.state())
     }
 
     /// The pools of this node that have instances, with their functions.
@@ -216,6 +223,7 @@ fn node(member: &Member, state: &str, names: &BTreeMap<InstanceKey, String>) -> 
     api::ClusterNode {
         // The last report of a dead node is out of date.
         delivery_problem: problem.filter(|_| member.is_alive).cloned(),
+        problem: member.state.problem.clone().filter(|_| member.is_alive),
         name: member.state.name.clone(),
         id: member.id.to_string(),
         generation: member.generation.0,
@@ -246,8 +254,22 @@ fn loaded(state: &cluster::LocalState) -> api::ClusterNode {
         memory_max_mb: state.load.memory_max_mb,
         secrets: state.secrets.clone(),
         delivery_problem: state.delivery_problem.clone(),
+        zone: state.zone.clone(),
+        labels: state.labels.clone(),
+        processors: processors_of(state),
+        problem: state.problem.clone(),
         hints: Vec::new(),
     }
+}
+
+fn processors_of(state: &cluster::LocalState) -> Option<api::NodeProcessors> {
+    let reported = state.processors;
+    (reported.total_millis > 0).then(|| api::NodeProcessors {
+        total: f64::from(reported.total_millis) / 1000.0,
+        asked: f64::from(reported.asked_millis) / 1000.0,
+        pressure_percent: reported.pressure_percent.into(),
+        saturated: reported.is_saturated,
+    })
 }
 
 fn cluster_hint(hint: &cluster::Hint, names: &BTreeMap<InstanceKey, String>) -> api::ClusterHint {

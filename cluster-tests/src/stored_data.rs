@@ -117,7 +117,9 @@ impl Fixture<'_> {
 
     /// Configures a cluster without nodes.
     pub fn cluster(self) -> Builder {
+        // Earlier releases refuse the setting `node.processors`.
         let mut builder = Sandbox::builder()
+            .detect_processors()
             .auth_required()
             .env("HEARTH_CLUSTER__ID", &self.cluster_id())
             .env("HEARTH_OUTBOUND__ALLOW", "[\"127.0.0.1\"]")

@@ -9,6 +9,7 @@ mod docs_tests;
 mod events;
 pub mod node;
 pub mod open_files;
+mod processors;
 pub mod shutdown;
 pub mod telemetry;
 mod wire;

@@ -21,6 +21,8 @@ mod start;
 
 /// The end of the drain time that is reserved for stopping instances: queued events are given up before.
 const EVENTS_MARGIN: Duration = Duration::from_secs(5);
+/// The longest wait for the instances that replace this node's on its peers.
+const HANDOFF_MAX: Duration = Duration::from_secs(10);
 
 /// Why a node did not start. The text says what to change.
 #[derive(Debug, thiserror::Error)]
@@ -152,12 +154,14 @@ impl NodeHandle {
         }
     }
 
-    /// Drains and stops the node. In order: it reports itself as draining to load balancers and peers, leaves schedules to the
+    /// Drains and stops the node. In order: it lets its peers start replacements for its instances, reports itself as draining to load balancers and peers, leaves schedules to the
     /// other nodes, stops accepting connections, finishes requests in flight, delivers queued events, and stops the instances and
     /// actors. Work that is unfinished after `node.drain_timeout` is cancelled.
     pub async fn stop(self) {
         let deadline = Instant::now() + self.settings.node.drain_timeout();
         tracing::info!(node = %self.settings.node.name, "draining");
+        let handoff = HANDOFF_MAX.min(self.settings.node.drain_timeout() / 3);
+        self.running.handoff.run(Instant::now() + handoff).await;
         self.running.handle.begin_drain();
         // From now on the other nodes fire the schedules and poll the event sources.
         self.event_sources.begin_drain();

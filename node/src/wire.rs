@@ -27,6 +27,7 @@ use tokio_util::task::TaskTracker;
 use vault::Vault;
 
 use crate::node::StartError;
+use crate::processors::KernelMeter;
 use crate::telemetry::Metrics;
 
 mod archives;
@@ -198,7 +199,12 @@ pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) ->
         features: protocol::Feature::supported(),
         functions_address: addresses.functions,
         config_address: addresses.config,
+        zone: settings.node.zone.clone(),
+        labels: settings.node.labels.clone(),
         is_draining: false,
+        is_leaving: false,
+        problem: None,
+        processors: cluster::membership::Processors::default(),
         has_engine: false,
         allows_processes: false,
         delivery_problem: None,
@@ -330,6 +336,7 @@ impl Backends<'_> {
                 .executor
                 .memory_max
                 .map_or_else(machine_share_mb, |size| size.as_u64() / (1024 * 1024)),
+            processors: Arc::new(KernelMeter::new(settings.node.processors)),
             snapshot_path: data_dir.join("functions.snapshot"),
             quotas: Some(self.quotas),
             packages: Some(packages),

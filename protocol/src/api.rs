@@ -392,8 +392,34 @@ pub struct ClusterNode {
     /// Why it cannot deliver queued events and invocations now; absent if it can, is dead, or is of an earlier version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery_problem: Option<String>,
+    /// Its `node.zone`, if that is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// Its `node.labels`.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// Its processors; absent if it is of an earlier version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub processors: Option<NodeProcessors>,
+    /// Why it gets less work than its peers; absent if it is healthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     /// What it reports about its most recent instance keys.
     pub hints: Vec<ClusterHint>,
+}
+
+/// The processors of a node, and their load.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeProcessors {
+    /// How many it has: `node.processors`, or the lower of its affinity and its CPU quota.
+    pub total: f64,
+    /// How many its busy instances ask for.
+    pub asked: f64,
+    /// Their measured utilization, in percent.
+    pub pressure_percent: u32,
+    /// Whether it has no processor time to spare.
+    pub saturated: bool,
 }
 
 /// What a node reports about one instance key.

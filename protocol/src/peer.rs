@@ -50,6 +50,9 @@ pub struct InvokeHead {
     /// Whether the receiver may start an instance or queue the invocation; otherwise it only uses a free slot.
     #[serde(default)]
     pub may_start: bool,
+    /// Whether the receiver may refuse the invocation while it waits for its first instance, once another node has a free slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_return: bool,
     /// W3C trace context.
     #[serde(default)]
     pub trace: TraceContext,
@@ -80,12 +83,19 @@ pub struct ReplyHead {
     /// Running instances of this key on the answering node.
     #[serde(default)]
     pub instances: u32,
+    /// Calls of this key that run or wait there.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub busy: u32,
     /// The answering node's phases.
     #[serde(default)]
     pub phases: Phases,
     /// Set when the body is streamed, which only happens for a call that [may stream](Call::may_stream).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<StreamHead>,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// What is known before a streamed body.
@@ -218,6 +228,7 @@ mod tests {
                     content_type,
                     call: call.map(Arc::new),
                     may_start,
+                    may_return: may_start,
                     trace: TraceContext {
                         parent,
                         state,
@@ -316,6 +327,7 @@ mod tests {
                 outcome,
                 free_slots,
                 instances,
+                busy: instances,
                 phases: Phases {
                     queue,
                     run,
@@ -386,6 +398,7 @@ mod tests {
                    content_type: String::new(),
                    call: None,
                    may_start: false,
+                   may_return: false,
                    trace: TraceContext::default(),
                    caller_remaining_ms: None,
     job: None,
@@ -393,7 +406,7 @@ mod tests {
                };
                prop_assert_eq!(decode::<InvokeHead>(encode(&earlier, b"")).unwrap().0, expected);
                let read = decode::<ReplyHead>(encode(&EarlierReplyHead { outcome: &reply.outcome }, b"")).unwrap().0;
-               let expected = ReplyHead { free_slots: 0, instances: 0, phases: Phases::default(), stream: None, ..reply };
+               let expected = ReplyHead { free_slots: 0, instances: 0, busy: 0, phases: Phases::default(), stream: None, ..reply };
                prop_assert_eq!(read, expected);
            }
 

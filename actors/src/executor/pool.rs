@@ -16,6 +16,7 @@ use super::budget::Reservation;
 use super::history::History;
 use super::journal::{Entry, Journal};
 use super::pool_checks::PoolChecks;
+use crate::router::outlier::CallStats;
 
 mod checkout;
 mod freeze;
@@ -39,6 +40,9 @@ pub struct Pool {
     history: History,
     /// Whether a check by the executor is requested already, so that at most one request is pending.
     is_check_requested: AtomicBool,
+    /// Whether peers had instances too at the last sweep.
+    is_spread: AtomicBool,
+    stats: CallStats,
     slots: Mutex<Slots>,
 }
 
@@ -49,6 +53,8 @@ struct Slots {
     is_closed: bool,
     /// Why the last start failed; `None` after one that succeeded.
     start_failure: Option<Failure>,
+    /// Instances that the executor is starting.
+    starting: u32,
     /// Slots in use.
     busy: u32,
     /// The most slots that invocations used and waited for since [`Pool::take_need`].
@@ -139,6 +145,8 @@ impl Pool {
             journal,
             history,
             is_check_requested: AtomicBool::new(false),
+            is_spread: AtomicBool::new(false),
+            stats: CallStats::default(),
             slots: Mutex::default(),
         })
     }

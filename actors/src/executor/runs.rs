@@ -8,7 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::budget::{Budget, Reservation};
-use super::pool::WaitError;
+use super::pool::{PoolStatus, WaitError};
 use super::pool_checks::PoolChecks;
 
 /// The runs of one instance key.
@@ -142,6 +142,19 @@ impl Runs {
     /// Invocations that wait for the right to run.
     pub fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Acquire)
+    }
+
+    /// The runs as if they were a pool of instances with one slot each.
+    pub(crate) fn status(&self) -> PoolStatus {
+        let running = self.running();
+        PoolStatus {
+            busy: running,
+            open: running,
+            up: running,
+            working: running,
+            waiters: self.waiting(),
+            ..PoolStatus::default()
+        }
     }
 
     /// Whether one more invocation may wait.

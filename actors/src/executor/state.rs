@@ -17,6 +17,7 @@ use super::pool::Pool;
 use super::pool_checks::PoolChecks;
 use super::runs::Runs;
 use super::{PoolKind, Pools};
+use crate::router::plan::Plan;
 
 mod active;
 mod adoption;
@@ -26,6 +27,7 @@ mod freeze;
 mod known;
 mod scale;
 mod share;
+mod spread;
 
 use demand::{MemoryUse, PoolDemand};
 pub(super) use freeze::FreezerTask;
@@ -73,10 +75,18 @@ pub(super) struct Dependencies {
 
 /// Where instances of a function should be kept, as the route table sees it.
 pub(super) trait InstancePlacement {
-    /// Instances that peers report.
+    /// Instances that peers have or start.
     fn instances(&self, key: InstanceKey) -> u32;
-    /// Whether this node is the one that keeps `min` instances up.
-    fn is_home(&self, registered: &Registered) -> bool;
+    /// What this node should do about a pool, for which it adopts so many instances.
+    fn plan(&self, registered: &Registered, pool: &PoolKind, adopting: u32) -> Plan;
+    /// Whether this node has the labels of the function's `placement`.
+    fn allows(&self, _registered: &Registered) -> bool {
+        true
+    }
+    /// The keys of peers that leave, or that lack processor time while this node has some.
+    fn keys_of_peers_in_need(&self) -> BTreeSet<InstanceKey> {
+        BTreeSet::new()
+    }
 }
 
 #[derive(Debug)]
@@ -126,6 +136,7 @@ struct PoolEntry {
     /// Whether an instance starts without waiting for an invocation, since the function's earlier record had one here.
     starts_ahead: bool,
     demand: PoolDemand,
+    spread: spread::Spread,
 }
 
 impl State {
@@ -369,6 +380,9 @@ impl State {
             }
             None => drop(reservation),
         }
+        if let Some(entry) = self.entries.get(&key) {
+            entry.report_starting();
+        }
         self.activate(key);
         self.blocked.insert(key);
         actions.extend(self.on_capacity_freed(now, placement));
@@ -431,6 +445,7 @@ impl State {
                 None => continue,
             }
             self.plan(key);
+            self.spread(key, now, placement);
             actions.extend(self.stop_idle(key, now, placement));
             actions.extend(self.stop_drained(key, now));
             actions.extend(self.scale(key, now, placement));
@@ -440,6 +455,7 @@ impl State {
                 self.deactivate(key);
             }
         }
+        actions.extend(self.help_peers(now, placement));
         let budget = &self.dependencies.budget;
         budget.retain_claims(|key| self.short_of_room.contains(key));
         actions.extend(self.drop_closed_pools());

@@ -27,6 +27,12 @@ pub(super) struct Attempt {
     /// Peers whose free slots were taken before the call arrived; they may still start an instance or queue the call.
     pub(super) without_slot: Vec<NodeId>,
     pub(super) is_refused_here: bool,
+    /// Whether its wait for a first instance ends once another node has a free slot.
+    pub(super) may_return: bool,
+    /// Whether a wait has ended so. From then on it goes to nodes that have instances.
+    pub(super) has_returned: bool,
+    /// Whether a node could not get the image. From then on it goes to nodes that have it.
+    pub(super) needs_image: bool,
     /// Attempts on peers that did not succeed.
     pub(super) peer_refusals: u32,
     /// Attempts on this node that did not succeed.
@@ -56,6 +62,9 @@ impl Attempt {
             refused_by: Vec::new(),
             without_slot: Vec::new(),
             is_refused_here: false,
+            may_return: false,
+            has_returned: false,
+            needs_image: false,
             peer_refusals: 0,
             local_failures: 0,
             may_have_run: false,

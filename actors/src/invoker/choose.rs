@@ -1,15 +1,24 @@
 //! Builds the inputs of `pick` from the snapshots.
 
+use std::collections::BTreeMap;
+
 use catalog::registry::Registered;
-use protocol::{Component, ErrorCode, Failure, Function};
+use protocol::{Component, ErrorCode, Failure};
 use tokio::time::timeout_at;
 
 use super::{Attempt, Invoker, refusal};
 use crate::executor::{Kind, PoolKind};
-use crate::router::PeerRoute;
-use crate::router::pick::{
-    Choice, Local, PickRequest, Remote, ShedReason, StartCapacity, pick, rank,
-};
+use crate::router::pick::{Choice, Local, PickRequest, Remote, ShedReason, pick};
+use crate::router::site::Site;
+use crate::router::site_reader::{complete, slots_of};
+
+/// How much of the nodes is described for `pick`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detail {
+    /// The peers that have free slots, without what only a start needs: a rank costs a hash.
+    FreeSlots,
+    All,
+}
 
 impl Invoker {
     /// Chooses where an invocation runs, leaving out the nodes that refused it.
@@ -19,24 +28,13 @@ impl Invoker {
         pool: &PoolKind,
         attempt: &Attempt,
     ) -> Choice {
-        let (mut local, mut peers, request) = self.view(registered, pool, attempt);
-        // A rank costs a hash, and matters only where no slot is free.
-        if peers.iter().all(|peer| peer.free_slots == 0) {
-            self.add_ranks(registered, &mut local, &mut peers);
+        let (local, peers, request) = self.view(registered, pool, attempt, Detail::FreeSlots);
+        let is_free = |site: &Site| site.free_slots > 0 && !site.is_outlier;
+        if is_free(&local.site) || peers.iter().any(|peer| is_free(&peer.site)) {
+            return pick(&local, &peers, &request);
         }
+        let (local, peers, request) = self.view(registered, pool, attempt, Detail::All);
         pick(&local, &peers, &request)
-    }
-
-    pub(super) fn add_ranks(
-        &self,
-        registered: &Registered,
-        local: &mut Local,
-        peers: &mut [Remote],
-    ) {
-        local.start_capacity.rank = rank(registered.key, &self.parts.node_id);
-        for peer in peers {
-            peer.start_capacity.rank = rank(registered.key, &peer.id);
-        }
     }
 
     /// Chooses as [`Self::choose`] does. A node that has just started may not know its peers yet. If it cannot run the function
@@ -68,117 +66,74 @@ impl Invoker {
         }
     }
 
-    /// The inputs of `pick`: this node, the peers and the request. [`Self::add_ranks`] completes them.
+    /// The inputs of `pick`: this node, the peers and the request.
     pub(super) fn view(
         &self,
         registered: &Registered,
         pool: &PoolKind,
         attempt: &Attempt,
+        detail: Detail,
     ) -> (Local, Vec<Remote>, PickRequest) {
-        let routes = self.parts.routes.load();
-        let is_candidate = |route: &&std::sync::Arc<PeerRoute>| {
-            route.is_usable() && !attempt.refused_by.contains(&route.peer.id)
+        let (site_reader, routes) = (&self.parts.site_reader, self.parts.routes.load());
+        let needs = site_reader.needs(&registered.function);
+        let mut local = Local {
+            site: site_reader.slots_here(pool),
+            may_wait: false,
         };
-        let peers = match attempt.peer_refusals > self.parts.refusals_max {
-            // Enough peers were tried; only this node is left.
-            true => Vec::new(),
-            false => routes
-                .peers
-                .values()
-                .filter(is_candidate)
-                .map(|route| {
-                    let mut remote = remote(registered, route);
-                    if attempt.without_slot.contains(&remote.id) {
-                        remote.free_slots = 0;
-                    }
-                    remote
-                })
-                .collect(),
-        };
+        if detail == Detail::All {
+            local.site = site_reader.complete_here(local.site, registered);
+            local.may_wait = pool.may_wait();
+        }
+        // After enough peers were tried, only this node is left. If that cannot run the function, and free slots were only taken
+        // by other calls, a peer's queue is the last try.
+        let is_last_try = attempt.peer_refusals == self.parts.refusals_max + 1
+            && detail == Detail::All
+            && !local.site.can_run
+            && !attempt.without_slot.is_empty();
+        let may_forward = attempt.peer_refusals <= self.parts.refusals_max || is_last_try;
+        let peers = (routes.peers.values().filter(|_| may_forward)).filter_map(|route| {
+            let id = &route.peer.id;
+            let mut site = slots_of(route, registered, &needs, local.site.processors);
+            if is_last_try || attempt.without_slot.contains(id) {
+                site.free_slots = 0;
+            }
+            let site = match detail {
+                Detail::FreeSlots if site.free_slots == 0 => return None,
+                Detail::FreeSlots => site,
+                Detail::All => complete(site, route, registered),
+            };
+            let is_candidate = route.is_usable() && !attempt.refused_by.contains(id);
+            is_candidate.then(|| Remote {
+                id: id.clone(),
+                site,
+            })
+        });
+        let mut peers: Vec<_> = peers.collect();
+        if detail == Detail::All {
+            narrow(&mut local, &mut peers, attempt);
+        }
+        if attempt.is_refused_here {
+            (local.site.free_slots, local.site.can_run, local.may_wait) = (0, false, false);
+        }
         let request = PickRequest {
             is_forwarded: false,
             may_start: true,
-            instances_max: registered.function.scaling().max,
-            pack_until: self.parts.pack_until,
+            needs,
             dice: rand::random(),
         };
-        (
-            self.local(registered, pool, attempt.is_refused_here),
-            peers,
-            request,
-        )
-    }
-
-    pub(super) fn local(
-        &self,
-        registered: &Registered,
-        pool: &PoolKind,
-        is_refused_here: bool,
-    ) -> Local {
-        let function = &registered.function;
-        let kind = Kind::of(function);
-        let used = self.parts.budget.used();
-        let waiting = match pool {
-            PoolKind::Pool(pool) => pool.may_wait(),
-            PoolKind::Runs(runs) => runs.may_wait(),
-        };
-        let has_image = function.image_digest().is_none_or(|digest| {
-            let launch = self.parts.launchers.get(kind);
-            launch.is_some_and(|launch| launch.images().iter().any(|image| image == digest))
-        });
-        Local {
-            free_slots: if is_refused_here {
-                0
-            } else {
-                pool.free_slots()
-            },
-            instances: pool.instances(),
-            may_wait: waiting && !is_refused_here,
-            start_capacity: StartCapacity {
-                can_run: self.parts.launchers.can_run(kind) && !is_refused_here,
-                has_image,
-                // Idle instances can be stopped to make room, so only the node's limits count here.
-                has_room: self.parts.budget.could_fit(function.limits().memory_mb),
-                load: ratio(used.memory_mb, self.parts.budget.memory_max_mb()),
-                rank: 0,
-            },
-        }
+        (local, peers, request)
     }
 }
 
-fn remote(registered: &Registered, route: &PeerRoute) -> Remote {
-    let function: &Function = &registered.function;
-    let load = &route.state.load;
-    let (free_slots, instances) = route
-        .slots(registered.key)
-        .map_or((0, 0), |slots| slots.counts());
-    Remote {
-        id: route.peer.id.clone(),
-        free_slots,
-        instances,
-        is_frozen: route.is_frozen(registered.key),
-        in_flight: route.health.in_flight(),
-        start_capacity: StartCapacity {
-            can_run: route.can_run(function),
-            has_image: route.has_image(function),
-            has_room: load.memory_used_mb + u64::from(function.limits().memory_mb)
-                <= load.memory_max_mb
-                && load.instances < load.instances_max,
-            load: ratio(load.memory_used_mb, load.memory_max_mb),
-            rank: 0,
-        },
-    }
-}
-
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "the ratio is only compared, so its rounding does not matter"
-)]
-fn ratio(used: u64, max: u64) -> f64 {
-    if max == 0 {
-        1.0
-    } else {
-        used as f64 / max as f64
+/// Rules out starts that earlier attempts have shown to be in vain.
+fn narrow(local: &mut Local, peers: &mut [Remote], attempt: &Attempt) {
+    let runs_here = local.site.instances > 0 && local.may_wait && !attempt.is_refused_here;
+    let needs_instance =
+        attempt.has_returned && (runs_here || peers.iter().any(|peer| peer.site.instances > 0));
+    let peers = peers.iter_mut().map(|peer| &mut peer.site);
+    for site in peers.chain([&mut local.site]) {
+        site.can_run &= site.has_image || !attempt.needs_image;
+        site.can_run &= site.instances > 0 || !needs_instance;
     }
 }
 
@@ -208,6 +163,12 @@ pub(super) fn shed(why: ShedReason, registered: &Registered) -> Failure {
                 "no node has room for an instance of function {id} in space {space} ({memory_mb} MiB)"
             );
             refusal(ErrorCode::Overloaded, Component::Provider, message).retry_after_ms(1000)
+        }
+        ShedReason::NoSite if !function.may_run_on(&BTreeMap::new()) => {
+            let message = format!(
+                "no reachable node that runs this type of function has the labels in the placement of function {id} in space {space}: see node.labels"
+            );
+            refusal(ErrorCode::EngineUnavailable, Component::Provider, message).retry_after_ms(1000)
         }
         ShedReason::NoSite => {
             let message = match Kind::of(function) {

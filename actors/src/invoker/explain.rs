@@ -6,8 +6,10 @@ use catalog::registry::Registered;
 use protocol::api;
 use serde_json::json;
 
+use super::choose::Detail;
 use super::{Attempt, Invoker, Mode};
-use crate::router::pick::{Choice, Local, Remote, ShedReason, StartCapacity, pick};
+use crate::router::pick::{Choice, Local, Remote, ShedReason, pick};
+use crate::router::site::Site;
 
 impl Invoker {
     /// What `pick` would choose now for a function, and why.
@@ -32,15 +34,24 @@ impl Invoker {
                 inputs: BTreeMap::new(),
             };
         };
-        let (mut local, mut peers, request) =
-            self.view(registered, pool, &Attempt::new(Mode::Call));
-        self.add_ranks(registered, &mut local, &mut peers);
+        let attempt = Attempt::new(Mode::Call);
+        let (local, peers, request) = self.view(registered, pool, &attempt, Detail::All);
         let choice = pick(&local, &peers, &request);
         let routes = self.parts.routes.load();
         let name =
             |id: &protocol::NodeId| routes.peers.get(id).map(|route| route.peer.name.clone());
         let (word, node, why) = match &choice {
             Choice::Local => ("local", Some(own_name), "a slot is free here"),
+            Choice::Peer(id) if local.site.free_slots > 0 && local.site.is_outlier => (
+                "peer",
+                name(id),
+                "calls fail here or are far slower, and that peer has a free slot",
+            ),
+            Choice::Peer(id) if local.site.free_slots > 0 => (
+                "peer",
+                name(id),
+                "this node has no processor time to spare, and that peer has fewer calls for each processor",
+            ),
             Choice::Peer(id) => (
                 "peer",
                 name(id),
@@ -49,7 +60,7 @@ impl Invoker {
             Choice::Wait => (
                 "wait",
                 Some(own_name),
-                "no slot is free anywhere and scaling.max is reached",
+                "no slot is free anywhere, and an instance starts here or scaling.max is reached",
             ),
             Choice::Cold => (
                 "cold",
@@ -67,19 +78,25 @@ impl Invoker {
                 "every instance is busy and no more invocations may wait",
             ),
             Choice::Shed(ShedReason::NoRoom) => ("shed", None, "no node has room for an instance"),
-            Choice::Shed(ShedReason::NoSite) => {
-                ("shed", None, "no node runs this type of function")
-            }
+            Choice::Shed(ShedReason::NoSite) => (
+                "shed",
+                None,
+                "no node runs this type of function, or has the labels of its placement",
+            ),
         };
         let mut inputs = BTreeMap::from([
             ("local".to_owned(), local_json(&local)),
-            ("instancesMax".to_owned(), json!(request.instances_max)),
-            ("packUntil".to_owned(), json!(request.pack_until)),
+            ("instancesMax".to_owned(), json!(request.needs.max)),
+            ("packUntil".to_owned(), json!(request.needs.pack_until)),
         ]);
         for peer in &peers {
+            let in_flight = routes
+                .peers
+                .get(&peer.id)
+                .map_or(0, |it| it.health.in_flight());
             inputs.insert(
                 format!("peer {}", name(&peer.id).unwrap_or_default()),
-                remote_json(peer),
+                remote_json(peer, in_flight),
             );
         }
         api::Route {
@@ -93,28 +110,33 @@ impl Invoker {
 
 fn local_json(local: &Local) -> serde_json::Value {
     json!({
-        "freeSlots": local.free_slots,
-        "instances": local.instances,
+        "freeSlots": local.site.free_slots,
+        "instances": local.site.instances,
         "mayWait": local.may_wait,
-        "site": site_json(&local.start_capacity),
+        "site": site_json(&local.site),
     })
 }
 
-fn remote_json(peer: &Remote) -> serde_json::Value {
+fn remote_json(peer: &Remote, in_flight: u32) -> serde_json::Value {
     json!({
-        "freeSlots": peer.free_slots,
-        "instances": peer.instances,
-        "inFlight": peer.in_flight,
-        "site": site_json(&peer.start_capacity),
+        "freeSlots": peer.site.free_slots,
+        "instances": peer.site.instances,
+        "inFlight": in_flight,
+        "site": site_json(&peer.site),
     })
 }
 
-fn site_json(start_capacity: &StartCapacity) -> serde_json::Value {
+fn site_json(site: &Site) -> serde_json::Value {
     json!({
-        "canRun": start_capacity.can_run,
-        "hasImage": start_capacity.has_image,
-        "hasRoom": start_capacity.has_room,
-        "load": start_capacity.load,
-        "rank": format!("{:016x}", start_capacity.rank),
+        "canRun": site.can_run,
+        "hasImage": site.has_image,
+        "hasRoom": site.has_room,
+        "load": site.memory_load,
+        "rank": format!("{:016x}", site.rank),
+        "calls": site.busy,
+        "processors": site.processors,
+        "processorsAsked": site.asked,
+        "saturated": site.is_saturated,
+        "avoided": site.is_outlier || site.has_problem || site.is_leaving,
     })
 }

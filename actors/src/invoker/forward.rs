@@ -7,12 +7,15 @@ use cluster::peer::Error as PeerError;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome};
 use protocol::time::duration_ms;
-use protocol::{Effect, ErrorCode, Failure, Invocation, NodeId, Phases, Reply};
+use protocol::{Effect, ErrorCode, Failure, InstanceKey, Invocation, NodeId, Phases, Reply};
 use support::failure_log::FailureSummary;
 use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{Attempt, AttemptOutcome, Completed, Invoker, micros, transient_failure};
+use crate::executor::PoolKind;
+use crate::router::slots::{Counts, Slots};
+use crate::router::{PeerRoute, outlier};
 
 impl Invoker {
     /// Forwards to a peer for a free slot. With `may_start`, the peer may also start an instance or queue the invocation.
@@ -37,7 +40,8 @@ impl Invoker {
         };
         attempt.is_forwarded = true;
         let in_flight = route.health.begin();
-        route.note_sent(registered.key);
+        attempt.may_return = may_start && self.may_return(registered, attempt);
+        route.slots_or_new(registered.key).note_sent();
         let (span, trace) = self.span(
             || tracing::info_span!("forward", otel.kind = "client", peer = %route.peer.name),
             &invocation.trace,
@@ -57,6 +61,7 @@ impl Invoker {
             content_type: invocation.content_type.clone(),
             call: invocation.call.clone(),
             may_start,
+            may_return: attempt.may_return,
             trace,
             caller_remaining_ms: caller_remaining.map(duration_ms),
             job,
@@ -77,14 +82,7 @@ impl Invoker {
                 // The call is in flight until its stream ends, so that the peer is probed until then.
                 let body = body.on_end(|_| drop(in_flight));
                 route.health.note_answered();
-                // Gossip may have replaced the route since the call began.
-                let newest = self.parts.routes.load().peers.get(id).cloned();
-                let newest = newest.filter(|newest| newest.generation == route.generation);
-                newest.as_ref().unwrap_or(&route).note_reply(
-                    registered.key,
-                    head.free_slots,
-                    head.instances,
-                );
+                self.learn(&route, &head, registered.key);
                 self.on_reply(
                     &route.peer.name,
                     (id, may_start),
@@ -121,6 +119,33 @@ impl Invoker {
         }
     }
 
+    /// Corrects what is known of a peer by its reply.
+    fn learn(&self, route: &PeerRoute, head: &ReplyHead, key: InstanceKey) {
+        let routes = self.parts.routes.load();
+        // Gossip may have replaced the route since the call began.
+        let newest = routes.peers.get(&route.peer.id);
+        let newest = newest.filter(|newest| newest.generation == route.generation);
+        let slots = newest.map_or(route, |newest| newest).slots_or_new(key);
+        slots.note_reply(Counts {
+            free: head.free_slots,
+            instances: head.instances,
+            busy: head.busy,
+        });
+        let has_failed =
+            !matches!(head.outcome, ReplyOutcome::Replied { status, .. } if status < 500);
+        if (head.phases.run).is_some_and(|run_us| slots.stats().add(run_us, has_failed)) {
+            let usable = routes.peers.values().filter(|route| route.is_usable());
+            let of_peers: Vec<_> = usable.filter_map(|route| route.slots(key)).collect();
+            let pools = self.parts.pools.load();
+            let here = pools.get(key).and_then(PoolKind::pool);
+            let here = here.filter(|pool| pool.status().open > 0);
+            let of_peers = of_peers.iter().map(Slots::stats);
+            outlier::compare(&Vec::from_iter(
+                of_peers.chain(here.map(|pool| pool.stats())),
+            ));
+        }
+    }
+
     #[expect(
         clippy::too_many_arguments,
         reason = "the parts of one reply, used once"
@@ -136,7 +161,10 @@ impl Invoker {
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
         let ReplyHead {
-            outcome, phases, ..
+            outcome,
+            phases,
+            instances,
+            ..
         } = head;
         attempt.phases = Phases {
             route: attempt.phases.route,
@@ -171,7 +199,15 @@ impl Invoker {
                 attempt.without_slot.push(id.clone());
                 attempt.retry(failure.at_node(peer))
             }
+            ReplyOutcome::Failed(failure)
+                if failure.code == ErrorCode::FunctionBusy
+                    && attempt.may_return
+                    && instances == 0 =>
+            {
+                attempt.on_returned()
+            }
             ReplyOutcome::Failed(failure) => {
+                attempt.needs_image |= failure.code == ErrorCode::ImageNotFound;
                 if attempt
                     .job
                     .as_mut()
@@ -197,10 +233,7 @@ impl Invoker {
 fn is_specific_to_node(code: ErrorCode) -> bool {
     !matches!(
         code,
-        ErrorCode::StartFailed
-            | ErrorCode::ImageNotFound
-            | ErrorCode::PayloadTooLarge
-            | ErrorCode::InvalidRequest
+        ErrorCode::StartFailed | ErrorCode::PayloadTooLarge | ErrorCode::InvalidRequest
     )
 }
 

@@ -34,7 +34,10 @@ impl Invoker {
         match pool {
             PoolKind::Pool(pool) => {
                 let (span, _) = self.span(|| wait_span(pool), &invocation.trace);
-                let waited = pool.checkout(until).instrument(span.clone()).await;
+                let waiting = self.wait_for_slot(pool, until, attempt);
+                let Some(waited) = waiting.instrument(span.clone()).await else {
+                    return attempt.on_returned();
+                };
                 let waited_us = micros(begun.elapsed());
                 match waited {
                     Ok(checkout) => {
@@ -97,7 +100,9 @@ impl Invoker {
         let result = call.instrument(span).await;
         attempt.set_running(false);
         invocation.trace = caller_trace;
-        attempt.phases.run = Some(micros(begun.elapsed()));
+        let run_us = micros(begun.elapsed());
+        attempt.phases.run = Some(run_us);
+        checkout.note_outcome(run_us, !matches!(&result, Ok(reply) if reply.status < 500));
         let start = checkout.start();
         match result {
             Ok(mut reply) => {
@@ -222,6 +227,7 @@ impl Invoker {
         drop(permit);
         attempt.phases.add_start(&phases);
         attempt.phases.run = phases.run;
+        (self.parts.site_reader.condition).note_start(&registered.function, result.as_ref().err());
         match result {
             Ok(reply) => AttemptOutcome::Done(self.completed(reply, StartKind::Cold, attempt)),
             Err(error @ ProviderError::Interrupted { .. })
@@ -352,11 +358,12 @@ impl Attempt {
         }
     }
 
-    /// A start that failed because no engine was available may work on another node. An image that does not start here starts
-    /// nowhere.
+    /// A start that failed because of this node may work on another one, and an image that it cannot get may be on another one.
+    /// A program that does not start here starts nowhere.
     fn on_start_error(&mut self, failure: Failure) -> AttemptOutcome {
         match failure.code {
-            ErrorCode::EngineUnavailable => {
+            ErrorCode::EngineUnavailable | ErrorCode::ImageNotFound => {
+                self.needs_image |= failure.code == ErrorCode::ImageNotFound;
                 self.is_refused_here = true;
                 self.local_failures += 1;
                 AttemptOutcome::Retry(failure)

@@ -15,7 +15,7 @@ use tracing::Instrument;
 
 use super::{Attempt, AttemptOutcome, Detach, Invoker, Job, Mode, choose, refusal};
 use crate::executor::PoolKind;
-use crate::router::pick::{Choice, PickRequest, pick};
+use crate::router::pick::{Choice, Local, PickRequest, pick};
 
 /// The longest remaining time accepted from a peer: a larger number could overflow the clock.
 const REMAINING_MAX: Duration = Duration::from_secs(2 * 86_400);
@@ -53,6 +53,7 @@ impl Invoker {
     async fn serve_as(&self, head: InvokeHead, payload: Bytes, mode: Mode) -> (ReplyHead, Body) {
         let in_flight = self.parts.in_flight.track();
         let mut attempt = Attempt::new(mode);
+        attempt.may_return = head.may_return;
         let (span, trace) = self.span(
             || tracing::info_span!("serve", otel.kind = "server", invocation = %head.invocation),
             &head.trace,
@@ -106,11 +107,12 @@ impl Invoker {
             Body::Stream(stream) => Some(stream_head(stream)),
         };
         let pools = self.parts.pools.load();
-        let pool = pools.get(key);
+        let status = pools.get(key).map(PoolKind::status).unwrap_or_default();
         let reply = ReplyHead {
             outcome,
-            free_slots: pool.map_or(0, PoolKind::free_slots),
-            instances: pool.map_or(0, PoolKind::instances),
+            free_slots: status.free_slots,
+            instances: status.open,
+            busy: status.calls(),
             phases: attempt.phases,
             stream,
         };
@@ -199,13 +201,16 @@ impl Invoker {
         may_start: bool,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
-        let local = self.local(registered, pool, false);
+        let site_reader = &self.parts.site_reader;
+        let local = Local {
+            site: site_reader.complete_here(site_reader.slots_here(pool), registered),
+            may_wait: pool.may_wait(),
+        };
         let request = PickRequest {
             is_forwarded: true,
             may_start,
-            instances_max: registered.function.scaling().max,
-            pack_until: self.parts.pack_until,
-            dice: (0, 0),
+            needs: site_reader.needs(&registered.function),
+            dice: 0,
         };
         match pick(&local, &[], &request) {
             Choice::Shed(why) if may_start => {

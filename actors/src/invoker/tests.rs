@@ -18,6 +18,7 @@ mod joining;
 mod remote;
 mod secrets;
 mod serving;
+mod spreading;
 mod starts;
 mod streams;
 
@@ -476,12 +477,11 @@ fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> Parts {
         routes: parts.routes.clone(),
         launchers: parts.launchers.clone(),
         secrets: parts.secrets.clone(),
-        budget: parts.budget.clone(),
+        site_reader: parts.site_reader.clone(),
         remotes: Remotes::default(),
         client: Arc::clone(&parts.client),
         start_timeout: parts.start_timeout,
         refusals_max: parts.refusals_max,
-        pack_until: parts.pack_until,
         quotas: None,
         in_flight: InFlight::default(),
         outputs: parts.outputs.clone(),
@@ -537,7 +537,11 @@ async fn a_forward_that_is_dropped_is_no_longer_counted() {
     );
     let peer = Arc::clone(&invoker.parts.routes.load().peers[&node_id("n2")]);
     assert_eq!((peer.health.in_flight(), node.peers.dropped()), (0, 1));
-    assert_eq!(peer.slots(key).unwrap().free(), 0, "it may still run there");
+    assert_eq!(
+        peer.slots(key).unwrap().counts().free,
+        0,
+        "it may still run there"
+    );
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!(peer.slots(key).unwrap().free(), 1);
+    assert_eq!(peer.slots(key).unwrap().counts().free, 1);
 }

@@ -8,6 +8,7 @@ use catalog::Reader;
 use cluster::hint::Hint;
 use cluster::membership::{Load, LocalState, Membership};
 
+use crate::condition::Condition;
 use crate::executor::{Budget, Kind, Launchers, Pools};
 use crate::invoker::InFlight;
 
@@ -56,13 +57,21 @@ pub struct Announcer {
     pub in_flight: InFlight,
     /// Whether the node drains.
     pub is_draining: Arc<AtomicBool>,
+    /// The node's processors and problems.
+    pub(crate) condition: Condition,
     /// Takes the state.
     pub announce: Arc<dyn Announce>,
 }
 
 impl Announcer {
-    /// Publishes this node's current state.
+    /// Measures the node's processors, and publishes its current state.
     pub fn announce(&self) {
+        let pools = self.pools.load();
+        let asked = pools.active().map(|(_, pool, registered)| {
+            let status = pool.status();
+            f64::from(status.working + status.starting) * registered.function.limits().cpus
+        });
+        self.condition.measure(asked.sum());
         self.announce.publish(self.state());
     }
 
@@ -76,6 +85,9 @@ impl Announcer {
             .unwrap_or_default();
         LocalState {
             is_draining: self.is_draining.load(Ordering::Acquire),
+            is_leaving: self.condition.is_leaving(),
+            problem: self.condition.problem(),
+            processors: self.condition.processors(),
             has_engine: self.launchers.can_run(Kind::Container),
             allows_processes: self.launchers.can_run(Kind::Process),
             delivery_problem: self.announce.delivery_problem(),
@@ -93,20 +105,24 @@ impl Announcer {
         }
     }
 
-    /// Keys with instances, those with most free slots first.
+    /// Keys with instances or starts: those with calls first, then those with most free slots.
     fn hints(&self) -> Vec<Hint> {
         let pools = self.pools.load();
-        let hint = |(key, pool, _): (_, &crate::executor::PoolKind, _)| {
-            let hint = Hint {
+        let needs_help = self.condition.is_saturated() || self.condition.is_leaving();
+        let hints = pools.active().filter_map(|(key, pool, _)| {
+            let status = pool.status();
+            let tells_calls = needs_help || status.waiters > 0;
+            (status.open > 0 || status.starting > 0).then_some(Hint {
                 key,
-                free_slots: pool.free_slots(),
-                instances: pool.instances(),
-                frozen: pool.pool().map_or(0, |pool| pool.status().frozen),
-            };
-            (hint.instances > 0).then_some(hint)
-        };
-        let mut hints: Vec<Hint> = pools.active().filter_map(hint).collect();
-        hints.sort_by_key(|hint| (std::cmp::Reverse(hint.free_slots), hint.key));
+                free_slots: status.free_slots,
+                instances: status.open,
+                frozen: status.frozen,
+                starting: status.starting,
+                busy: if tells_calls { status.calls() } else { 0 },
+            })
+        });
+        let mut hints: Vec<Hint> = hints.collect();
+        hints.sort_by_key(|hint| (hint.busy == 0, std::cmp::Reverse(hint.free_slots), hint.key));
         hints.truncate(self.hints_max);
         hints
     }

@@ -1,18 +1,21 @@
-//! Chooses where an invocation runs: a pure function of what this node knows.
+//! Chooses where an invocation runs: a pure function of what this node knows. See docs/adr/0002.
 
-use protocol::{InstanceKey, NodeId};
+use protocol::NodeId;
+
+use super::site::{Needs, Site, lower_is_better, shares};
+
+/// The most peers whose free slots are compared. Nodes that all took the best of all would overrun it.
+const COMPARED_MAX: usize = 4;
+/// A call leaves this node only for one that is so many times less loaded: a hop costs too, and what is known of peers is older.
+pub(super) const MARGIN: f64 = 1.25;
 
 /// What this node knows of itself, for one instance key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Local {
-    /// Free slots.
-    pub free_slots: u32,
-    /// Instances up or starting.
-    pub instances: u32,
+    /// The node.
+    pub site: Site,
     /// Whether one more invocation may wait here.
     pub may_wait: bool,
-    /// Whether it could hold an instance.
-    pub start_capacity: StartCapacity,
 }
 
 /// What this node knows of a peer, for one instance key.
@@ -20,31 +23,8 @@ pub struct Local {
 pub struct Remote {
     /// The peer.
     pub id: NodeId,
-    /// Free slots it is thought to have.
-    pub free_slots: u32,
-    /// Instances it is thought to have.
-    pub instances: u32,
-    /// Whether all of them are frozen, so that a call has to thaw one.
-    pub is_frozen: bool,
-    /// Calls from this node in flight there.
-    pub in_flight: u32,
-    /// Whether it could hold an instance.
-    pub start_capacity: StartCapacity,
-}
-
-/// Whether a node could hold one more instance.
-#[derive(Debug, Clone, PartialEq)]
-pub struct StartCapacity {
-    /// It runs this type of function.
-    pub can_run: bool,
-    /// It has the image.
-    pub has_image: bool,
-    /// Memory and instance count leave room for one more.
-    pub has_room: bool,
-    /// Share of its memory that is reserved, 0 to 1.
-    pub load: f64,
-    /// Its rendezvous rank for the key: the node with the highest rank is the key's home.
-    pub rank: u64,
+    /// What it is thought to have.
+    pub site: Site,
 }
 
 /// The part of the input that is the same for all nodes.
@@ -54,12 +34,10 @@ pub struct PickRequest {
     pub is_forwarded: bool,
     /// It may start an instance or wait for one; a forwarded invocation without this takes a free slot or is refused.
     pub may_start: bool,
-    /// Instances the function may have in all.
-    pub instances_max: u32,
-    /// The load up to which the cluster counts as lightly loaded.
-    pub pack_until: f64,
-    /// Two random numbers, for the power of two choices.
-    pub dice: (u32, u32),
+    /// Of the function.
+    pub needs: Needs,
+    /// A random number, which selects the peers that are compared.
+    pub dice: u32,
 }
 
 /// Where an invocation goes.
@@ -86,147 +64,210 @@ pub enum ShedReason {
     FunctionBusy,
     /// No node has room for an instance.
     NoRoom,
-    /// No node runs this type of function.
+    /// No node runs this type of function, or has the labels of its `placement`.
     NoSite,
 }
 
-/// Chooses where an invocation runs: a free slot here, else a free slot of a peer, else a start where it fits best, else a queue,
-/// else no node.
+/// Chooses where an invocation runs: a free slot, else a start where it fits best, else a queue, else no node.
 pub fn pick(local: &Local, peers: &[Remote], request: &PickRequest) -> Choice {
-    if local.free_slots > 0 {
+    let here = &local.site;
+    if here.free_slots > 0 && (request.is_forwarded || !(here.is_saturated || here.is_outlier)) {
         return Choice::Local;
     }
     if request.is_forwarded {
         return pick_forwarded(local, request);
     }
-    if let Some(peer) = two_choices(peers, request.dice) {
-        return Choice::Peer(peer.id.clone());
-    }
-    let instances = peers
-        .iter()
-        .map(|peer| peer.instances)
-        .fold(local.instances, u32::saturating_add);
-    if instances < request.instances_max
-        && let Some(choice) = pick_site(local, peers, request)
-    {
+    if let Some(choice) = pick_slot(here, peers, request.dice, false) {
         return choice;
     }
-    pick_queue(local, peers, instances, request)
+    let nodes = Nodes::new(local, peers, &request.needs);
+    (nodes.pick_start())
+        .or_else(|| pick_slot(here, peers, request.dice, true))
+        .or_else(|| nodes.pick_queue())
+        .unwrap_or_else(|| Choice::Shed(nodes.shed_reason()))
 }
 
 fn pick_forwarded(local: &Local, request: &PickRequest) -> Choice {
-    let fits = local.instances < request.instances_max
-        && local.start_capacity.can_run
-        && local.start_capacity.has_room;
+    let here = &local.site;
+    let fits = here.instances < request.needs.max && here.can_run && here.has_room;
     match (request.may_start, fits) {
         (true, true) if local.may_wait => Choice::Cold,
-        (true, false) if local.may_wait && local.instances > 0 => Choice::Wait,
+        (true, false) if local.may_wait && here.instances > 0 => Choice::Wait,
         (_, true) => Choice::Shed(ShedReason::FunctionBusy),
-        (_, false) if local.instances > 0 => Choice::Shed(ShedReason::FunctionBusy),
-        (_, false) if !local.start_capacity.can_run => Choice::Shed(ShedReason::NoSite),
+        (_, false) if here.instances > 0 => Choice::Shed(ShedReason::FunctionBusy),
+        (_, false) if !here.can_run => Choice::Shed(ShedReason::NoSite),
         (_, false) => Choice::Shed(ShedReason::NoRoom),
     }
 }
 
-/// Draws two peers with free slots at random, and returns the one with more free slots or, if equal, with fewer calls in flight.
-/// Peers with only frozen instances are drawn when no other has a free slot.
-fn two_choices(peers: &[Remote], dice: (u32, u32)) -> Option<&Remote> {
-    let mut free: Vec<&Remote> = peers.iter().filter(|peer| peer.free_slots > 0).collect();
-    if free.iter().any(|peer| !peer.is_frozen) {
-        free.retain(|peer| !peer.is_frozen);
-    }
-    let count = u32::try_from(free.len()).ok().filter(|count| *count > 0)?;
-    let first = dice.0 % count;
-    // The second draw is among the others, so that two peers are always compared where there are two.
-    let second = if count > 1 {
-        (first + 1 + dice.1 % (count - 1)) % count
-    } else {
-        first
+/// The free slot on the node with the fewest calls for each processor. Peers with only frozen instances are taken when no other
+/// has a free slot.
+fn pick_slot(here: &Site, peers: &[Remote], dice: u32, with_outliers: bool) -> Option<Choice> {
+    let is_free = |site: &Site| site.free_slots > 0 && (with_outliers || !site.is_outlier);
+    let cost = |site: &Site| {
+        let weight = if site.is_saturated { 2.0 } else { 1.0 };
+        site.per_processor(site.busy.saturating_add(1)) * weight
     };
-    let (first, second) = (free[first as usize], free[second as usize]);
-    let better = |peer: &Remote| (peer.free_slots, std::cmp::Reverse(peer.in_flight));
-    Some(if better(second) > better(first) {
-        second
-    } else {
-        first
-    })
-}
-
-/// The node for one more instance: the key's home while the cluster is lightly loaded, else the least loaded one. A node that
-/// has the image goes before one that has to pull it.
-fn pick_site(local: &Local, peers: &[Remote], request: &PickRequest) -> Option<Choice> {
-    let fits = |start_capacity: &StartCapacity| start_capacity.can_run && start_capacity.has_room;
-    let local_site = fits(&local.start_capacity).then_some((
-        &local.start_capacity,
-        local.may_wait,
-        Choice::Cold,
-    ));
-    let peer_sites = peers
+    let has_running = peers
         .iter()
-        .filter(|peer| fits(&peer.start_capacity))
-        .map(|peer| (&peer.start_capacity, true, Choice::ColdAt(peer.id.clone())));
-    let sites: Vec<_> = local_site
-        .into_iter()
-        .filter(|(_, may_wait, _)| *may_wait)
-        .chain(peer_sites)
-        .collect();
-    let has_image = sites
-        .iter()
-        .any(|(start_capacity, ..)| start_capacity.has_image);
-    let sites = sites
-        .into_iter()
-        .filter(|(start_capacity, ..)| start_capacity.has_image || !has_image);
-    let is_light = |start_capacity: &StartCapacity| start_capacity.load < request.pack_until;
-    sites
-        .max_by(|(left, ..), (right, ..)| {
-            let light = is_light(left).cmp(&is_light(right));
-            let by_rank = left.rank.cmp(&right.rank);
-            light.then_with(|| {
-                if is_light(left) {
-                    by_rank
-                } else {
-                    right.load.total_cmp(&left.load).then(by_rank)
-                }
-            })
-        })
-        .map(|(_, _, choice)| choice)
-}
-
-/// The queue of a node that has instances, or no node.
-fn pick_queue(local: &Local, peers: &[Remote], instances: u32, request: &PickRequest) -> Choice {
-    if local.instances > 0 && local.may_wait {
-        return Choice::Wait;
+        .any(|it| is_free(&it.site) && !it.site.is_frozen);
+    let free = (peers.iter()).filter(|it| is_free(&it.site) && !(has_running && it.site.is_frozen));
+    let count = free.clone().count();
+    let compared = free.cycle().skip(dice as usize % count.max(1));
+    let best = (compared.take(count.min(COMPARED_MAX)))
+        .min_by(|first, second| cost(&first.site).total_cmp(&cost(&second.site)));
+    match best {
+        Some(peer) if !is_free(here) || cost(&peer.site) * MARGIN < cost(here) => {
+            Some(Choice::Peer(peer.id.clone()))
+        }
+        _ => is_free(here).then_some(Choice::Local),
     }
-    let busiest = peers
-        .iter()
-        .filter(|peer| peer.instances > 0)
-        .max_by_key(|peer| (peer.instances, peer.start_capacity.rank));
-    if let Some(peer) = busiest {
-        return Choice::ColdAt(peer.id.clone());
-    }
-    let can_run =
-        local.start_capacity.can_run || peers.iter().any(|peer| peer.start_capacity.can_run);
-    // The queue for the first instance is full.
-    let is_queue_full =
-        local.start_capacity.can_run && local.start_capacity.has_room && !local.may_wait;
-    Choice::Shed(
-        match (
-            instances >= request.instances_max || instances > 0 || is_queue_full,
-            can_run,
-        ) {
-            (true, _) => ShedReason::FunctionBusy,
-            (false, true) => ShedReason::NoRoom,
-            (false, false) => ShedReason::NoSite,
-        },
-    )
 }
 
-/// The rendezvous rank of a node for a key: all nodes compute the same one, and a node that leaves moves only its own keys.
-pub fn rank(key: InstanceKey, node: &NodeId) -> u64 {
-    let hash = InstanceKey::hash([key.as_bytes().as_slice(), node.as_str().as_bytes()]);
-    let mut rank = [0; 8];
-    rank.copy_from_slice(&hash.as_bytes()[..8]);
-    u64::from_be_bytes(rank)
+/// This node, at index 0, and its peers.
+struct Nodes<'a> {
+    local: &'a Local,
+    peers: &'a [Remote],
+    needs: &'a Needs,
+    sites: Vec<Site>,
+    /// The share of each in `scaling.max`.
+    quotas: Vec<u32>,
+}
+
+impl<'a> Nodes<'a> {
+    fn new(local: &'a Local, peers: &'a [Remote], needs: &'a Needs) -> Self {
+        let sites = std::iter::once(local.site).chain(peers.iter().map(|peer| peer.site));
+        let sites: Vec<_> = sites.collect();
+        Self {
+            quotas: shares(needs.max, &sites, needs),
+            local,
+            peers,
+            needs,
+            sites,
+        }
+    }
+
+    /// The nodes at which one more invocation may wait.
+    fn open(&self) -> impl Iterator<Item = usize> {
+        usize::from(!self.local.may_wait)..self.sites.len()
+    }
+
+    /// The instances that a node has, or will start for the calls that wait there.
+    fn claimed(&self, at: usize) -> u32 {
+        let site = &self.sites[at];
+        let needed = self.needs.instances_for(site.busy);
+        site.present().max(needed.min(self.quotas[at].max(1)))
+    }
+
+    fn slots(&self, at: usize) -> u32 {
+        self.claimed(at).saturating_mul(self.needs.concurrency)
+    }
+
+    fn claimed_in_all(&self) -> u32 {
+        let staying = (0..self.sites.len()).filter(|at| !self.sites[*at].is_leaving);
+        staying.fold(0, |sum, at| sum.saturating_add(self.claimed(at)))
+    }
+
+    fn choice(&self, at: usize, here: Choice) -> Choice {
+        match at.checked_sub(1) {
+            Some(peer) => Choice::ColdAt(self.peers[peer].id.clone()),
+            None => here,
+        }
+    }
+
+    /// A slot of an instance that is about to start, or the node for one more instance.
+    fn pick_start(&self) -> Option<Choice> {
+        let has_coming_slot = |at: &usize| {
+            let site = &self.sites[*at];
+            site.can_run && self.claimed(*at) > site.instances && site.busy < self.slots(*at)
+        };
+        let coming = self.open().filter(has_coming_slot);
+        if let Some(at) = coming.max_by_key(|at| self.sites[*at].rank) {
+            return Some(self.choice(at, Choice::Wait));
+        }
+        let claimed = self.claimed_in_all();
+        if claimed >= self.needs.max {
+            return None;
+        }
+        let fits = |at: &usize| self.sites[*at].can_run && self.sites[*at].has_room;
+        let best = self.open().filter(fits).max_by(|first, second| {
+            let [first, second] = [first, second].map(|at| self.fitness(*at, claimed == 0));
+            (first.class.cmp(&second.class))
+                .then(lower_is_better(first.load, second.load))
+                .then(first.tie.cmp(&second.tie))
+        });
+        best.map(|at| self.choice(at, Choice::Cold))
+    }
+
+    /// What instances ask for changes with each call. The first instance ignores it, so that all nodes choose the same home.
+    fn fitness(&self, at: usize, is_first: bool) -> Fitness {
+        let (site, needs) = (&self.sites[at], self.needs);
+        let asked = f64::from(needs.instances_for(site.busy)) * needs.cpus;
+        let asked = asked.max(site.asked);
+        let is_light = site.memory_load < needs.pack_until;
+        let has_spare = is_light && (is_first || asked < site.processors);
+        Fitness {
+            class: [
+                site.is_healthy() && !site.is_outlier,
+                is_light,
+                !site.is_saturated,
+                has_spare,
+                has_spare && site.has_image,
+                is_light && self.claimed(at) < self.quotas[at],
+            ],
+            load: match (is_light, has_spare) {
+                (false, _) => site.memory_load,
+                (true, false) => (asked + needs.cpus) / site.processors,
+                (true, true) => 0.0,
+            },
+            tie: (site.has_image, site.rank),
+        }
+    }
+
+    /// The queue that is expected to be served first.
+    fn pick_queue(&self) -> Option<Choice> {
+        let is_last_resort = |at: &usize| self.sites[*at].is_leaving || self.sites[*at].is_outlier;
+        let cost = |at: &usize| {
+            let (site, slots) = (&self.sites[*at], f64::from(self.slots(*at)));
+            let capacity = match site.is_saturated {
+                true => slots.min(site.processors),
+                false => slots,
+            };
+            let margin = if *at == 0 { 1.0 } else { MARGIN };
+            f64::from(site.busy.saturating_add(1)) / capacity * margin
+        };
+        let serves = |at: &usize| {
+            let site = &self.sites[*at];
+            site.instances > 0 || (site.can_run && self.claimed(*at) > 0)
+        };
+        let best = self.open().filter(serves).min_by(|first, second| {
+            (is_last_resort(first).cmp(&is_last_resort(second)))
+                .then(cost(first).total_cmp(&cost(second)))
+        });
+        best.map(|at| self.choice(at, Choice::Wait))
+    }
+
+    fn shed_reason(&self) -> ShedReason {
+        let here = &self.local.site;
+        // The queue for the first instance is full.
+        let is_queue_full = here.can_run && here.has_room && !self.local.may_wait;
+        let has_instances = self.sites.iter().any(|site| site.instances > 0);
+        if has_instances || is_queue_full || self.claimed_in_all() >= self.needs.max {
+            ShedReason::FunctionBusy
+        } else if self.sites.iter().any(|site| site.can_run) {
+            ShedReason::NoRoom
+        } else {
+            ShedReason::NoSite
+        }
+    }
+}
+
+/// How well a node suits one more instance.
+struct Fitness {
+    /// Conditions that it meets, the most important first.
+    class: [bool; 6],
+    load: f64,
+    tie: (bool, u64),
 }
 
 #[cfg(test)]

@@ -1,210 +1,219 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::router::site::tests::{NEEDS, idle};
 
-fn start_capacity() -> impl Strategy<Value = StartCapacity> {
-    (
-        any::<bool>(),
-        any::<bool>(),
-        any::<bool>(),
-        0.0..1.0f64,
-        any::<u64>(),
-    )
-        .prop_map(|(can_run, has_image, has_room, load, rank)| StartCapacity {
-            can_run,
-            has_image,
-            has_room,
-            load,
-            rank,
-        })
-}
-
-fn local() -> impl Strategy<Value = Local> {
-    (0..3u32, 0..4u32, any::<bool>(), start_capacity()).prop_map(
-        |(free_slots, instances, may_wait, start_capacity)| Local {
-            free_slots,
-            instances,
-            may_wait,
-            start_capacity,
-        },
-    )
-}
-
-fn peers() -> impl Strategy<Value = Vec<Remote>> {
-    let peer = (0..3u32, 0..4u32, any::<bool>(), 0..9u32, start_capacity());
-    prop::collection::vec(peer, 0..6).prop_map(|peers| {
-        let named = peers.into_iter().enumerate();
-        named
-            .map(
-                |(index, (free_slots, instances, is_frozen, in_flight, start_capacity))| Remote {
-                    id: format!("peer-{index}").parse().unwrap(),
-                    free_slots,
-                    instances,
-                    is_frozen,
-                    in_flight,
-                    start_capacity,
-                },
-            )
-            .collect()
+fn site() -> impl Strategy<Value = Site> {
+    let counts = (0..3u32, 0..4u32, 0..2u32, 0..6u32);
+    let numbers = (0.0..1.0f64, 0.1..8.0f64, 0.0..8.0f64, any::<u64>());
+    (counts, numbers, any::<[bool; 8]>()).prop_map(|(counts, numbers, flags)| Site {
+        free_slots: counts.0,
+        instances: counts.1,
+        starting: counts.2,
+        busy: counts.3,
+        is_frozen: flags[0],
+        is_outlier: flags[1],
+        can_run: flags[2],
+        has_image: flags[3],
+        has_room: flags[4],
+        has_problem: flags[5],
+        is_leaving: flags[6],
+        is_saturated: flags[7],
+        memory_load: numbers.0,
+        processors: numbers.1,
+        asked: numbers.2,
+        rank: numbers.3,
+        ..Site::default()
     })
 }
 
-fn request() -> impl Strategy<Value = PickRequest> {
-    (
-        any::<bool>(),
-        any::<bool>(),
-        1..8u32,
-        0.0..1.0f64,
-        any::<(u32, u32)>(),
-    )
-        .prop_map(
-            |(is_forwarded, may_start, instances_max, pack_until, dice)| PickRequest {
-                is_forwarded,
-                may_start,
-                instances_max,
-                pack_until,
-                dice,
-            },
-        )
+fn sites() -> impl Strategy<Value = Vec<Site>> {
+    prop::collection::vec(site(), 1..7)
 }
 
-fn instances(local: &Local, peers: &[Remote]) -> u32 {
-    local.instances + peers.iter().map(|peer| peer.instances).sum::<u32>()
+fn request(needs: Needs) -> PickRequest {
+    PickRequest {
+        is_forwarded: false,
+        may_start: true,
+        needs,
+        dice: 7,
+    }
+}
+
+/// The inputs of the node at this index. A peer's id has its index.
+fn seen_from(own: usize, sites: &[Site]) -> (Local, Vec<Remote>) {
+    let others = sites.iter().enumerate().filter(|(at, _)| *at != own);
+    let peers = others.map(|(at, site)| Remote {
+        id: format!("node-{at}").parse().unwrap(),
+        site: *site,
+    });
+    let local = Local {
+        site: sites[own],
+        may_wait: true,
+    };
+    (local, peers.collect())
+}
+
+/// The index of the node that gets a call which enters at `own`, and the choice.
+fn picked(own: usize, sites: &[Site], needs: Needs) -> (Option<usize>, Choice) {
+    let (local, peers) = seen_from(own, sites);
+    let choice = pick(&local, &peers, &request(needs));
+    let at = match &choice {
+        Choice::Local | Choice::Wait | Choice::Cold => Some(own),
+        Choice::Peer(id) | Choice::ColdAt(id) => id.as_str()["node-".len()..].parse().ok(),
+        Choice::Shed(_) => None,
+    };
+    (at, choice)
+}
+
+/// The calls that each node has after so many entered at the last one, before any instance is ready.
+fn burst(mut sites: Vec<Site>, needs: Needs, calls: u32) -> Vec<u32> {
+    for _ in 0..calls {
+        let (at, _) = picked(sites.len() - 1, &sites, needs);
+        sites[at.unwrap()].busy += 1;
+    }
+    sites.iter().map(|site| site.busy).collect()
 }
 
 proptest! {
     #[test]
-    fn running_peer_is_picked_before_frozen_one(local in local(), peers in peers(), request in request()) {
-        if let Choice::Peer(id) = pick(&local, &peers, &request) {
-            let has_running = peers.iter().any(|peer| peer.free_slots > 0 && !peer.is_frozen);
-            let picked = peers.iter().find(|peer| peer.id == id).unwrap();
-            prop_assert_eq!(picked.is_frozen, !has_running);
+    fn free_local_slot_is_picked_while_node_has_time_to_spare(mut sites in sites()) {
+        sites[0] = Site { free_slots: 1, is_saturated: false, is_outlier: false, ..sites[0] };
+        prop_assert_eq!(picked(0, &sites, NEEDS).1, Choice::Local);
+    }
+
+    #[test]
+    fn free_slot_is_picked_before_any_start(sites in sites()) {
+        let (at, choice) = picked(0, &sites, NEEDS);
+        let takes_slot = matches!(choice, Choice::Local | Choice::Peer(_));
+        prop_assert!(takes_slot || sites.iter().all(|site| site.free_slots == 0 || site.is_outlier));
+        prop_assert!(!takes_slot || sites[at.unwrap()].free_slots > 0);
+    }
+
+    #[test]
+    fn running_peer_is_picked_before_frozen_one(mut sites in sites()) {
+        sites.iter_mut().for_each(|site| site.is_outlier = false);
+        if let (Some(at), Choice::Peer(_)) = picked(0, &sites, NEEDS) {
+            let has_running = sites[1..].iter().any(|site| site.free_slots > 0 && !site.is_frozen);
+            prop_assert_eq!(sites[at].is_frozen, !has_running);
         }
     }
 
     #[test]
-    fn free_local_slot_is_always_picked(mut local in local(), peers in peers(), request in request()) {
-        local.free_slots = local.free_slots.max(1);
-        prop_assert_eq!(pick(&local, &peers, &request), Choice::Local);
-    }
-
-    #[test]
-    fn free_peer_slot_is_picked_before_any_start(mut local in local(), peers in peers(), mut request in request()) {
-        local.free_slots = 0;
-        request.is_forwarded = false;
-        let choice = pick(&local, &peers, &request);
-        let free = |id: &NodeId| peers.iter().any(|peer| peer.id == *id && peer.free_slots > 0);
-        if peers.iter().any(|peer| peer.free_slots > 0) {
-            prop_assert!(matches!(&choice, Choice::Peer(id) if free(id)), "{:?}", choice);
-        } else {
-            prop_assert!(!matches!(choice, Choice::Peer(_)), "{:?}", choice);
-        }
-    }
-
-    #[test]
-    fn forwarded_invocation_is_not_forwarded_again(local in local(), peers in peers(), mut request in request()) {
-        request.is_forwarded = true;
-        let choice = pick(&local, &peers, &request);
+    fn forwarded_invocation_is_not_forwarded_again(sites in sites(), may_start: bool) {
+        let (local, peers) = seen_from(0, &sites);
+        let choice = pick(&local, &peers, &PickRequest { is_forwarded: true, may_start, ..request(NEEDS) });
         prop_assert!(!matches!(choice, Choice::Peer(_) | Choice::ColdAt(_)), "{:?}", choice);
-        if !request.may_start && local.free_slots == 0 {
+        if !may_start && local.site.free_slots == 0 {
             prop_assert!(matches!(choice, Choice::Shed(_)), "{:?}", choice);
         }
     }
 
     #[test]
-    fn start_is_picked_only_where_it_fits(mut local in local(), peers in peers(), mut request in request()) {
-        local.free_slots = 0;
-        request.is_forwarded = false;
-        match pick(&local, &peers, &request) {
-            Choice::Cold => {
-                prop_assert!(local.start_capacity.can_run && local.start_capacity.has_room && local.may_wait);
-                prop_assert!(instances(&local, &peers) < request.instances_max);
-            }
-            Choice::ColdAt(id) => {
-                let peer = peers.iter().find(|peer| peer.id == id).unwrap();
-                let starts = peer.start_capacity.can_run && peer.start_capacity.has_room && instances(&local, &peers) < request.instances_max;
-                prop_assert!(starts || peer.instances > 0, "it starts there, or waits where instances are");
-            }
-            _ => {}
+    fn start_is_picked_only_where_it_fits(sites in sites(), max in 1..12u32) {
+        if let (Some(at), Choice::Cold | Choice::ColdAt(_)) = picked(0, &sites, Needs { max, ..NEEDS }) {
+            let total: u32 = sites.iter().filter(|site| !site.is_leaving).map(Site::present).sum();
+            let site = &sites[at];
+            let starts = site.can_run && site.has_room && total < max;
+            prop_assert!(starts || site.present() + site.busy > 0, "it starts there, or waits where instances are");
         }
     }
 
     #[test]
-    fn invocation_is_not_shed_while_start_fits(mut local in local(), peers in peers(), mut request in request()) {
-        local.free_slots = 0;
-        request.is_forwarded = false;
-        let fits = |start_capacity: &StartCapacity| start_capacity.can_run && start_capacity.has_room;
-        let fits_here = fits(&local.start_capacity) && local.may_wait;
-        if (fits_here || peers.iter().any(|peer| fits(&peer.start_capacity))) && instances(&local, &peers) < request.instances_max {
-            let choice = pick(&local, &peers, &request);
-            prop_assert!(!matches!(choice, Choice::Shed(_)), "{:?}", choice);
-        }
+    fn invocation_is_not_shed_while_start_fits(sites in sites()) {
+        let (at, choice) = picked(0, &sites, Needs { max: 1000, ..NEEDS });
+        prop_assert!(at.is_some() || sites.iter().all(|site| !site.can_run || !site.has_room), "{:?}", choice);
     }
 
     #[test]
-    fn node_with_image_is_preferred_for_start(mut local in local(), mut peers in peers(), mut request in request()) {
-        local.free_slots = 0;
-        peers.iter_mut().for_each(|peer| peer.free_slots = 0);
-        request.is_forwarded = false;
-        request.instances_max = 1000;
-        let fits = |start_capacity: &StartCapacity| start_capacity.can_run && start_capacity.has_room && start_capacity.has_image;
-        if (fits(&local.start_capacity) && local.may_wait) || peers.iter().any(|peer| fits(&peer.start_capacity)) {
-            let chosen = match pick(&local, &peers, &request) {
-                Choice::Cold => local.start_capacity.clone(),
-                Choice::ColdAt(id) => peers.iter().find(|peer| peer.id == id).unwrap().start_capacity.clone(),
-                other => return Err(TestCaseError::fail(format!("{other:?}"))),
-            };
-            prop_assert!(chosen.has_image);
+    fn all_nodes_pick_same_home_whatever_their_instances_ask_for(asked in prop::collection::vec(0.0..9.0f64, 2..6)) {
+        for own in 0..asked.len() {
+            let mut sites = idle(&vec![1.0; asked.len()]);
+            sites.iter_mut().zip(asked.iter().cycle().skip(own)).for_each(|(site, asked)| site.asked = *asked);
+            prop_assert_eq!(picked(own, &sites, NEEDS).0, Some(0));
         }
-    }
-
-    #[test]
-    fn lightly_loaded_nodes_pick_same_home(sites in prop::collection::vec(any::<u64>(), 2..6)) {
-        let start_capacity = |rank: u64| StartCapacity { can_run: true, has_image: true, has_room: true, load: 0.1, rank };
-        let request = PickRequest { is_forwarded: false, may_start: true, instances_max: 10, pack_until: 0.7, dice: (0, 0) };
-        let name = |index: usize| -> NodeId { format!("node-{index}").parse().unwrap() };
-        let homes: std::collections::HashSet<NodeId> = (0..sites.len()).map(|own| {
-            let local = Local { free_slots: 0, instances: 0, may_wait: true, start_capacity: start_capacity(sites[own]) };
-            let peers: Vec<Remote> = (0..sites.len()).filter(|other| *other != own).map(|other| Remote {
-                is_frozen: false,
-                id: name(other), free_slots: 0, instances: 0, in_flight: 0, start_capacity: start_capacity(sites[other]),
-            }).collect();
-            match pick(&local, &peers, &request) {
-                Choice::Cold => name(own),
-                Choice::ColdAt(id) => id,
-                other => panic!("{other:?}"),
-            }
-        }).collect();
-        let distinct: std::collections::HashSet<_> = sites.iter().collect();
-        prop_assume!(distinct.len() == sites.len());
-        prop_assert_eq!(homes.len(), 1);
     }
 }
 
 #[test]
-fn full_queue_for_first_instance_is_function_busy() {
-    let request = PickRequest {
-        is_forwarded: false,
-        may_start: true,
-        instances_max: 10,
-        pack_until: 0.7,
-        dice: (0, 0),
+fn burst_fills_the_processors_of_the_home_and_then_spreads() {
+    assert_eq!(burst(idle(&[8.0, 8.0]), NEEDS, 8), [8, 0]);
+    assert_eq!(burst(idle(&[2.0, 2.0, 2.0]), NEEDS, 5), [2, 2, 1]);
+    assert_eq!(burst(idle(&[1.0, 1.0]), NEEDS, 8), [4, 4]);
+    assert_eq!(burst(idle(&[1.0, 3.0]), NEEDS, 8), [2, 6]);
+}
+
+#[test]
+fn burst_stays_within_max_and_fills_the_slots_of_a_starting_instance() {
+    assert_eq!(
+        burst(idle(&[1.0; 3]), Needs { max: 1, ..NEEDS }, 9),
+        [9, 0, 0]
+    );
+    let two = burst(idle(&[1.0; 3]), Needs { max: 2, ..NEEDS }, 10);
+    assert_eq!(two, [5, 5, 0]);
+    let many_slots = Needs {
+        concurrency: 50,
+        ..NEEDS
     };
+    assert_eq!(burst(idle(&[1.0; 3]), many_slots, 60), [50, 10, 0]);
+}
+
+#[test]
+fn image_is_preferred_but_no_condition() {
+    let mut sites = idle(&[1.0, 1.0]);
+    sites[0].has_image = false;
+    assert_eq!(burst(sites.clone(), NEEDS, 1), [0, 1]);
+    assert_eq!(burst(sites, NEEDS, 2), [1, 1]);
+}
+
+#[test]
+fn start_avoids_a_troubled_home_unless_there_is_no_other_node() {
+    let troubles: [fn(&mut Site); 4] = [
+        |site| site.is_saturated = true,
+        |site| site.has_problem = true,
+        |site| site.is_leaving = true,
+        |site| site.memory_load = 0.9,
+    ];
+    for trouble in troubles {
+        let mut sites = idle(&[4.0, 4.0]);
+        trouble(&mut sites[0]);
+        assert_eq!(picked(0, &sites, NEEDS).0, Some(1), "{:?}", sites[0]);
+        assert_eq!(picked(0, &sites[..1], NEEDS).0, Some(0), "{:?}", sites[0]);
+    }
+}
+
+#[test]
+fn saturated_node_shares_calls_by_processors() {
+    let picked_with = |own_calls, peer_calls, peer_processors| {
+        let mut sites = idle(&[1.0, peer_processors]);
+        for (site, busy) in sites.iter_mut().zip([own_calls, peer_calls]) {
+            (site.instances, site.free_slots, site.busy) = (1, 9, busy);
+            site.is_saturated = true;
+        }
+        picked(0, &sites, NEEDS).0.unwrap()
+    };
+    assert_eq!(picked_with(4, 1, 1.0), 1);
+    assert_eq!(picked_with(9, 8, 1.0), 0, "a hop must be worth it");
+    assert_eq!(picked_with(4, 1, 0.33), 0);
+    assert_eq!(picked_with(2, 4, 3.0), 1);
+}
+
+#[test]
+fn free_slot_of_an_outlier_is_taken_only_at_max() {
+    let mut sites = idle(&[4.0, 4.0]);
+    (sites[0].instances, sites[0].free_slots, sites[0].is_outlier) = (1, 1, true);
+    assert_eq!(picked(1, &sites, NEEDS), (Some(1), Choice::Cold));
+    assert_eq!(picked(1, &sites, Needs { max: 1, ..NEEDS }).0, Some(0));
+}
+
+#[test]
+fn full_queue_for_first_instance_is_function_busy() {
     let shed = |may_wait, has_room| {
-        let start_capacity = StartCapacity {
-            can_run: true,
-            has_image: true,
+        let site = Site {
             has_room,
-            load: 0.1,
-            rank: 1,
+            ..idle(&[1.0])[0]
         };
-        let local = Local {
-            free_slots: 0,
-            instances: 0,
-            may_wait,
-            start_capacity,
-        };
-        pick(&local, &[], &request)
+        pick(&Local { site, may_wait }, &[], &request(NEEDS))
     };
     assert_eq!(shed(false, true), Choice::Shed(ShedReason::FunctionBusy));
     assert_eq!(shed(true, false), Choice::Shed(ShedReason::NoRoom));

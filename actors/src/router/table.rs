@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use catalog::registry::Registered;
 use cluster::membership::{LocalState, Member};
 use cluster::peer::Peer;
 use foldhash::{HashMap, HashSet};
@@ -15,14 +14,17 @@ use protocol::{Feature, Generation, InstanceKey, NodeId};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
-use super::pick::rank;
+use super::latency::Latency;
+use super::outlier::Symptom;
+use super::slots::Slots;
 use crate::executor::Kind;
 
 /// How long a peer that refused a connection is avoided before it is tried again.
 const REFUSED_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a peer's reply overrides what gossip says of its free slots.
-const REPLY_OVERRIDES_GOSSIP_FOR: Duration = Duration::from_secs(1);
+/// Calls in flight are broken off when their peer has missed so many probes in a row, and for so long. Both must hold, since this
+/// node may have been paused itself.
+const UNREACHABLE_AFTER: (u32, Duration) = (8, Duration::from_secs(5));
 
 /// The peers that gossip reports as alive, by node id.
 #[derive(Debug, Default)]
@@ -60,10 +62,10 @@ pub struct PeerRoute {
     /// What this node learned by calling it; kept from table to table.
     pub health: Arc<Health>,
     images: HashSet<String>,
-    /// The keys of which it gossips only frozen instances.
-    frozen: HashSet<InstanceKey>,
+    /// What it was built from.
+    member: Arc<Member>,
     /// The slots of the keys that it gossips or has reported in a reply.
-    slots: RwLock<HashMap<InstanceKey, Arc<Slots>>>,
+    slots: RwLock<HashMap<InstanceKey, Slots>>,
 }
 
 /// What this node learned about a peer by calling it.
@@ -73,19 +75,13 @@ pub struct Health {
     in_flight: AtomicU32,
     misses: AtomicU32,
     misses_max: u32,
+    /// Milliseconds after `epoch` at which the first of the probes was missed.
+    first_miss_ms: AtomicU64,
     /// Milliseconds after `epoch` until which the peer counts as unreachable.
     refused_until_ms: AtomicU64,
     failed_calls: Mutex<FailureLog>,
-}
-
-/// Free slots of one instance key on one peer: as gossiped, and corrected by each call and reply.
-#[derive(Debug)]
-pub struct Slots {
-    epoch: Instant,
-    free: AtomicU32,
-    instances: AtomicU32,
-    gossiped: (u32, u32),
-    corrected_at_ms: AtomicU64,
+    /// How long its probes take.
+    pub(super) latency: Latency,
 }
 
 /// Counts one call to a peer as in flight until it is dropped.
@@ -103,10 +99,11 @@ impl RouteTable {
                     .peers
                     .get(&member.id)
                     .filter(|known| known.generation == member.generation);
-                (
-                    member.id.clone(),
-                    Arc::new(PeerRoute::new(member, known, misses_max, now)),
-                )
+                let route = match known {
+                    Some(known) if Arc::ptr_eq(&known.member, member) => Arc::clone(known),
+                    _ => Arc::new(PeerRoute::new(member, known, misses_max, now)),
+                };
+                (member.id.clone(), route)
             });
         let dead = members.values().filter(|member| !member.is_alive);
         Self {
@@ -153,26 +150,15 @@ impl RouteTable {
         removed.chain(joined).collect()
     }
 
-    /// Instances of a key that peers report.
+    /// Instances of a key that peers have or start, without peers that leave.
     pub fn instances(&self, key: InstanceKey) -> u32 {
-        self.peers
-            .values()
-            .filter_map(|peer| peer.slots(key))
-            .map(|slots| slots.instances())
-            .sum()
-    }
-
-    /// Whether this node, and not a peer, keeps instances of a function up. All nodes that see the same members agree.
-    pub fn is_home(&self, own_id: &NodeId, own_can_run: bool, registered: &Registered) -> bool {
-        let own_rank = rank(registered.key, own_id);
-        let others = self
-            .peers
-            .values()
-            .filter(|peer| peer.is_usable() && peer.can_run(&registered.function));
-        own_can_run
-            && others
-                .map(|peer| rank(registered.key, &peer.peer.id))
-                .all(|other| other < own_rank)
+        let staying = self.peers.values().filter(|route| !route.is_leaving());
+        staying
+            .filter_map(|route| route.slots(key))
+            .fold(0, |sum, slots| {
+                let instances = slots.counts().instances;
+                (sum.saturating_add(instances)).saturating_add(slots.starting(instances))
+            })
     }
 }
 
@@ -183,18 +169,14 @@ impl PeerRoute {
             .unwrap_or_default();
         let gossiped = member.state.hints.iter().map(|hint| {
             let known = known_slots.remove(&hint.key);
-            (
-                hint.key,
-                Slots::merge(known, (hint.free_slots, hint.instances), now),
-            )
+            (hint.key, Slots::new(known, Some(hint)))
         });
         let mut slots: HashMap<_, _> = gossiped.collect();
-        // Keys from recent replies that gossip does not have yet, or has no longer.
+        // Keys of recent calls that gossip does not have yet, or has no longer.
         let not_gossiped = known_slots
             .into_iter()
             .filter(|(_, known)| known.is_corrected_lately());
-        slots
-            .extend(not_gossiped.map(|(key, known)| (key, Slots::merge(Some(known), (0, 0), now))));
+        slots.extend(not_gossiped.map(|(key, known)| (key, Slots::new(Some(known), None))));
         Self {
             peer: member.peer.clone(),
             generation: member.generation,
@@ -203,50 +185,59 @@ impl PeerRoute {
                 |known| Arc::clone(&known.health),
             ),
             images: member.state.images.iter().cloned().collect(),
-            frozen: (member.state.hints.iter())
-                .filter(|hint| hint.frozen >= hint.instances)
-                .map(|hint| hint.key)
-                .collect(),
+            member: Arc::clone(member),
             slots: RwLock::new(slots),
             state: member.state.clone(),
         }
     }
 
     /// Free slots of a key; `None` when the peer has not reported it.
-    pub fn slots(&self, key: InstanceKey) -> Option<Arc<Slots>> {
+    pub fn slots(&self, key: InstanceKey) -> Option<Slots> {
         self.slots.read().get(&key).cloned()
     }
 
-    /// Whether all its instances of a key are frozen. A recent call has thawed one, though gossip may not say so yet.
-    pub fn is_frozen(&self, key: InstanceKey) -> bool {
-        self.frozen.contains(&key)
-            && self
-                .slots(key)
-                .is_some_and(|slots| !slots.is_corrected_lately())
-    }
-
-    /// Notes that a call was sent to one of its slots.
-    pub fn note_sent(&self, key: InstanceKey) {
-        if let Some(slots) = self.slots(key) {
-            slots.note_sent();
-        }
-    }
-
-    /// Takes over the counts in a peer's reply, even for a key that it has not gossiped yet.
-    pub fn note_reply(&self, key: InstanceKey, free: u32, instances: u32) {
-        let slots = self.slots(key).or_else(|| {
+    /// The slots of a key, to be corrected by a call, even if it has not gossiped the key yet.
+    pub(crate) fn slots_or_new(&self, key: InstanceKey) -> Slots {
+        self.slots(key).unwrap_or_else(|| {
             let mut slots = self.slots.write();
-            (instances > 0).then(|| {
-                Arc::clone(
-                    slots
-                        .entry(key)
-                        .or_insert_with(|| Slots::merge(None, (0, 0), Instant::now())),
-                )
-            })
-        });
-        if let Some(slots) = slots {
-            slots.note_reply(free, instances);
+            let entry = slots.entry(key);
+            entry.or_insert_with(|| Slots::new(None, None)).clone()
+        })
+    }
+
+    /// Whether it drains, or is about to.
+    pub fn is_leaving(&self) -> bool {
+        self.state.is_leaving || self.state.is_draining
+    }
+
+    /// Why it gets less work from this node.
+    pub fn problem(&self) -> Option<String> {
+        if self.health.is_silent() {
+            return Some("it does not answer this node, although its gossip arrives".into());
         }
+        if self.health.latency.is_slow() {
+            let millis = self.health.latency.mean().as_millis();
+            return Some(format!(
+                "it answers probes in {millis} ms, far slower than other nodes"
+            ));
+        }
+        let slots = self.slots.read();
+        let count = |symptom| {
+            let symptoms = slots.values().map(|slots| slots.stats().symptom());
+            symptoms.filter(|it| *it == Some(symptom)).count()
+        };
+        let outlier = match (count(Symptom::Failing), count(Symptom::Slow)) {
+            (0, 0) => None,
+            (0, functions) => Some((functions, "are far slower there than on")),
+            (functions, _) => Some((functions, "fail there, and not on")),
+        };
+        self.state.problem.clone().or_else(|| {
+            let (functions, what) = outlier?;
+            let plural = if functions == 1 { "" } else { "s" };
+            Some(format!(
+                "calls of {functions} function{plural} {what} other nodes"
+            ))
+        })
     }
 
     /// Whether invocations may go there: it is reachable, answers probes and does not drain.
@@ -254,12 +245,13 @@ impl PeerRoute {
         !self.state.is_draining && !self.health.is_silent() && !self.health.is_refusing()
     }
 
-    /// Whether it can run a function's type at all.
+    /// Whether it can run a function's type at all, and has the labels of its `placement`.
     pub fn can_run(&self, function: &protocol::Function) -> bool {
-        match Kind::of(function) {
+        let runs_type = match Kind::of(function) {
             Kind::Container => self.state.has_engine,
             Kind::Process => self.state.allows_processes,
-        }
+        };
+        runs_type && function.may_run_on(&self.state.labels)
     }
 
     /// Whether its engine holds the function's image; true where no image is needed.
@@ -277,8 +269,10 @@ impl Health {
             in_flight: AtomicU32::new(0),
             misses: AtomicU32::new(0),
             misses_max,
+            first_miss_ms: AtomicU64::new(0),
             refused_until_ms: AtomicU64::new(0),
             failed_calls: Mutex::default(),
+            latency: Latency::default(),
         }
     }
 
@@ -314,7 +308,18 @@ impl Health {
 
     /// Notes a probe that was not answered.
     pub fn note_missed(&self) {
-        self.misses.fetch_add(1, Ordering::AcqRel);
+        if self.misses.fetch_add(1, Ordering::AcqRel) == 0 {
+            let now_ms = duration_ms(self.epoch.elapsed());
+            self.first_miss_ms.store(now_ms, Ordering::Release);
+        }
+    }
+
+    /// Whether it has been silent for so long that the calls in flight there will not be answered either.
+    pub fn is_unreachable(&self) -> bool {
+        let (misses_min, time_min) = UNREACHABLE_AFTER;
+        let first_miss = Duration::from_millis(self.first_miss_ms.load(Ordering::Acquire));
+        self.misses.load(Ordering::Acquire) >= misses_min.max(self.misses_max)
+            && self.epoch.elapsed() >= first_miss + time_min
     }
 
     /// Whether it missed so many probes in a row that it is routed around.
@@ -330,86 +335,6 @@ impl Health {
     fn is_refusing(&self) -> bool {
         let until = self.refused_until_ms.load(Ordering::Acquire);
         until > 0 && duration_ms(self.epoch.elapsed()) < until
-    }
-}
-
-impl Slots {
-    fn merge(known: Option<Arc<Self>>, gossiped: (u32, u32), now: Instant) -> Arc<Self> {
-        match known {
-            Some(known) if known.gossiped == gossiped => known,
-            // Gossip is delayed, so the peer's recent reply is newer.
-            Some(known) if known.is_corrected_lately() => Arc::new(Self {
-                epoch: known.epoch,
-                free: AtomicU32::new(known.free.load(Ordering::Acquire)),
-                instances: AtomicU32::new(known.instances.load(Ordering::Acquire)),
-                gossiped,
-                corrected_at_ms: AtomicU64::new(known.corrected_at_ms.load(Ordering::Acquire)),
-            }),
-            _ => Arc::new(Self {
-                epoch: now,
-                free: AtomicU32::new(gossiped.0),
-                instances: AtomicU32::new(gossiped.1),
-                gossiped,
-                corrected_at_ms: AtomicU64::new(0),
-            }),
-        }
-    }
-
-    /// The estimated free slots and instances: by recent calls and replies, else by gossip.
-    pub fn counts(&self) -> (u32, u32) {
-        match self.is_corrected_lately() {
-            true => (
-                self.free.load(Ordering::Acquire),
-                self.instances.load(Ordering::Acquire),
-            ),
-            false => self.gossiped,
-        }
-    }
-
-    /// The estimated free slots.
-    pub fn free(&self) -> u32 {
-        self.counts().0
-    }
-
-    /// The estimated number of instances.
-    pub fn instances(&self) -> u32 {
-        self.counts().1
-    }
-
-    fn begin_correction(&self) {
-        let now_ms = duration_ms(self.epoch.elapsed());
-        if !self.is_corrected_at(now_ms) {
-            // The last correction has expired, so begin with what gossip says.
-            self.free.store(self.gossiped.0, Ordering::Release);
-            self.instances.store(self.gossiped.1, Ordering::Release);
-        }
-        self.corrected_at_ms.store(now_ms.max(1), Ordering::Release);
-    }
-
-    /// Notes that a call was sent to one of the slots.
-    pub fn note_sent(&self) {
-        self.begin_correction();
-        let decrement = |free: u32| free.checked_sub(1);
-        // A count of zero stays zero.
-        let _ = self
-            .free
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, decrement);
-    }
-
-    /// Takes over the counts in a peer's reply.
-    pub fn note_reply(&self, free: u32, instances: u32) {
-        self.begin_correction();
-        self.free.store(free, Ordering::Release);
-        self.instances.store(instances, Ordering::Release);
-    }
-
-    fn is_corrected_lately(&self) -> bool {
-        self.is_corrected_at(duration_ms(self.epoch.elapsed()))
-    }
-
-    fn is_corrected_at(&self, now_ms: u64) -> bool {
-        let at = self.corrected_at_ms.load(Ordering::Acquire);
-        at > 0 && now_ms < at + duration_ms(REPLY_OVERRIDES_GOSSIP_FOR)
     }
 }
 

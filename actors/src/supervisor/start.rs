@@ -20,18 +20,22 @@ use tokio_util::task::TaskTracker;
 use vault::Vault;
 
 use super::actor_table::{ActorTable, Depths, Name};
+use super::handoff::Handoff;
 use super::{Args, Handle, Supervisor};
 use crate::calls::CallMeters;
+use crate::condition::Condition;
 use crate::control::Control;
 use crate::executor::pool_checks::PoolChecks;
 use crate::executor::{self, Budget, Journal, Launchers, Pools};
 use crate::images::Images;
 use crate::invoker::{self, InFlight, Invoker, Propagate};
 use crate::output::ClusterOutput;
+use crate::processors::ProcessorMeter;
 use crate::queries::PeerQueries;
 use crate::registry_cache;
 use crate::remotes::Remotes;
 use crate::router::announce::{Announce, Announcer};
+use crate::router::site_reader::{SiteReader, zone_hash};
 use crate::router::{self, RouteTable};
 use crate::scaling_report::ScalingReports;
 use crate::secrets::SecretResolver;
@@ -74,6 +78,8 @@ pub struct Parts {
     pub journal: Journal,
     /// The memory for all instances together, in MiB.
     pub memory_max_mb: u64,
+    /// Measures the node's processors.
+    pub processors: Arc<dyn ProcessorMeter>,
     /// Where the snapshot of the functions is kept.
     pub snapshot_path: PathBuf,
     /// Rate and concurrency limits; `None` for no limits.
@@ -95,6 +101,8 @@ pub struct Running {
     pub serving: Arc<Serving>,
     /// For drain.
     pub handle: Handle,
+    /// For the step before a drain.
+    pub handoff: Handoff,
 }
 
 /// An actor did not start, so the node cannot start.
@@ -121,6 +129,7 @@ struct Startup {
     pools: Publisher<Pools>,
     routes: Publisher<RouteTable>,
     budget: Budget,
+    site_reader: SiteReader,
     secrets: SecretResolver,
     actor_table: ActorTable,
     depths: Depths,
@@ -131,12 +140,22 @@ impl Startup {
     fn new(parts: Parts) -> Self {
         let settings = &parts.settings;
         let instances_max = u32::try_from(settings.executor.instances_max).unwrap_or(u32::MAX);
+        let budget = Budget::new(parts.memory_max_mb, instances_max);
         Self {
+            site_reader: SiteReader {
+                node_id: parts.node_id.clone(),
+                launchers: parts.launchers.clone(),
+                budget: budget.clone(),
+                condition: Condition::new(Arc::clone(&parts.processors)),
+                labels: Arc::new(parts.base.labels.clone()),
+                zone: zone_hash(&parts.base),
+                pack_until: settings.executor.pack_until,
+            },
             node_name: settings.node.name.as_str().into(),
             registry: Publisher::new(Registry::default()),
             pools: Publisher::new(Pools::default()),
             routes: Publisher::new(RouteTable::default()),
-            budget: Budget::new(parts.memory_max_mb, instances_max),
+            budget,
             secrets: SecretResolver::new(parts.vault.clone(), Arc::clone(&parts.store)),
             actor_table: ActorTable::default(),
             depths: Depths::default(),
@@ -156,6 +175,7 @@ impl Startup {
             launchers: parts.launchers.clone(),
             in_flight: self.in_flight.clone(),
             is_draining: Arc::clone(self.actor_table.draining()),
+            condition: self.site_reader.condition.clone(),
             announce: Arc::clone(&parts.announce),
         }
     }
@@ -174,7 +194,7 @@ impl Startup {
                 depth: self.depths.registry_cache.clone(),
             },
             executor: executor::Args {
-                node_id: parts.node_id.clone(),
+                site_reader: self.site_reader.clone(),
                 generation: parts.generation,
                 settings: settings.executor.clone(),
                 start_timeout: settings.node.start_timeout,
@@ -245,6 +265,11 @@ impl Startup {
         let catalog = self.catalog(&images);
         let backup =
             Backup::new(Arc::clone(&parts.store), parts.vault.clone()).with_nodes_of(&catalog);
+        let handoff = Handoff {
+            site_reader: self.site_reader.clone(),
+            pools: self.pools.reader(),
+            routes: routes.reader(),
+        };
         let view = self.view(&invoker, announcer, &handle);
         let queries = PeerQueries {
             packages: parts.packages.clone(),
@@ -283,6 +308,7 @@ impl Startup {
             control,
             serving,
             handle,
+            handoff,
         }
     }
 
@@ -296,7 +322,7 @@ impl Startup {
             routes: self.routes.reader(),
             launchers: parts.launchers.clone(),
             secrets: self.secrets.clone(),
-            budget: self.budget.clone(),
+            site_reader: self.site_reader.clone(),
             remotes: parts
                 .remotes
                 .clone()
@@ -304,7 +330,6 @@ impl Startup {
             client: Arc::clone(&parts.client),
             start_timeout: settings.node.start_timeout,
             refusals_max: settings.limits.refusals_max,
-            pack_until: settings.executor.pack_until,
             quotas: parts.quotas.clone(),
             in_flight: self.in_flight.clone(),
             outputs: parts.outputs.clone(),

@@ -13,6 +13,7 @@ pub struct Builder {
     has_nats_trio: bool,
     is_auth_required: bool,
     is_tapped: bool,
+    detects_processors: bool,
     etcd_host: Option<String>,
     ports: Option<Ports>,
 }
@@ -88,6 +89,13 @@ impl Builder {
         self
     }
 
+    /// Leaves `node.processors` unset. Otherwise it is 64, so that the load of other tests does not make a node look busy.
+    #[must_use]
+    pub fn detect_processors(mut self) -> Self {
+        self.detects_processors = true;
+        self
+    }
+
     /// Makes etcd and NATS listen on another address than loopback, with ports that are already reserved.
     #[must_use]
     pub fn etcd_on(mut self, host: &str, ports: Ports) -> Self {
@@ -142,6 +150,11 @@ impl Builder {
             let servers = Trio::start(dir.path(), host, &ports).await;
             use_nats(servers.urls(), "3");
             trio = Some(servers);
+        }
+        if !self.detects_processors {
+            // First, so that a test's own value replaces it.
+            self.env
+                .insert(0, ("HEARTH_NODE__PROCESSORS".to_owned(), "64".to_owned()));
         }
         let mut sandbox = Sandbox {
             env: self.env,

@@ -107,6 +107,7 @@ fn run(script: &str) -> String {
         .current_dir(&dir)
         .env("PATH", format!("{}:{path}", home.path().display()))
         .env("HOME", home.path())
+        .env("HEARTH_NODE__PROCESSORS", "64")
         .output()
         .expect("timeout starts");
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -56,6 +56,9 @@ pub(crate) async fn run(
     console.text(&summary(&cluster))?;
     console.text(&nodes(&cluster))?;
     for node in &cluster.nodes {
+        if let Some(problem) = &node.problem {
+            console.text(&format!("node {} gets less work: {problem}", node.name))?;
+        }
         if let Some(problem) = &node.delivery_problem {
             console.text(&format!("node {} cannot deliver: {problem}", node.name))?;
         }
@@ -92,6 +95,16 @@ fn summary(cluster: &Cluster) -> String {
 
 fn nodes(cluster: &Cluster) -> String {
     let row = |node: &ClusterNode| {
+        let processors = node
+            .processors
+            .map(|it| format!("{} of {}", it.asked, it.total));
+        let pressure = node
+            .processors
+            .map(|it| format!("{}%", it.pressure_percent));
+        let labels = node
+            .labels
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"));
         [
             node.name.clone(),
             node.state.clone(),
@@ -100,6 +113,10 @@ fn nodes(cluster: &Cluster) -> String {
             node.instances.to_string(),
             format!("{} of {} MiB", node.memory_used_mb, node.memory_max_mb),
             node.version.clone(),
+            processors.unwrap_or_default(),
+            pressure.unwrap_or_default(),
+            node.zone.clone().unwrap_or_default(),
+            labels.collect::<Vec<_>>().join(","),
         ]
     };
     let heading = [
@@ -110,6 +127,10 @@ fn nodes(cluster: &Cluster) -> String {
         "INSTANCES",
         "MEMORY",
         "VERSION",
+        "PROCESSORS",
+        "PRESSURE",
+        "ZONE",
+        "LABELS",
     ];
     table(heading, cluster.nodes.iter().map(row))
 }

@@ -9,10 +9,14 @@ pub struct Hint {
     pub key: InstanceKey,
     /// Free slots, rounded down to 0, 1, 2, 4, 8, … so that it seldom changes.
     pub free_slots: u32,
-    /// Instances that are up or starting.
+    /// Instances that take work.
     pub instances: u32,
     /// How many of the instances are frozen. Their slots count as free.
     pub frozen: u32,
+    /// Instances that are starting.
+    pub starting: u32,
+    /// Calls that run or wait. It changes often, so it is 0 unless calls wait, or the node is saturated or leaves.
+    pub busy: u32,
 }
 
 impl Hint {
@@ -23,6 +27,8 @@ impl Hint {
             free_slots: bucket(free_slots),
             instances,
             frozen: 0,
+            starting: 0,
+            busy: 0,
         }
     }
 

@@ -81,6 +81,16 @@ pub struct LocalState {
     pub config_address: SocketAddr,
     /// Whether it drains and accepts no new work.
     pub is_draining: bool,
+    /// Whether it is about to drain: it still takes calls, while its peers start instances that replace its own.
+    pub is_leaving: bool,
+    /// Why instances cannot start there now.
+    pub problem: Option<String>,
+    /// Its `node.zone`.
+    pub zone: Option<String>,
+    /// Its `node.labels`.
+    pub labels: BTreeMap<String, String>,
+    /// Its processors, and their use.
+    pub processors: Processors,
     /// Whether `container` functions can run there: its container engine responds.
     pub has_engine: bool,
     /// Whether `process` functions may run there.
@@ -110,6 +120,19 @@ pub struct Load {
     pub memory_used_mb: u64,
     /// The most memory all instances may reserve, in MiB.
     pub memory_max_mb: u64,
+}
+
+/// The processors of a node, and their use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Processors {
+    /// Thousandths of a core that it may use; 0 for a node of an earlier version.
+    pub total_millis: u32,
+    /// The sum of `limits.cpus` of its busy and starting instances, in the same unit.
+    pub asked_millis: u32,
+    /// The measured share of its processor time that is in use.
+    pub pressure_percent: u8,
+    /// Whether it has no processor time to spare.
+    pub is_saturated: bool,
 }
 
 /// Arguments of [`Membership::start`].

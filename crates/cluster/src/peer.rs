@@ -66,6 +66,9 @@ pub trait PeerClient: Send + Sync + fmt::Debug + 'static {
     /// When no response came within `timeout`.
     async fn probe(&self, peer: &Peer, timeout: Duration) -> Result<(), Error>;
 
+    /// Closes all connections to the peer, which interrupts the calls in flight.
+    fn disconnect(&self, _peer: &Peer) {}
+
     /// Asks the peer for the digest that its engine has for an image reference; `None` if it lacks the image.
     ///
     /// # Errors

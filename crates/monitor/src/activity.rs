@@ -98,6 +98,10 @@ impl Monitor {
                 memory_used_mb: member.memory_used_mb,
                 memory_max_mb: member.memory_max_mb,
                 delivery_problem: member.delivery_problem,
+                zone: member.zone,
+                labels: member.labels,
+                processors: member.processors,
+                problem: member.problem,
                 ..NodeActivity::default()
             };
             if let Some((_, report)) = report {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use accounts::Accounts;
 use actors::Control;
 use actors::supervisor::Running;
+use actors::view::View;
 use cluster::identity::Identity;
 use cluster::listen::PeerSockets;
 use cluster::peer::client::{self, HttpPeerClient};
@@ -34,6 +35,9 @@ const HEAD_BYTES: usize = 128 * 1024;
 
 /// How often the queue is asked whether it can deliver.
 const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the gauges of the processors are set.
+const PROCESSORS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The bound ports of a node.
 struct Ports {
@@ -126,6 +130,7 @@ impl Startup<'_> {
         let control = &running.control;
         let queue = Arc::clone(queues.custom());
         self.spawn(report_delivery_problems(queue, Arc::clone(&membership)));
+        self.spawn(report_processors(control.view.clone()));
         let events = self.start_events(queues, control, &plugins, destinations);
         let scheduler = self.start_scheduler(control, &membership, &events);
         let sqs: Arc<dyn sources::SqsApi> = Arc::new(wire::Sqs(self.aws.clone()));
@@ -392,6 +397,19 @@ async fn report_delivery_problems(queue: Arc<dyn Queue>, membership: Arc<Members
         stalled.set(f64::from(u8::from(problem.is_some())));
         membership.set_delivery_problem(problem.as_deref());
         tokio::time::sleep(QUEUE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Copies what the node tells its peers about its processors to the metrics, until the future is dropped.
+async fn report_processors(view: View) {
+    let total = metrics::gauge!("hearth_processors");
+    let pressure = metrics::gauge!("hearth_processor_pressure");
+    loop {
+        if let Some(processors) = view.processors() {
+            total.set(processors.total);
+            pressure.set(f64::from(processors.pressure_percent) / 100.0);
+        }
+        tokio::time::sleep(PROCESSORS_REPORT_INTERVAL).await;
     }
 }
 

@@ -70,6 +70,11 @@ impl Checkout {
         self.on_drop = OnDrop::Keep(caller_deadline);
     }
 
+    /// Notes how long the call took, and whether it failed.
+    pub fn note_outcome(&self, micros: u64, has_failed: bool) {
+        self.pool.stats.add(micros, has_failed);
+    }
+
     /// Gives the slot back. An instance that is not healthy takes no more work and is recycled.
     pub fn finish(mut self, is_healthy: bool) {
         self.give_back(is_healthy);

@@ -1,5 +1,7 @@
 //! What a pool reports of itself and its instances.
 
+use std::sync::atomic::Ordering;
+
 use protocol::InstanceId;
 use protocol::api::ScalingForecast;
 use providers::FINISH_GRACE;
@@ -7,6 +9,7 @@ use tokio::time::{Duration, Instant};
 
 use super::{FreezeState, Pool, PooledInstance, PooledInstanceState};
 use crate::executor::history::History;
+use crate::router::outlier::CallStats;
 
 /// A pool at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,6 +26,10 @@ pub struct PoolStatus {
     pub reclaimed: u32,
     /// Instances that are up.
     pub up: u32,
+    /// Those of them that have a call.
+    pub working: u32,
+    /// Instances that are starting.
+    pub starting: u32,
     /// Waiting invocations.
     pub waiters: usize,
     /// Whether the function was replaced or deleted.
@@ -43,6 +50,14 @@ pub(crate) struct InstanceStatus {
     pub(crate) stop_reason: Option<&'static str>,
 }
 
+impl PoolStatus {
+    /// Calls that run or wait.
+    pub fn calls(&self) -> u32 {
+        let waiters = u32::try_from(self.waiters).unwrap_or(u32::MAX);
+        self.busy.saturating_add(waiters)
+    }
+}
+
 impl Pool {
     /// The pool at this moment.
     pub fn status(&self) -> PoolStatus {
@@ -55,11 +70,14 @@ impl Pool {
                 .filter(|waiter| !waiter.grant.is_closed())
                 .count(),
             is_closed: slots.is_closed,
+            starting: slots.starting,
             ..PoolStatus::default()
         };
         for instance in &slots.instances {
             status.up += 1;
-            status.busy += instance.used(FINISH_GRACE);
+            let used = instance.used(FINISH_GRACE);
+            status.busy += used;
+            status.working += u32::from(used > 0);
             if instance.state == PooledInstanceState::Open {
                 status.open += 1;
                 status.frozen += u32::from(instance.freeze_state().is_frozen());
@@ -99,6 +117,24 @@ impl Pool {
     pub(crate) fn has_unfinished_calls(&self) -> bool {
         let is_working = |instance: &PooledInstance| instance.used(Duration::ZERO) > instance.busy;
         self.slots.lock().instances.iter().any(is_working)
+    }
+
+    /// Its recent calls.
+    pub(crate) fn stats(&self) -> &CallStats {
+        &self.stats
+    }
+
+    /// Whether a call should look at the peers although a slot may be free here. It takes no lock.
+    pub(crate) fn shares_calls(&self, is_saturated: bool) -> bool {
+        (is_saturated && self.is_spread.load(Ordering::Relaxed)) || self.stats.is_marked()
+    }
+
+    pub(crate) fn set_spread(&self, is_spread: bool) {
+        self.is_spread.store(is_spread, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_starting(&self, starting: u32) {
+        self.slots.lock().starting = starting;
     }
 
     /// The last decisions for the pool's function.

@@ -43,7 +43,7 @@ enum Op {
     TryCheckout,
     Wait,
     GiveUp(usize),
-    HandOver(usize),
+    Handoff(usize),
     Finish(usize, bool),
     Drop(usize),
     DrainIfIdle(usize),
@@ -59,7 +59,7 @@ fn op() -> impl Strategy<Value = Op> {
         4 => Just(Op::TryCheckout),
         6 => Just(Op::Wait),
         2 => any::<usize>().prop_map(Op::GiveUp),
-        3 => any::<usize>().prop_map(Op::HandOver),
+        3 => any::<usize>().prop_map(Op::Handoff),
         6 => (any::<usize>(), any::<bool>()).prop_map(|(index, is_healthy)| Op::Finish(index, is_healthy)),
         3 => any::<usize>().prop_map(Op::Drop),
         1 => any::<usize>().prop_map(Op::DrainIfIdle),
@@ -97,7 +97,7 @@ impl Model {
                     .push(Box::pin(async move { pool.checkout(until).await }));
             }
             Op::GiveUp(index) => drop(take(&mut self.waits, index)),
-            Op::HandOver(index) => {
+            Op::Handoff(index) => {
                 let count = self.held.len().max(1);
                 if let Some(checkout) = self.held.get_mut(index % count) {
                     checkout.mark_payload_sent();

@@ -1,5 +1,6 @@
 //! Scales pools: stops surplus instances and starts missing ones.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +13,13 @@ use tokio::time::Instant;
 
 use super::demand::PoolDemand;
 use super::share::may_start;
+use super::spread::Spread;
 use super::{Action, InstancePlacement, PoolEntry, State, name_of};
 use crate::executor::PoolKind;
 use crate::executor::history::Step;
 use crate::executor::launchers::Kind;
 use crate::executor::pool::Pool;
+use crate::router::plan::Plan;
 
 /// The longest pause between failing starts of one function.
 const START_BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -68,8 +71,8 @@ impl State {
             return Vec::new();
         };
         let scaling = entry.registered.function.scaling();
-        let mut kept = if scaling.min > 0 && placement.is_home(&entry.registered) {
-            scaling.min
+        let mut kept = if scaling.min > 0 {
+            self.plan_of(key, placement).kept
         } else {
             0
         };
@@ -144,6 +147,7 @@ impl State {
         let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.is_current) else {
             return actions;
         };
+        let for_peer = entry.spread.for_peer.take();
         if self.is_draining
             || self
                 .first_listing
@@ -169,7 +173,17 @@ impl State {
             }
         }
         let pause = self.dependencies.settings.start_backoff;
-        let (wanted, reason) = entry.wanted_starts(&pool, coming, now, pause, placement);
+        let is_allowed = placement.allows(&entry.registered);
+        entry.starts_ahead &= is_allowed;
+        if !is_allowed || !entry.may_want_starts(&pool, for_peer) {
+            return actions;
+        }
+        let adopting = coming.saturating_sub(entry.starting);
+        let plan = Plan {
+            for_peer,
+            ..placement.plan(&entry.registered, &entry.pool, adopting)
+        };
+        let (wanted, reason) = entry.wanted_starts(&pool, coming, now, pause, &plan);
         if wanted > 0 && !self.dependencies.budget.could_fit(memory_mb) {
             // Stopping other instances cannot make enough room.
             let max_mb = self.dependencies.budget.memory_max_mb();
@@ -185,7 +199,7 @@ impl State {
             return actions;
         }
         let present = pool.status().open.saturating_add(coming);
-        let present = present.saturating_add(placement.instances(key));
+        let present = present.saturating_add(plan.on_peers);
         for started in 0..wanted {
             let Some(entry) = self.entries.get_mut(&key) else {
                 break;
@@ -203,8 +217,13 @@ impl State {
                 actions.extend(self.make_room(key, now));
                 break;
             };
-            pool.history().record(Step::Start, None, reason);
+            pool.history().record(Step::Start, None, reason.clone());
             entry.starting += 1;
+            entry.report_starting();
+            if for_peer.is_some() {
+                // Otherwise it would stop as unwanted before the peer's calls arrive.
+                pool.note_need(pool.status().open.saturating_add(entry.starting));
+            }
             entry.starts_ahead = false;
             entry.demand.ahead = entry.demand.ahead.saturating_sub(1);
             self.starting.push((key, space.clone()));
@@ -234,6 +253,7 @@ impl PoolEntry {
             lost_at: None,
             starts_ahead: false,
             demand: PoolDemand::default(),
+            spread: Spread::default(),
         }
     }
 
@@ -246,15 +266,24 @@ impl PoolEntry {
         self.starting > 0 || matches!(&self.pool, PoolKind::Runs(runs) if runs.running() > 0)
     }
 
+    /// Whether there is any cause for a start, so that looking at all nodes is worth its time.
+    fn may_want_starts(&self, pool: &Pool, for_peer: Option<(u32, &str)>) -> bool {
+        self.starts_ahead
+            || self.demand.ahead > 0
+            || for_peer.is_some()
+            || self.registered.function.scaling().min > 0
+            || pool.waited_since().is_some()
+    }
+
     /// How many instances to start, and why.
     fn wanted_starts(
-        &self,
+        &mut self,
         pool: &Arc<Pool>,
         coming: u32,
         now: Instant,
         pause: Duration,
-        placement: &dyn InstancePlacement,
-    ) -> (u32, &'static str) {
+        plan: &Plan,
+    ) -> (u32, Cow<'static, str>) {
         let status = pool.status();
         let scaling = self.registered.function.scaling();
         let waiters = u32::try_from(status.waiters).unwrap_or(u32::MAX);
@@ -263,14 +292,16 @@ impl PoolEntry {
             .saturating_sub(slots_coming)
             .div_ceil(pool.concurrency());
         let local = status.open.saturating_add(coming);
-        let on_peers = placement.instances(self.registered.key);
+        let on_peers = plan.on_peers;
         let is_delayed = self
             .lost_at
             .is_some_and(|lost_at| now.duration_since(lost_at) < pause);
-        let for_min = match scaling.min > 0 && placement.is_home(&self.registered) && !is_delayed {
-            true => scaling.min.saturating_sub(local).saturating_sub(on_peers),
-            false => 0,
+        let for_min = if is_delayed {
+            0
+        } else {
+            self.spread.for_min(plan, now)
         };
+        let for_waiters = self.spread.within_quota(for_waiters, local, plan, now);
         // Invocations that wait here get at least one instance: those that peers report may be gone.
         let room = match local {
             0 => scaling.max.saturating_sub(on_peers).max(1),
@@ -280,15 +311,21 @@ impl PoolEntry {
         let for_demand = if on_peers == 0 { self.demand.ahead } else { 0 };
         let for_replacement = self.starts_ahead && local == 0 && on_peers < scaling.max;
         let ahead = for_demand.max(u32::from(for_replacement));
-        let wanted = for_waiters.max(for_min).max(ahead);
+        let (for_peer, peer_reason) = plan.for_peer.unwrap_or_default();
+        let wanted = for_waiters.max(for_min).max(for_peer).max(ahead);
         let reason = if wanted == for_waiters {
-            "calls wait for a slot"
+            match plan.why_here {
+                Some(why) => format!("calls wait for a slot; {why}").into(),
+                None => "calls wait for a slot".into(),
+            }
         } else if wanted == for_min {
-            "fewer instances than scaling.min"
+            "fewer instances than scaling.min".into()
+        } else if wanted == for_peer {
+            peer_reason.into()
         } else if for_replacement {
-            "the function changed while it had an instance"
+            "the function changed while it had an instance".into()
         } else {
-            self.demand.reason()
+            self.demand.reason().into()
         };
         (wanted.min(room), reason)
     }

@@ -27,8 +27,17 @@ impl InstancePlacement for FakePlacement {
         self.instances
     }
 
-    fn is_home(&self, _: &Registered) -> bool {
-        self.is_home
+    fn plan(&self, registered: &Registered, pool: &PoolKind, adopting: u32) -> Plan {
+        let (scaling, status) = (registered.function.scaling(), pool.status());
+        let kept = if self.is_home { scaling.min } else { 0 };
+        let present = status.open + status.starting + adopting + self.instances;
+        Plan {
+            on_peers: self.instances,
+            quota: scaling.max,
+            kept,
+            for_min: kept.saturating_sub(present),
+            ..Plan::default()
+        }
     }
 }
 

@@ -17,6 +17,7 @@ pub(super) fn head(node: &TestNode, key: InstanceKey, may_start: bool) -> Invoke
         content_type: String::new(),
         call: None,
         may_start,
+        may_return: false,
         trace: TraceContext::default(),
         caller_remaining_ms: None,
         job: None,

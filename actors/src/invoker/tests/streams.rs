@@ -30,7 +30,7 @@ fn stream(body: Body) -> BodyStream {
 
 fn free_slots(node: &TestNode, key: InstanceKey) -> u32 {
     let pools = node.running.control.invoker.parts.pools.get();
-    pools.get(key).unwrap().free_slots()
+    pools.get(key).unwrap().status().free_slots
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,6 +111,7 @@ fn streaming_peer() -> (
             outcome,
             free_slots: 0,
             instances: 1,
+            busy: 0,
             phases: Phases::default(),
             stream: Some(StreamHead {
                 length: None,

@@ -1,7 +1,8 @@
 use cluster::membership::scripted::{member, members};
 
 use super::*;
-use crate::fixtures::{node_id, registered};
+use crate::fixtures::node_id;
+use crate::router::slots::{Counts, REPLY_OVERRIDES_GOSSIP_FOR};
 
 fn key() -> InstanceKey {
     InstanceKey::hash([b"key".as_slice()])
@@ -17,13 +18,23 @@ fn next(before: &RouteTable, peers: impl IntoIterator<Item = Member>) -> RouteTa
 
 fn slots(table: &RouteTable) -> (u32, u32) {
     let slots = table.peers[&node_id("n2")].slots(key());
-    slots.map_or((0, 0), |slots| (slots.free(), slots.instances()))
+    let counts = slots.map(|slots| slots.counts()).unwrap_or_default();
+    (counts.free, counts.instances)
+}
+
+fn note_reply(table: &RouteTable, free: u32, instances: u32) {
+    let slots = table.peers[&node_id("n2")].slots_or_new(key());
+    slots.note_reply(Counts {
+        free,
+        instances,
+        busy: 0,
+    });
 }
 
 #[tokio::test(start_paused = true)]
 async fn peer_reply_overrides_gossip_temporarily() {
     let first = table([member("n2", &[(key(), 3, 3)])]);
-    first.peers[&node_id("n2")].note_reply(key(), 1, 4);
+    note_reply(&first, 1, 4);
     assert_eq!(slots(&first), (1, 4));
     // Gossip that was sent before the reply is out of date.
     let second = next(&first, [member("n2", &[(key(), 2, 3)])]);
@@ -36,8 +47,8 @@ async fn peer_reply_overrides_gossip_temporarily() {
 async fn slot_counts_as_taken_temporarily_after_call_is_sent() {
     let table = table([member("n2", &[(key(), 1, 1)])]);
     let peer = &table.peers[&node_id("n2")];
-    peer.note_sent(key());
-    peer.note_sent(key());
+    peer.slots_or_new(key()).note_sent();
+    peer.slots_or_new(key()).note_sent();
     assert_eq!(slots(&table), (0, 1));
     // No reply came, so the unchanged gossip counts again.
     tokio::time::advance(REPLY_OVERRIDES_GOSSIP_FOR * 2).await;
@@ -47,9 +58,7 @@ async fn slot_counts_as_taken_temporarily_after_call_is_sent() {
 #[tokio::test(start_paused = true)]
 async fn reply_adds_key_before_gossip_does() {
     let first = table([member("n2", &[])]);
-    first.peers[&node_id("n2")].note_reply(key(), 0, 0);
-    assert!(first.peers[&node_id("n2")].slots(key()).is_none());
-    first.peers[&node_id("n2")].note_reply(key(), 1, 1);
+    note_reply(&first, 1, 1);
     let second = next(&first, [member("n2", &[])]);
     assert_eq!((slots(&second), second.instances(key())), ((1, 1), 1));
     tokio::time::advance(REPLY_OVERRIDES_GOSSIP_FOR * 2).await;
@@ -94,7 +103,7 @@ async fn peer_missing_two_probes_is_silent_until_it_answers() {
 async fn restarted_peer_resets_state_and_dead_peer_is_removed() {
     let first = table([member("n2", &[(key(), 1, 1)])]);
     first.peers[&node_id("n2")].health.note_refused();
-    first.peers[&node_id("n2")].note_reply(key(), 0, 1);
+    note_reply(&first, 0, 1);
     let restarted = Member {
         generation: Generation(2),
         ..member("n2", &[(key(), 1, 1)])
@@ -110,24 +119,17 @@ async fn restarted_peer_resets_state_and_dead_peer_is_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn exactly_one_node_is_home_of_function() {
-    let names = ["n1", "n2", "n3", "n4"];
-    for function in ["a", "b", "c", "d", "e", "f"] {
-        let record = registered(function, &serde_json::json!({}));
-        let is_home = |own: &&str| {
-            let peers = names
-                .iter()
-                .filter(|name| *name != own)
-                .map(|name| member(name, &[]));
-            table(peers).is_home(&node_id(own), true, &record)
-        };
-        assert_eq!(names.iter().filter(|own| is_home(own)).count(), 1);
-        let peers = table(names[1..].iter().map(|name| member(name, &[])));
-        assert!(
-            !peers.is_home(&node_id("n1"), false, &record),
-            "it cannot run here"
-        );
-    }
+async fn peer_is_unreachable_after_many_misses_and_some_time() {
+    let health = Health::new(2, Instant::now());
+    health.note_missed();
+    tokio::time::advance(UNREACHABLE_AFTER.1).await;
+    health.note_missed();
+    assert!(!health.is_unreachable(), "this node may have been paused");
+    health.note_answered();
+    (0..UNREACHABLE_AFTER.0).for_each(|_| health.note_missed());
+    assert!(!health.is_unreachable());
+    tokio::time::advance(UNREACHABLE_AFTER.1).await;
+    assert!(health.is_unreachable());
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,12 +23,16 @@ export function NodeCard({ node, functions }) {
       `,
     );
   const staleMs = node.storeStalenessSeconds * 1000;
+  const labels = Object.entries(node.labels).map(([name, value]) => `${name}=${value}`);
+  const place = (node.zone ? [`zone ${node.zone}`, ...labels] : labels).join(' · ');
   const load = html`
     <div>
       <p>${formatRate(node.rates.callsPerSecond)} calls/s received · ${formatCount(node.freeSlots, 'free slot')}</p>
       <small>${formatCount(node.memoryUsedMb)} of ${formatCount(node.memoryMaxMb)} MiB</small>
       <${Bar} share=${node.memoryUsedMb / node.memoryMaxMb} />
     </div>
+    ${node.processors && html`<${Processors} processors=${node.processors} />`}
+    ${node.problem && html`<p class="notice bad">It gets less work: ${plain(node.problem, 400)}</p>`}
     ${hasLostStore(node) && html`<p class="notice warn">No answer from the config store for ${formatDuration(staleMs)}.</p>`}
     ${node.deliveryProblem && html`<p class="notice bad">It cannot deliver: ${plain(node.deliveryProblem, 400)}</p>`}
     ${items.length ? html`<ul class="list">${items}</ul>` : html`<p class="muted">No function runs here.</p>`}
@@ -39,7 +43,19 @@ export function NodeCard({ node, functions }) {
         <h2>${plain(node.name)}</h2>
         <${Badge} state=${node.state} />
       </div>
+      ${place && html`<small>${plain(place, 2200)}</small>`}
       ${isDown ? html`<p class="muted">It does not answer. Calls go to the other nodes.</p>` : load}
     </section>
+  `;
+}
+
+/** @param {{ processors: Api['NodeProcessors'] }} props */
+function Processors({ processors: { total, asked, pressurePercent } }) {
+  const text = `${formatCount(total, 'processor')} · ${formatCount(asked)} asked for · ${pressurePercent}% pressure`;
+  return html`
+    <div>
+      <small>${text}</small>
+      <${Bar} share=${Math.min(pressurePercent / 100, 1)} />
+    </div>
   `;
 }

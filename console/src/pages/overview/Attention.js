@@ -46,6 +46,9 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
     } else if (node.memoryUsedMb > node.memoryMaxMb * MEMORY_SHARE_MAX) {
       yield { level: 'warning', text: `Node ${node.name} has little memory left for instances`, url };
     }
+    if (node.problem && node.state === 'alive') {
+      yield { level: 'critical', text: `Node ${node.name} gets less work`, detail: plain(node.problem), url };
+    }
     if (node.deliveryProblem) {
       yield { level: 'critical', text: `Node ${node.name} cannot deliver`, detail: plain(node.deliveryProblem), url };
     }

@@ -2,12 +2,13 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `about` | JSON: name, version, protocol version, features, certificate fingerprint; constant while the node runs |
+//! | `about` | JSON: name, version, protocol version, features, certificate fingerprint, zone, labels; constant while the node runs |
 //! | `addresses` | JSON: addresses of its APIs |
-//! | `status` | JSON: draining, engine, processes, ids of the cluster's secrets, why it cannot deliver |
-//! | `load` | JSON: its load |
+//! | `status` | JSON: leaving, draining, engine, processes, ids of the cluster's secrets, why it cannot deliver or start instances |
+//! | `load` | JSON: its load and processors |
 //! | `hint:<instance key>` | `<free slots>/<instances>` |
 //! | `frozen:<instance key>` | frozen instances, if any; apart from the hint, which earlier versions could not read with it |
+//! | `work:<instance key>` | `<calls>/<starting instances>`, unless both are 0 |
 //! | `img:<digest>` | empty |
 //!
 //! JSON groups are read with defaults, so that nodes of neighbouring versions understand each other. A malformed value is skipped
@@ -20,7 +21,7 @@ use config::settings::SECRETS_MAX;
 use protocol::InstanceKey;
 use serde::{Deserialize, Serialize};
 
-use super::{Load, LocalState};
+use super::{Load, LocalState, Processors};
 use crate::hint::Hint;
 use crate::peer::Fingerprint;
 
@@ -30,6 +31,7 @@ const STATUS: &str = "status";
 const LOAD: &str = "load";
 const HINT: &str = "hint:";
 const FROZEN: &str = "frozen:";
+const WORK: &str = "work:";
 const IMAGE: &str = "img:";
 
 /// The most hints, and the most images, that are read from one peer: more than any node is configured to send.
@@ -52,6 +54,10 @@ struct About {
     #[serde(default)]
     features: Vec<String>,
     fingerprint: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    zone: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    labels: BTreeMap<String, String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,6 +75,9 @@ struct Status {
     secrets: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     delivery_problem: Option<String>,
+    leaving: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -79,6 +88,8 @@ struct LoadValue {
     instances_max: u32,
     memory_used_mb: u64,
     memory_max_mb: u64,
+    /// Total, asked for, pressure, saturated: without names, since it is sent often.
+    cpu: (u32, u32, u8, bool),
 }
 
 /// How many hints and images are gossiped.
@@ -103,6 +114,8 @@ pub(super) fn write(
                 protocol: state.protocol_version,
                 features: state.features.clone(),
                 fingerprint: hex::encode(fingerprint.0),
+                zone: state.zone.clone(),
+                labels: state.labels.clone(),
             }),
         ),
         (
@@ -120,6 +133,8 @@ pub(super) fn write(
                 processes: state.allows_processes,
                 secrets: state.secrets.clone(),
                 delivery_problem: state.delivery_problem.clone(),
+                leaving: state.is_leaving,
+                problem: state.problem.as_deref().map(short_line),
             }),
         ),
         (
@@ -130,12 +145,25 @@ pub(super) fn write(
                 instances_max: state.load.instances_max,
                 memory_used_mb: state.load.memory_used_mb,
                 memory_max_mb: state.load.memory_max_mb,
+                cpu: (
+                    state.processors.total_millis,
+                    state.processors.asked_millis,
+                    state.processors.pressure_percent,
+                    state.processors.is_saturated,
+                ),
             }),
         ),
     ]);
     let hints = state.hints.iter().take(bounds.hints_max);
     let frozen = hints.clone().filter(|hint| hint.frozen > 0);
     entries.extend(frozen.map(|hint| (format!("{FROZEN}{}", hint.key), hint.frozen.to_string())));
+    let working = hints
+        .clone()
+        .filter(|hint| hint.busy > 0 || hint.starting > 0);
+    entries.extend(working.map(|hint| {
+        let value = format!("{}/{}", hint.busy, hint.starting);
+        (format!("{WORK}{}", hint.key), value)
+    }));
     entries.extend(hints.map(|hint| (format!("{HINT}{}", hint.key), hint.pack())));
     let images = state
         .images
@@ -152,7 +180,7 @@ pub(super) fn read<'a>(
 ) -> Option<(LocalState, Fingerprint)> {
     let (mut about, mut addresses, mut status, mut load) = (None, None, None, None);
     let (mut hints, mut images) = (Vec::new(), Vec::new());
-    let mut frozen = BTreeMap::new();
+    let (mut frozen, mut work) = (BTreeMap::new(), BTreeMap::new());
     for (key, value) in pairs {
         if let Some(instance_key) = key.strip_prefix(HINT) {
             if hints.len() < READ_MAX {
@@ -161,6 +189,10 @@ pub(super) fn read<'a>(
         } else if let Some(instance_key) = key.strip_prefix(FROZEN) {
             if frozen.len() < READ_MAX {
                 frozen.extend(count_malformed("hint", read_frozen(instance_key, value)));
+            }
+        } else if let Some(instance_key) = key.strip_prefix(WORK) {
+            if work.len() < READ_MAX {
+                work.extend(count_malformed("hint", read_work(instance_key, value)));
             }
         } else if let Some(digest) = key.strip_prefix(IMAGE) {
             if images.len() < READ_MAX {
@@ -181,10 +213,12 @@ pub(super) fn read<'a>(
     }
     for hint in &mut hints {
         hint.frozen = frozen.remove(&hint.key).unwrap_or(0).min(hint.instances);
+        (hint.busy, hint.starting) = work.remove(&hint.key).unwrap_or_default();
     }
     let (about, fingerprint) = about?;
     let addresses = addresses?;
     let (status, load) = (status.unwrap_or_default(), load.unwrap_or_default());
+    let (total_millis, asked_millis, pressure_percent, is_saturated) = load.cpu;
     let state = LocalState {
         name: about.name,
         version: about.version,
@@ -193,6 +227,16 @@ pub(super) fn read<'a>(
         functions_address: addresses.functions,
         config_address: addresses.config,
         is_draining: status.draining,
+        is_leaving: status.leaving,
+        problem: status.problem.as_deref().map(short_line),
+        zone: about.zone.as_deref().map(short_line),
+        labels: about.labels,
+        processors: Processors {
+            total_millis,
+            asked_millis,
+            pressure_percent: pressure_percent.min(100),
+            is_saturated,
+        },
         has_engine: status.engine,
         allows_processes: status.processes,
         delivery_problem: status.delivery_problem.as_deref().map(short_line),
@@ -222,6 +266,12 @@ fn read_hint(instance_key: &str, value: &str) -> Option<Hint> {
 
 fn read_frozen(instance_key: &str, value: &str) -> Option<(InstanceKey, u32)> {
     Some((instance_key.parse().ok()?, value.parse().ok()?))
+}
+
+fn read_work(instance_key: &str, value: &str) -> Option<(InstanceKey, (u32, u32))> {
+    let (busy, starting) = value.split_once('/')?;
+    let counts = (busy.parse().ok()?, starting.parse().ok()?);
+    Some((instance_key.parse().ok()?, counts))
 }
 
 fn read_about(value: &str) -> Option<(About, Fingerprint)> {

@@ -1,11 +1,12 @@
 //! Members for tests, as gossip would report them.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use protocol::{Generation, InstanceKey};
 
-use super::{Load, LocalState, Member, Members};
+use super::{Load, LocalState, Member, Members, Processors};
 use crate::hint::Hint;
 use crate::peer::{Fingerprint, Peer};
 
@@ -20,6 +21,14 @@ pub fn local_state(name: &str) -> LocalState {
         functions_address: address,
         config_address: address,
         is_draining: false,
+        is_leaving: false,
+        problem: None,
+        zone: None,
+        labels: BTreeMap::new(),
+        processors: Processors {
+            total_millis: 64_000,
+            ..Processors::default()
+        },
         has_engine: false,
         allows_processes: true,
         delivery_problem: None,
@@ -44,6 +53,8 @@ pub fn member(name: &str, hints: &[(InstanceKey, u32, u32)]) -> Member {
         free_slots: *free_slots,
         instances: *instances,
         frozen: 0,
+        starting: 0,
+        busy: 0,
     };
     let peer = Peer {
         id: name.parse().expect("the name is a valid id"),

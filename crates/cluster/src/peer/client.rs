@@ -171,6 +171,12 @@ impl PeerClient for HttpPeerClient {
         probe(&connections, timeout).await
     }
 
+    fn disconnect(&self, peer: &Peer) {
+        if let Ok(connections) = self.pool.connections_to(peer) {
+            self.pool.close_peer(&connections);
+        }
+    }
+
     async fn resolve_image(
         &self,
         peer: &Peer,
@@ -261,7 +267,7 @@ async fn until_peer_gone<T>(
         Some(Either::Left((answer, _))) => Ok(answer),
         Some(Either::Right(_)) => Err(Error::Interrupted {
             peer: peer(),
-            why: "it is dead or restarted".into(),
+            why: "it is dead or restarted, or does not answer".into(),
         }),
         None => Err(Error::Deadline { peer: peer() }),
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::router::pick::rank;
+use actors::router::site::rank;
 use bytes::Bytes;
 use catalog::Registry;
 use catalog::progress::{Claim, Progress};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::api::NodeProcessors;
 use protocol::{FunctionId, Space, Version};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -116,6 +117,17 @@ pub struct NodeActivity {
     /// Why it cannot deliver queued events and invocations now; absent if it can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delivery_problem: Option<String>,
+    /// Its `node.zone`, if that is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// Its `node.labels`.
+    pub labels: BTreeMap<String, String>,
+    /// Its processors; absent if it is of an earlier version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub processors: Option<NodeProcessors>,
+    /// Why it gets less work than its peers; absent if it is healthy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     /// The calls that entered the cluster there.
     pub rates: CallRates,
     /// Those of them that it forwarded, by the name of the peer.

@@ -166,6 +166,18 @@ pub const METERS: &[Meter] = &[
             "1 while the container engine answers",
         )
     },
+    Meter {
+        kind: Kind::Gauge,
+        ..counter("hearth_processors", &[], "processors of this node")
+    },
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(
+            "hearth_processor_pressure",
+            &[],
+            "measured utilization of this node's processors, from 0 to 1",
+        )
+    },
     counter(
         "hearth_engine_timeouts_total",
         &[],

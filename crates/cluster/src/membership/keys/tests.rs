@@ -16,6 +16,16 @@ fn state() -> LocalState {
         functions_address: ([127, 0, 0, 1], 3000).into(),
         config_address: ([127, 0, 0, 1], 4001).into(),
         is_draining: true,
+        is_leaving: true,
+        problem: Some("the disk is full".into()),
+        zone: Some("a".into()),
+        labels: BTreeMap::from([("gpu".into(), "yes".into())]),
+        processors: Processors {
+            total_millis: 400,
+            asked_millis: 2000,
+            pressure_percent: 90,
+            is_saturated: true,
+        },
         has_engine: true,
         allows_processes: false,
         delivery_problem: None,
@@ -80,6 +90,16 @@ fn frozen_instances_add_a_key_and_change_no_other() {
     let mut entries = write(&frozen, Fingerprint([7; 32]), ALL);
     assert_eq!(reread(&entries).unwrap().0, frozen);
     entries.remove(&format!("frozen:{}", key(1))).unwrap();
+    assert_eq!(entries, write(&state(), Fingerprint([7; 32]), ALL));
+}
+
+#[test]
+fn calls_and_starts_add_a_key_and_change_no_other() {
+    let mut working = state();
+    (working.hints[0].busy, working.hints[0].starting) = (7, 1);
+    let mut entries = write(&working, Fingerprint([7; 32]), ALL);
+    assert_eq!(reread(&entries).unwrap().0, working);
+    entries.remove(&format!("work:{}", key(1))).unwrap();
     assert_eq!(entries, write(&state(), Fingerprint([7; 32]), ALL));
 }
 

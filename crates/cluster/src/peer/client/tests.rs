@@ -79,6 +79,7 @@ impl PeerHandler for Scenario {
             outcome,
             free_slots: 3,
             instances: 2,
+            busy: 0,
             phases: Phases::default(),
             stream: pieces.as_ref().map(|_| StreamHead {
                 length: None,
@@ -163,20 +164,8 @@ fn peer(identity: &Identity, address: SocketAddr) -> Peer {
 
 fn member(peer: &Peer, is_alive: bool) -> Arc<Members> {
     let state = LocalState {
-        name: peer.name.clone(),
-        version: "0.1.0".into(),
-        protocol_version: 1,
-        features: protocol::Feature::supported(),
-        functions_address: peer.address,
-        config_address: peer.address,
-        is_draining: false,
-        has_engine: false,
         allows_processes: false,
-        delivery_problem: None,
-        secrets: Vec::new(),
-        load: crate::membership::Load::default(),
-        hints: vec![],
-        images: vec![],
+        ..crate::membership::scripted::local_state(&peer.name)
     };
     let member = Member {
         id: peer.id.clone(),
@@ -298,6 +287,7 @@ fn head() -> InvokeHead {
         content_type: "application/json".into(),
         call: None,
         may_start: true,
+        may_return: false,
         trace: protocol::invocation::TraceContext::default(),
         caller_remaining_ms: None,
         job: None,

@@ -1,0 +1,161 @@
+//! What a node knows of its own fitness for more work: its processors, its failed starts, and whether it is about to leave.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cluster::membership::Processors;
+use parking_lot::Mutex;
+use protocol::{Function, FunctionId, Space};
+use providers::Error;
+use tokio::time::Instant;
+
+use crate::processors::{Pressure, ProcessorMeter};
+
+/// For how long after a failed start other nodes are preferred. Then this one is tried again.
+const PROBLEM_LASTS: Duration = Duration::from_secs(30);
+
+/// The condition of this node; cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Condition(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    meter: Arc<dyn ProcessorMeter>,
+    /// A copy for the warm path.
+    is_saturated: AtomicBool,
+    is_leaving: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    pressure: Pressure,
+    processors: Processors,
+    fault: Option<Fault>,
+}
+
+/// The starts that failed for a reason of the node, since the last one that succeeded.
+#[derive(Debug)]
+struct Fault {
+    function: (Space, FunctionId),
+    /// Whether another function failed too. One alone may be the cause, with an image that no disk holds.
+    is_confirmed: bool,
+    message: String,
+    at: Instant,
+}
+
+impl Condition {
+    pub(crate) fn new(meter: Arc<dyn ProcessorMeter>) -> Self {
+        let condition = Self(Arc::new(Shared {
+            meter,
+            is_saturated: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
+            state: Mutex::default(),
+        }));
+        condition.measure(0.0);
+        condition
+    }
+
+    /// Takes a sample, and notes the cores that busy and starting instances ask for.
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the casts saturate, and gossip needs no fractions"
+    )]
+    pub(crate) fn measure(&self, asked: f64) {
+        let sample = self.0.meter.sample();
+        let mut state = self.0.state.lock();
+        state.pressure.add(sample.utilization);
+        let Pressure { mean, is_saturated } = state.pressure;
+        state.processors = Processors {
+            total_millis: ((sample.processors * 1000.0).round() as u32).max(1),
+            asked_millis: (asked * 1000.0).round() as u32,
+            // In steps of ten, so that noise causes no gossip.
+            pressure_percent: (mean * 10.0).round() as u8 * 10,
+            is_saturated,
+        };
+        self.0.is_saturated.store(is_saturated, Ordering::Relaxed);
+    }
+
+    /// The last measurement.
+    pub(crate) fn processors(&self) -> Processors {
+        self.0.state.lock().processors
+    }
+
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.0.is_saturated.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn begin_leaving(&self) {
+        self.0.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.0.is_leaving.load(Ordering::Relaxed)
+    }
+
+    /// Notes how the start of an instance ended.
+    pub(crate) fn note_start(&self, function: &Function, error: Option<&Error>) {
+        let mut state = self.0.state.lock();
+        match error {
+            None => state.fault = None,
+            Some(error @ Error::NodeFault { .. }) => {
+                let function = (function.space.clone(), function.function_id.clone());
+                let earlier = state.fault.take();
+                state.fault = Some(Fault {
+                    is_confirmed: earlier
+                        .is_some_and(|it| it.is_confirmed || it.function != function),
+                    function,
+                    message: error.to_string(),
+                    at: Instant::now(),
+                });
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Why instances cannot start here now.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let state = self.0.state.lock();
+        let fault = state.fault.as_ref()?;
+        let is_current = fault.is_confirmed && fault.at.elapsed() < PROBLEM_LASTS;
+        is_current.then(|| fault.message.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixtures::{FakeMeter, function};
+
+    #[tokio::test(start_paused = true)]
+    async fn node_has_a_problem_while_starts_of_several_functions_fail_because_of_it() {
+        let condition = Condition::new(Arc::new(FakeMeter::default()));
+        let fail = |id: &str, error: &Error| {
+            condition.note_start(&function(id, &json!({})), Some(error));
+        };
+        let (broken, full) = (
+            Error::unreachable("it exited"),
+            Error::node_fault("disk full"),
+        );
+        fail("a", &broken);
+        fail("b", &broken);
+        fail("c", &full);
+        fail("c", &full);
+        assert_eq!(
+            condition.problem(),
+            None,
+            "broken functions are not its fault"
+        );
+        fail("d", &full);
+        assert!(condition.problem().unwrap().contains("disk full"));
+        tokio::time::advance(PROBLEM_LASTS).await;
+        assert_eq!(condition.problem(), None, "it is tried again");
+        fail("d", &full);
+        assert!(condition.problem().is_some());
+        condition.note_start(&function("e", &json!({})), None);
+        assert_eq!(condition.problem(), None);
+    }
+}

@@ -1,0 +1,77 @@
+//! Tells the executor what the route table means for this node's instances.
+
+use std::collections::BTreeSet;
+
+use catalog::Reader;
+use catalog::registry::Registered;
+use protocol::InstanceKey;
+
+use super::state::InstancePlacement;
+use super::{Message, PoolKind};
+use crate::router::RouteTable;
+use crate::router::plan::{Plan, plan};
+use crate::router::site_reader::SiteReader;
+use crate::tasks::Mailbox;
+
+/// Implements [`InstancePlacement`] on the route table.
+pub(super) struct Routes<'a> {
+    pub(super) routes: &'a RouteTable,
+    pub(super) site_reader: &'a SiteReader,
+}
+
+impl InstancePlacement for Routes<'_> {
+    fn instances(&self, key: InstanceKey) -> u32 {
+        self.routes.instances(key)
+    }
+
+    fn plan(&self, registered: &Registered, pool: &PoolKind, adopting: u32) -> Plan {
+        let (site_reader, function) = (self.site_reader, &registered.function);
+        let mut sites = site_reader.sites(registered, pool, self.routes);
+        let here = &mut sites[0];
+        here.starting = here.starting.saturating_add(adopting);
+        // As the peers see it, so that all compute the same shares.
+        here.has_room = (site_reader.budget).has_room(registered.key, function.limits().memory_mb);
+        let mut plan = plan(&sites, &site_reader.needs(function));
+        // The instances of a peer that this node cannot reach still count.
+        plan.on_peers = self.instances(registered.key);
+        plan
+    }
+
+    fn allows(&self, registered: &Registered) -> bool {
+        registered.function.may_run_on(&self.site_reader.labels)
+    }
+
+    fn keys_of_peers_in_need(&self) -> BTreeSet<InstanceKey> {
+        let condition = &self.site_reader.condition;
+        let routes = self
+            .routes
+            .peers
+            .values()
+            .filter(|_| !condition.is_leaving());
+        let keys = routes.flat_map(|route| {
+            let state = &route.state;
+            let needs_relief = state.processors.is_saturated && !condition.is_saturated();
+            let hints = state
+                .hints
+                .iter()
+                .filter(move |_| needs_relief || state.is_leaving);
+            hints
+                .filter(|hint| state.is_leaving || hint.busy > 0)
+                .map(|hint| hint.key)
+        });
+        keys.collect()
+    }
+}
+
+/// Tells the executor of each change of the routes while a peer waits for replacements, so that they start before the next sweep.
+pub(super) async fn report_leaving_peers(routes: Reader<RouteTable>, executor: Mailbox<Message>) {
+    let mut changes = routes.changes();
+    while changes.changed().await.is_ok() {
+        let table = routes.get();
+        let mut states = table.peers.values().map(|route| &route.state);
+        let is_awaited = states.any(|state| state.is_leaving && !state.is_draining);
+        if is_awaited && !executor.send(Message::PeerLeaves).await {
+            return;
+        }
+    }
+}

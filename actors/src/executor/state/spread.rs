@@ -1,0 +1,219 @@
+//! Moves instances between nodes: starts some for the calls of peers, and gives up those that belong elsewhere.
+
+use std::time::Duration;
+
+use protocol::InstanceKey;
+use tokio::time::Instant;
+
+use super::{Action, InstancePlacement, PoolEntry, State};
+use crate::executor::PoolKind;
+use crate::router::plan::Plan;
+
+/// How long calls wait before a node starts more instances than its share in `scaling.max`. By then gossip has told it what the
+/// other nodes started in the same burst.
+const BEYOND_QUOTA_AFTER: Duration = Duration::from_millis(500);
+/// The same on a saturated node, which leaves the others time to take their shares.
+const SATURATED_BEYOND_QUOTA_AFTER: Duration = Duration::from_secs(3);
+/// For how long a node that gave up instances leaves their room to the others.
+const ROOM_LEFT_FOR: Duration = Duration::from_secs(5);
+/// Calls that wait again within this time count as having waited all along.
+const SHORTAGE_GAP_MAX: Duration = Duration::from_secs(2);
+/// How long each node has to start what is missing of `scaling.min`, before the next one does.
+const MIN_TURN: Duration = Duration::from_secs(5);
+/// For how long a node that made up for another one keeps those instances out of the way of `scaling.min`.
+const MADE_UP_FOR: Duration = Duration::from_secs(600);
+/// The most functions for which a node begins to help its peers at once. Its load shows before it takes more.
+const HELPED_MAX: usize = 8;
+
+/// How the instances of one pool move.
+#[derive(Debug, Default)]
+pub(super) struct Spread {
+    /// Whether the last sweep found a surplus. One alone may stem from outdated gossip.
+    had_surplus: bool,
+    gave_up_at: Option<Instant>,
+    /// From when to when calls have waited for instances beyond this node's share.
+    shortage: Option<(Instant, Instant)>,
+    below_min_since: Option<Instant>,
+    made_up_at: Option<Instant>,
+    /// Instances to start for the calls of a peer, and why.
+    pub(super) for_peer: Option<(u32, &'static str)>,
+}
+
+impl State {
+    /// What this node should do about a pool, by what it knows of its peers.
+    pub(super) fn plan_of(&self, key: InstanceKey, placement: &dyn InstancePlacement) -> Plan {
+        self.entries.get(&key).map_or_else(Plan::default, |entry| {
+            let adopting = self.coming(&key).saturating_sub(entry.starting);
+            placement.plan(&entry.registered, &entry.pool, adopting)
+        })
+    }
+
+    /// Drains the instances of a pool that belong on other nodes, and decides about more for the calls of peers.
+    pub(super) fn spread(
+        &mut self,
+        key: InstanceKey,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) {
+        let Some(entry) = self.entries.get(&key).filter(|entry| entry.is_current) else {
+            return;
+        };
+        let status = entry.pool.status();
+        let pool = match &entry.pool {
+            PoolKind::Pool(pool) if status.open > 0 => pool.clone(),
+            // Nothing is known of runs before they are over, so each node keeps to its share until calls wait.
+            PoolKind::Runs(runs) if status.calls() > 0 => {
+                let plan = self.plan_of(key, placement);
+                let unused = match status.waiters {
+                    0 => 0,
+                    _ => (entry.registered.function.scaling().max).saturating_sub(plan.on_peers),
+                };
+                return runs.set_max(plan.quota.max(unused).max(1));
+            }
+            _ => return,
+        };
+        pool.set_spread(placement.instances(key) > 0);
+        let plan = self.plan_of(key, placement);
+        let surplus = match placement.allows(&entry.registered) {
+            true if plan.is_in_way_of_min
+                && !is_within(entry.spread.made_up_at, MADE_UP_FOR, now) =>
+            {
+                plan.surplus
+                    .or(Some((1, "scaling.min spreads to another node")))
+            }
+            true => plan.surplus,
+            false => Some((
+                status.open,
+                "the node lacks a label of the function's placement",
+            )),
+        };
+        let Some(spread) = self.entries.get_mut(&key).map(|entry| &mut entry.spread) else {
+            return;
+        };
+        spread.for_peer = plan.for_peer;
+        let was_found = std::mem::replace(&mut spread.had_surplus, surplus.is_some());
+        let Some((count, reason)) = surplus.filter(|_| was_found) else {
+            return;
+        };
+        (spread.had_surplus, spread.gave_up_at) = (false, Some(now));
+        let mut instances = pool.instances();
+        instances.retain(|instance| instance.is_open);
+        instances.sort_by_key(|instance| (instance.busy, !instance.freeze.is_frozen()));
+        for instance in instances.iter().take(count as usize) {
+            pool.drain(&instance.id, reason);
+        }
+    }
+
+    /// Starts instances for the calls of peers that leave or lack processor time.
+    pub(in crate::executor) fn help_peers(
+        &mut self,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        let (mut actions, mut helped) = (Vec::new(), 0);
+        for key in placement.keys_of_peers_in_need() {
+            let Some(for_peer) = self.plan_of(key, placement).for_peer else {
+                continue;
+            };
+            let entry = self.entries.get_mut(&key);
+            let Some(entry) = entry.filter(|entry| entry.pool.pool().is_some()) else {
+                continue;
+            };
+            entry.spread.for_peer = Some(for_peer);
+            self.activate(key);
+            let started = self.scale(key, now, placement);
+            helped += usize::from(!started.is_empty());
+            actions.extend(started);
+            if helped == HELPED_MAX {
+                break;
+            }
+        }
+        actions
+    }
+}
+
+impl PoolEntry {
+    /// Lets the router and the peers know how many instances start.
+    pub(super) fn report_starting(&self) {
+        if let Some(pool) = self.pool.pool() {
+            pool.set_starting(self.starting);
+        }
+    }
+}
+
+impl Spread {
+    /// How many of the instances that waiting calls need may start now, beside `local` ones.
+    pub(super) fn within_quota(
+        &mut self,
+        wanted: u32,
+        local: u32,
+        plan: &Plan,
+        now: Instant,
+    ) -> u32 {
+        if is_within(self.gave_up_at, ROOM_LEFT_FOR, now) {
+            return wanted.min(u32::from(local == 0));
+        }
+        let allowed = plan.quota.max(1).saturating_sub(local);
+        if wanted <= allowed {
+            return wanted;
+        }
+        let lasting = (self.shortage).filter(|(_, last)| now < *last + SHORTAGE_GAP_MAX);
+        let since = lasting.map_or(now, |(since, _)| since);
+        self.shortage = Some((since, now));
+        let delay = match plan.is_saturated {
+            true => SATURATED_BEYOND_QUOTA_AFTER,
+            false => BEYOND_QUOTA_AFTER,
+        };
+        if now >= since + delay {
+            wanted
+        } else {
+            allowed
+        }
+    }
+
+    /// The instances to start for `scaling.min`: this node's share, and in its turn those that others fail to start.
+    pub(super) fn for_min(&mut self, plan: &Plan, now: Instant) -> u32 {
+        let Some((missing, earlier_nodes)) = plan.below_min else {
+            self.below_min_since = None;
+            return plan.for_min;
+        };
+        let since = *self.below_min_since.get_or_insert(now);
+        if now < since + MIN_TURN * (earlier_nodes + 1) {
+            return plan.for_min;
+        }
+        self.made_up_at = Some(now);
+        missing.max(plan.for_min)
+    }
+}
+
+fn is_within(since: Option<Instant>, time: Duration, now: Instant) -> bool {
+    since.is_some_and(|since| now < since + time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_waits_that_go_on_get_instances_beyond_the_quota() {
+        let (mut spread, now) = (Spread::default(), Instant::now());
+        let plan = Plan {
+            quota: 2,
+            ..Plan::default()
+        };
+        let mut allowed =
+            |millis| spread.within_quota(5, 1, &plan, now + Duration::from_millis(millis));
+        assert_eq!([0, 300, 600, 9000].map(&mut allowed), [1, 1, 5, 1]);
+    }
+
+    #[test]
+    fn node_makes_up_for_missing_instances_in_its_turn() {
+        let (mut spread, now) = (Spread::default(), Instant::now());
+        let plan = Plan {
+            below_min: Some((2, 1)),
+            ..Plan::default()
+        };
+        let started = [0, 1, 2].map(|turns| spread.for_min(&plan, now + MIN_TURN * turns));
+        assert_eq!(started, [0, 0, 2]);
+    }
+}

@@ -1,0 +1,75 @@
+//! Ends the wait for a node's first instance once another node has a free slot. Spreading a burst must not make short calls wait
+//! for a start, or a pull, that takes longer than the queue at the instances which run.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use catalog::registry::Registered;
+use protocol::{Component, ErrorCode, InstanceKey, NodeId};
+use tokio::time::Instant;
+
+use super::{Attempt, AttemptOutcome, Invoker, refusal};
+use crate::executor::{Checkout, Pool, WaitError};
+use crate::router::slots::Counts;
+
+impl Invoker {
+    /// Whether the invocation could go to a node with instances instead of waiting for a start.
+    pub(super) fn may_return(&self, registered: &Registered, attempt: &Attempt) -> bool {
+        let pools = self.parts.pools.load();
+        let runs_here = (pools.get(registered.key)).is_some_and(|pool| pool.instances() > 0);
+        let has_instances = |counts: Counts| counts.instances > 0;
+        !attempt.has_returned
+            && (runs_here || self.any_peer(registered.key, &attempt.refused_by, has_instances))
+    }
+
+    /// Waits for a slot of the pool; `None` if the invocation should go to another node instead.
+    pub(super) async fn wait_for_slot(
+        &self,
+        pool: &Arc<Pool>,
+        until: Instant,
+        attempt: &Attempt,
+    ) -> Option<Result<Checkout, WaitError>> {
+        if !attempt.may_return || pool.status().open > 0 {
+            return Some(pool.checkout(until).await);
+        }
+        let free_elsewhere = async {
+            let mut changes = self.parts.routes.changes();
+            while changes.changed().await.is_ok() && pool.status().open == 0 {
+                let has_free_slot = |counts: Counts| counts.free > 0;
+                // The start goes on, for later calls.
+                if pool.status().starting > 0
+                    && self.any_peer(pool.key(), &attempt.refused_by, has_free_slot)
+                {
+                    return;
+                }
+            }
+            pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            waited = pool.checkout(until) => Some(waited),
+            () = free_elsewhere => None,
+        }
+    }
+
+    fn any_peer(&self, key: InstanceKey, except: &[NodeId], test: impl Fn(Counts) -> bool) -> bool {
+        let routes = self.parts.routes.load();
+        routes.peers.values().any(|route| {
+            let slots = route.slots(key);
+            slots.is_some_and(|slots| test(slots.counts()) && slots.stats().symptom().is_none())
+                && route.is_usable()
+                && !except.contains(&route.peer.id)
+        })
+    }
+}
+
+impl Attempt {
+    /// It happens once at most, so it counts towards no limit of retries.
+    pub(super) fn on_returned(&mut self) -> AttemptOutcome {
+        (self.has_returned, self.is_forwarded) = (true, false);
+        let message =
+            "the first instance on the node still starts, and another node has a free slot";
+        let failure = refusal(ErrorCode::FunctionBusy, Component::Function, message);
+        AttemptOutcome::Retry(failure.retry_after_ms(100))
+    }
+}

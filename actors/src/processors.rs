@@ -1,0 +1,65 @@
+//! Measures whether a node has processor time to spare.
+
+use std::fmt;
+
+/// The weight of a new sample. Full use is noticed after three.
+const SAMPLE_WEIGHT: f64 = 0.6;
+/// A node is saturated from this pressure on.
+const SATURATED_FROM: f64 = 0.9;
+/// It stays so down to this one: sharing its calls lowers the pressure, and must not end for that reason.
+const SATURATED_UNTIL: f64 = 0.6;
+
+/// Reads the use of a node's processors.
+pub trait ProcessorMeter: Send + Sync + fmt::Debug + 'static {
+    /// Takes a sample, without blocking. It is called once in each gossip interval.
+    fn sample(&self) -> ProcessorSample;
+}
+
+/// The processors of a node, and their use since the previous sample.
+#[derive(Debug, Clone, Copy)]
+pub struct ProcessorSample {
+    /// The cores that it may use.
+    pub processors: f64,
+    /// The share of them that was in use, 0 to 1.
+    pub utilization: f64,
+}
+
+/// The moving average of samples.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Pressure {
+    pub(crate) mean: f64,
+    pub(crate) is_saturated: bool,
+}
+
+impl Pressure {
+    pub(crate) fn add(&mut self, utilization: f64) {
+        if utilization.is_finite() {
+            self.mean += (utilization.clamp(0.0, 1.0) - self.mean) * SAMPLE_WEIGHT;
+        }
+        let limit = match self.is_saturated {
+            true => SATURATED_UNTIL,
+            false => SATURATED_FROM,
+        };
+        self.is_saturated = self.mean >= limit;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(samples: &[f64]) -> bool {
+        let mut pressure = Pressure::default();
+        samples.iter().for_each(|sample| pressure.add(*sample));
+        pressure.is_saturated
+    }
+
+    #[test]
+    fn saturation_needs_lasting_use_and_outlasts_a_small_drop() {
+        assert!(!after(&[1.0, 1.0]));
+        assert!(after(&[1.0, 1.0, 1.0]));
+        assert!(!after(&[0.85; 50]));
+        assert!(after(&[1.0, 1.0, 1.0, 0.65, 0.65, f64::NAN, 0.65]));
+        assert!(!after(&[1.0, 1.0, 1.0, 0.1]));
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds the peers that answer probes far later than others: their machine stalls, or the way to them is congested.
+//!
+//! No function has a part in a probe, so none can make a node look slow.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
+
+/// A longer probe counts as this long, so that a single pause changes little.
+const SAMPLE_MAX: Duration = Duration::from_millis(100);
+/// Probes after which the average counts.
+const SAMPLES_MIN: u32 = 3;
+/// From this average on, a peer is probed without calls, and other peers for comparison.
+const DOUBTFUL_FROM: Duration = Duration::from_millis(10);
+/// A peer is slow from this average on, if that is [`SLOWER`] times the fastest peer's. It stays so while it is doubtful.
+const SLOW_FROM: Duration = Duration::from_millis(30);
+const SLOWER: u32 = 10;
+
+/// The moving average of a peer's probes. Only one probe of a peer runs at a time.
+#[derive(Debug, Default)]
+pub(super) struct Latency {
+    samples: AtomicU32,
+    mean_us: AtomicU32,
+    is_slow: AtomicBool,
+}
+
+impl Latency {
+    pub(super) fn add(&self, took: Duration) {
+        let mean = (self.mean() * 7 + took.min(SAMPLE_MAX)) / 8;
+        let mean_us = u32::try_from(mean.as_micros()).unwrap_or(u32::MAX);
+        self.mean_us.store(mean_us, Ordering::Relaxed);
+        let samples = self.samples.load(Ordering::Relaxed);
+        (self.samples).store(SAMPLES_MIN.min(samples + 1), Ordering::Relaxed);
+    }
+
+    pub(super) fn mean(&self) -> Duration {
+        Duration::from_micros(self.mean_us.load(Ordering::Relaxed).into())
+    }
+
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.mean() >= DOUBTFUL_FROM
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.is_slow.load(Ordering::Relaxed)
+    }
+}
+
+/// Marks the slow ones of the peers that were probed just now.
+pub(super) fn compare<'a>(peers: impl Iterator<Item = &'a Latency> + Clone) {
+    let measured = (peers.clone()).filter(|it| it.samples.load(Ordering::Relaxed) >= SAMPLES_MIN);
+    let fastest = measured.map(Latency::mean).min().unwrap_or(SAMPLE_MAX);
+    for peer in peers {
+        let limit = match peer.is_slow() {
+            true => DOUBTFUL_FROM.max(fastest * 2),
+            false => SLOW_FROM.max(fastest * SLOWER),
+        };
+        peer.is_slow.store(peer.mean() >= limit, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Probes two peers so many times; returns which of them are slow.
+    fn probe(peers: &[Latency; 2], times: usize, millis: [u64; 2]) -> [bool; 2] {
+        for _ in 0..times {
+            for (peer, millis) in peers.iter().zip(millis) {
+                peer.add(Duration::from_millis(millis));
+            }
+            compare(peers.iter());
+        }
+        peers.each_ref().map(Latency::is_slow)
+    }
+
+    #[test]
+    fn peer_is_slow_only_while_another_is_far_faster() {
+        let peers = <[Latency; 2]>::default();
+        assert_eq!(probe(&peers, 8, [1, 1]), [false; 2]);
+        assert_eq!(probe(&peers, 1, [1, 240]), [false; 2], "one pause");
+        assert_eq!(probe(&peers, 6, [1, 60]), [false, true]);
+        assert_eq!(probe(&peers, 20, [1, 1]), [false; 2]);
+        assert_eq!(
+            probe(&peers, 20, [80, 90]),
+            [false; 2],
+            "this node is the slow one"
+        );
+    }
+}

@@ -1,0 +1,329 @@
+//! Decides which of a function's instances this node should have, without a waiting call: a pure function of what it knows.
+//!
+//! Each node decides for itself, and all follow the same rules, so that one of them acts. See docs/adr/0002.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+
+use super::pick::MARGIN;
+use super::site::{Needs, Site, preferred, shares};
+
+/// What this node should do about one instance key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Instances that the peers have or start, without peers that leave.
+    pub on_peers: u32,
+    /// This node's share in `scaling.max`. It may start so many without waiting for news of its peers.
+    pub quota: u32,
+    /// Whether this node is saturated, so that instances beyond its quota would hardly help.
+    pub is_saturated: bool,
+    /// Instances that stay for `scaling.min`.
+    pub kept: u32,
+    /// Instances to start for `scaling.min`.
+    pub for_min: u32,
+    /// Instances that all nodes together lack of `scaling.min`, and how many nodes should make up for them before this one.
+    pub below_min: Option<(u32, u32)>,
+    /// Whether one instance should stop, since `scaling.max` keeps another node from its share in `scaling.min`.
+    pub is_in_way_of_min: bool,
+    /// Instances to start for the calls of a peer, and why.
+    pub for_peer: Option<(u32, &'static str)>,
+    /// Instances to stop, even busy ones, and why.
+    pub surplus: Option<(u32, &'static str)>,
+    /// Why a start for a call happens here; `None` without peers.
+    pub why_here: Option<&'static str>,
+}
+
+/// Plans for the first of the sites, which is this node.
+///
+/// # Panics
+/// Without sites.
+pub fn plan(sites: &[Site], needs: &Needs) -> Plan {
+    let staying = sites.iter().filter(|site| !site.is_leaving);
+    let total = sum(staying.map(Site::present));
+    let cluster = Cluster {
+        quotas: shares(needs.max, sites, needs),
+        min_shares: min_shares(sites, needs.min),
+        room: needs.max.saturating_sub(total),
+        excess: total.saturating_sub(needs.max),
+        sites,
+        needs,
+    };
+    let (here, peers) = (&sites[0], &sites[1..]);
+    let staying = || peers.iter().filter(|site| !site.is_leaving);
+    let ready_on_peers = sum(staying().map(|site| site.instances));
+    let may_start = here.is_eligible() && here.has_room;
+    Plan {
+        on_peers: sum(staying().map(Site::present)),
+        quota: cluster.quotas[0],
+        is_saturated: here.is_saturated,
+        kept: (cluster.min_shares[0]).max(needs.min.saturating_sub(ready_on_peers)),
+        for_min: cluster.for_min(),
+        below_min: cluster.below_min(),
+        is_in_way_of_min: cluster.is_in_way_of_min(),
+        for_peer: may_start.then(|| cluster.for_peer()).flatten(),
+        surplus: cluster.surplus().filter(|(count, _)| *count > 0),
+        why_here: (!peers.is_empty()).then(|| cluster.why_here()),
+    }
+}
+
+/// Whether the peers have taken over from this node, the first of the sites, or none of them can.
+pub fn is_replaced(sites: &[Site], needs: &Needs) -> bool {
+    let peers = || sites.iter().skip(1).filter(|site| !site.is_leaving);
+    let can_replace = peers().any(|site| site.is_eligible() && site.has_room && !site.is_earlier);
+    let is_ready = sum(peers().map(|site| site.instances)) >= needed_for_calls(sites, needs);
+    is_ready || !can_replace
+}
+
+/// The instances that the current calls of all nodes need, and one without calls.
+fn needed_for_calls(sites: &[Site], needs: &Needs) -> u32 {
+    let calls = sum(sites.iter().map(|site| site.busy));
+    needs.instances_for(calls).max(1).min(needs.max)
+}
+
+/// Spreads `scaling.min` evenly: by rank, and through all zones before a zone gets a second node.
+fn min_shares(sites: &[Site], min: u32) -> Vec<u32> {
+    let mut shares = vec![0; sites.len()];
+    if min == 0 {
+        return shares;
+    }
+    // A full node makes room for `min`, and a sick one is tried, if there is no other.
+    let has_eligible = sites.iter().any(Site::is_eligible);
+    let counts = |site: &Site| match has_eligible {
+        true => site.is_eligible(),
+        false => site.can_run && !site.is_leaving,
+    };
+    let mut order: Vec<_> = (0..sites.len()).filter(|at| counts(&sites[*at])).collect();
+    order.sort_unstable_by_key(|at| Reverse(sites[*at].rank));
+    if sites.iter().any(|site| site.is_earlier) {
+        order.truncate(1);
+    }
+    let mut zones: HashMap<u64, (usize, Vec<usize>)> = HashMap::new();
+    for at in order {
+        let position = zones.len();
+        let zone = zones.entry(sites[at].zone);
+        zone.or_insert_with(|| (position, Vec::new())).1.push(at);
+    }
+    let zone_count = zones.len();
+    for (position, nodes) in zones.into_values() {
+        let of_zone = even_share(min, zone_count, position);
+        for (position, at) in nodes.iter().enumerate() {
+            shares[*at] = even_share(of_zone, nodes.len(), position);
+        }
+    }
+    shares
+}
+
+/// One of `parts` shares of a total; the first ones are larger by one.
+fn even_share(total: u32, parts: usize, position: usize) -> u32 {
+    let parts = u32::try_from(parts).unwrap_or(u32::MAX);
+    total / parts + u32::from(position < (total % parts) as usize)
+}
+
+fn sum(counts: impl Iterator<Item = u32>) -> u32 {
+    counts.fold(0, u32::saturating_add)
+}
+
+struct Cluster<'a> {
+    sites: &'a [Site],
+    needs: &'a Needs,
+    quotas: Vec<u32>,
+    min_shares: Vec<u32>,
+    /// How far the instances are below `scaling.max`, or above it.
+    room: u32,
+    excess: u32,
+}
+
+impl Cluster<'_> {
+    fn staying(&self) -> impl Iterator<Item = (usize, &Site)> {
+        (self.sites.iter().enumerate()).filter(|(_, site)| !site.is_leaving)
+    }
+
+    fn total(&self) -> u32 {
+        (self.needs.max - self.room).saturating_add(self.excess)
+    }
+
+    /// What a node lacks of its share in `scaling.min`. If one node has all of it, nothing is gained by moving instances there.
+    fn lacks(&self, at: usize) -> u32 {
+        let present = match self.min_shares[at] == self.needs.min {
+            true => self.total(),
+            false => self.sites[at].present(),
+        };
+        self.min_shares[at].saturating_sub(present)
+    }
+
+    /// Nodes that have instances come first: the function is known to start there.
+    fn below_min(&self) -> Option<(u32, u32)> {
+        let (here, missing) = (&self.sites[0], self.needs.min.saturating_sub(self.total()));
+        let order = |site: &Site| (site.instances > 0, site.rank);
+        let earlier =
+            || (self.sites.iter()).filter(|site| site.is_eligible() && order(site) > order(here));
+        (missing > 0 && here.is_eligible()).then(|| (missing, sum(earlier().map(|_| 1))))
+    }
+
+    /// The sites, of which those of an earlier version cannot help.
+    fn helpers(&self) -> Vec<Site> {
+        let helper = |site: &Site| Site {
+            can_run: site.can_run && !site.is_earlier,
+            ..*site
+        };
+        self.sites.iter().map(helper).collect()
+    }
+
+    /// Nodes with a higher rank use the room below `scaling.max` first.
+    fn for_min(&self) -> u32 {
+        if self.min_shares[0] == 0 {
+            return 0;
+        }
+        let earlier = (self.staying()).filter(|(_, site)| site.rank > self.sites[0].rank);
+        let taken = sum(earlier.map(|(at, _)| self.lacks(at)));
+        self.lacks(0).min(self.room.saturating_sub(taken))
+    }
+
+    fn for_peer(&self) -> Option<(u32, &'static str)> {
+        let replacements = (self.replacements(), "a node that has instances leaves");
+        let relief = (self.relief(), "a node that has calls lacks processor time");
+        let wanted = [replacements, relief].into_iter();
+        (wanted.map(|(count, reason)| (count.min(self.room), reason))).find(|(count, _)| *count > 0)
+    }
+
+    /// This node's share in what the staying nodes lack for all current calls.
+    fn replacements(&self) -> u32 {
+        if !(self.sites.iter()).any(|site| site.is_leaving && site.instances > 0) {
+            return 0;
+        }
+        let needed = needed_for_calls(self.sites, self.needs);
+        let missing = needed.saturating_sub(self.total());
+        let share = shares(needed, &self.helpers(), self.needs)[0];
+        share.saturating_sub(self.sites[0].present()).min(missing)
+    }
+
+    /// Instances for calls that compete for the processors of a saturated peer. `scaling.min`, and then the nodes with a higher
+    /// rank, use the room below `scaling.max` first.
+    fn relief(&self) -> u32 {
+        let wishes = self.relief_wishes();
+        let taken = self.staying().skip(1).map(|(at, site)| {
+            let wish = u32::from(site.rank > self.sites[0].rank) * wishes[at];
+            wish.max(self.lacks(at))
+        });
+        wishes[0].min(self.room.saturating_sub(sum(taken)))
+    }
+
+    /// The instances that each node would start for that.
+    fn relief_wishes(&self) -> Vec<u32> {
+        let mut wishes = vec![0; self.sites.len()];
+        let competes =
+            |site: &Site| site.busy > 1 || (site.busy == 1 && site.asked > self.needs.cpus);
+        let sources = || (self.sites.iter()).filter(|site| site.is_saturated && competes(site));
+        let loads = sources().map(|site| site.per_processor(site.busy));
+        let Some(load) = loads.max_by(f64::total_cmp) else {
+            return wishes;
+        };
+        let is_helping =
+            |site: &Site| !site.is_saturated && (site.free_slots > 0 || site.starting > 0);
+        // As many nodes join as are saturated, so that their number doubles.
+        let mut joining = match self.staying().any(|(_, site)| is_helping(site)) {
+            true => 0,
+            false => sources().count(),
+        };
+        for at in preferred(&self.helpers(), self.needs) {
+            let site = &self.sites[at];
+            if site.free_slots > 0 || site.starting > 0 || !site.has_room {
+                continue;
+            }
+            if site.instances > 0 {
+                let is_less_loaded =
+                    site.per_processor(site.busy.saturating_add(1)) * MARGIN < load;
+                let below_quota = self.quotas[at].saturating_sub(site.instances);
+                wishes[at] = u32::from(is_less_loaded) * below_quota.min(site.instances);
+            } else if joining > 0 && !site.is_saturated && site.asked < site.processors {
+                (wishes[at], joining) = (1, joining - 1);
+            }
+        }
+        wishes
+    }
+
+    /// Whether no instance may start before one stops, and earlier moves are complete.
+    fn is_full(&self) -> bool {
+        let is_moving = self.staying().any(|(_, site)| site.starting > 0);
+        self.room == 0 && !self.sites[0].is_leaving && !is_moving
+    }
+
+    fn surplus(&self) -> Option<(u32, &'static str)> {
+        let here = &self.sites[0];
+        if !self.is_full() {
+            return None;
+        }
+        // A node keeps its last instance: it may be the only one that some node can reach.
+        let share = self.quotas[0].max(self.min_shares[0]).max(1);
+        let above_share = here.instances.saturating_sub(share);
+        if self.excess > 0 {
+            let reason = "the nodes together have more instances than scaling.max";
+            return Some((above_share.min(self.excess), reason));
+        }
+        let reason =
+            "this node lacks processor time, and another one takes its share of scaling.max";
+        let count_max = above_share.min(here.instances / 2);
+        (here.is_saturated && here.busy > 0).then(|| (self.movable(count_max), reason))
+    }
+
+    /// The most instances that other nodes can take without ending up with more for each processor than this one.
+    fn movable(&self, count_max: u32) -> u32 {
+        let here = &self.sites[0];
+        let is_taken = |count: &u32| {
+            let level = here.per_processor(here.instances - count);
+            let takers = self
+                .staying()
+                .skip(1)
+                .filter(|(_, site)| site.has_room && (!site.is_saturated || site.instances > 0));
+            let room = takers.map(|(at, site)| {
+                let places = site.present().saturating_add(1)..=self.quotas[at];
+                let fitting = places
+                    .take(*count as usize)
+                    .take_while(|it| site.per_processor(*it) <= level);
+                sum(fitting.map(|_| 1))
+            });
+            sum(room) >= *count
+        };
+        (1..=count_max).take_while(is_taken).last().unwrap_or(0)
+    }
+
+    /// Of the nodes that have more than their share, the one with the most gives way.
+    fn is_in_way_of_min(&self) -> bool {
+        let beyond = |at: usize| self.sites[at].instances.saturating_sub(self.min_shares[at]);
+        let largest = || {
+            self.staying()
+                .max_by_key(|(at, site)| (beyond(*at), site.rank))
+        };
+        let is_kept_waiting = |(at, site): (usize, &Site)| self.lacks(at) > 0 && site.has_room;
+        self.is_full()
+            && beyond(0) > 0
+            && self.staying().any(is_kept_waiting)
+            && largest().is_some_and(|(at, _)| at == 0)
+    }
+
+    fn why_here(&self) -> &'static str {
+        let nodes = self
+            .sites
+            .iter()
+            .enumerate()
+            .filter(|(_, site)| site.can_run);
+        match nodes.max_by_key(|(_, site)| site.rank) {
+            None | Some((0, _)) => "this is the function's home node",
+            Some((_, home)) if home.is_leaving => "the home node leaves",
+            Some((_, home)) if home.has_problem => "starts fail on the home node",
+            Some((_, home)) if !home.has_room || home.memory_load >= self.needs.pack_until => {
+                "the home node is short of memory"
+            }
+            Some((_, home)) if home.is_saturated => "the home node has no processor time to spare",
+            Some((_, home)) if self.sites[0].has_image && !home.has_image => {
+                "the home node lacks the image"
+            }
+            Some(_) => {
+                "the home node's processors are taken by busy instances, or it refused the call"
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,173 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::router::site::tests::{NEEDS, idle};
+
+fn plan_of(own: usize, sites: &[Site], needs: &Needs) -> Plan {
+    let mut seen = sites.to_vec();
+    seen.swap(0, own);
+    plan(&seen, needs)
+}
+
+/// Lets all nodes follow their plans at the same moment, until none has anything to do. `load` sets the calls before each step.
+/// Idle instances stop. Returns the instances of each node.
+fn settle(mut sites: Vec<Site>, needs: Needs, load: impl Fn(&mut Site)) -> Vec<u32> {
+    for _ in 0..20 {
+        sites.iter_mut().for_each(&load);
+        let next = (0..sites.len()).map(|at| {
+            let (plan, site) = (plan_of(at, &sites, &needs), &sites[at]);
+            let started = plan.for_min.max(plan.for_peer.unwrap_or_default().0);
+            let left = site.instances
+                - (plan.surplus.unwrap_or_default().0).max(plan.is_in_way_of_min.into());
+            let is_idle = site.busy == 0 && needs.min > 0;
+            started + if is_idle { left.min(plan.kept) } else { left }
+        });
+        let next: Vec<_> = next.collect();
+        if sites
+            .iter()
+            .map(|site| site.instances)
+            .eq(next.iter().copied())
+        {
+            return next;
+        }
+        let staying = sites.iter().zip(&next).filter(|(site, _)| !site.is_leaving);
+        assert!(
+            sum(staying.map(|(_, count)| *count)) <= needs.max,
+            "{next:?}"
+        );
+        (sites.iter_mut().zip(next)).for_each(|(site, count)| site.instances = count);
+    }
+    panic!("the nodes do not settle: {sites:?}");
+}
+
+fn with_instances(processors: f64, instances: &[u32]) -> Vec<Site> {
+    let mut sites = idle(&vec![processors; instances.len()]);
+    (sites.iter_mut().zip(instances)).for_each(|(site, count)| site.instances = *count);
+    sites
+}
+
+fn no_calls(site: &mut Site) {
+    site.free_slots = site.instances;
+}
+
+/// More calls than the node's instances and processors can take.
+fn overload(site: &mut Site) {
+    site.busy = site.instances * 2;
+    (site.asked, site.is_saturated) = (site.instances.into(), site.instances > 0);
+}
+
+#[test]
+fn min_spreads_over_nodes_even_at_max() {
+    let needs = |min, max| Needs { min, max, ..NEEDS };
+    let settled =
+        |instances: &[u32], needs| settle(with_instances(8.0, instances), needs, no_calls);
+    assert_eq!(settled(&[0, 0, 0], needs(3, 10)), [1, 1, 1]);
+    assert_eq!(settled(&[0, 0, 0], needs(5, 10)), [2, 2, 1]);
+    assert_eq!(settled(&[0, 0, 3], needs(3, 10)), [1, 1, 1]);
+    assert_eq!(settled(&[0, 0, 3], needs(3, 3)), [1, 1, 1]);
+    assert_eq!(settled(&[0, 0, 0], needs(1, 10)), [1, 0, 0]);
+    assert_eq!(
+        settled(&[0, 0, 1], needs(1, 10)),
+        [0, 0, 1],
+        "one is not moved"
+    );
+}
+
+#[test]
+fn min_spreads_over_zones_first() {
+    let mut sites = with_instances(8.0, &[1, 1, 0, 0]);
+    sites[3].zone = 1;
+    let needs = |min| Needs { min, ..NEEDS };
+    assert_eq!(settle(sites.clone(), needs(2), no_calls), [1, 0, 0, 1]);
+    assert_eq!(settle(sites, needs(4), no_calls), [1, 1, 0, 2]);
+}
+
+#[test]
+fn joining_node_takes_its_share_even_at_max() {
+    let settled = settle(with_instances(1.0, &[10, 0]), NEEDS, overload);
+    assert_eq!(settled, [5, 4], "a waiting call starts the last one");
+    let settled = settle(with_instances(1.0, &[0, 5, 5]), NEEDS, overload);
+    assert_eq!(settled, [2, 3, 3], "waiting calls start the other two");
+}
+
+#[test]
+fn saturated_node_gives_up_only_what_evens_the_load() {
+    let mut sites = with_instances(4.0, &[4, 2]);
+    (sites[0].is_saturated, sites[0].busy) = (true, 4);
+    let plan = plan_of(0, &sites, &Needs { max: 6, ..NEEDS });
+    assert_eq!(plan.surplus.unwrap().0, 1);
+}
+
+#[test]
+fn home_keeps_all_of_min_during_an_upgrade() {
+    let mut sites = with_instances(8.0, &[0, 0, 1]);
+    sites[1].is_earlier = true;
+    let needs = Needs { min: 3, ..NEEDS };
+    assert_eq!([0, 2].map(|at| plan_of(at, &sites, &needs).for_min), [2, 0]);
+}
+
+#[test]
+fn node_with_instances_is_first_to_make_up_for_missing_ones() {
+    let (sites, needs) = (with_instances(8.0, &[0, 1]), Needs { min: 2, ..NEEDS });
+    let below = [0, 1].map(|at| plan_of(at, &sites, &needs).below_min);
+    assert_eq!(below, [Some((1, 1)), Some((1, 0))]);
+}
+
+#[test]
+fn instance_with_many_slots_gets_company_only_while_calls_compete() {
+    let needs = Needs {
+        concurrency: 100,
+        ..NEEDS
+    };
+    let settled = |calls: u32, is_saturated| {
+        settle(with_instances(1.0, &[1, 0, 0, 0]), needs, |site| {
+            if site.instances > 0 {
+                (site.busy, site.free_slots) = (calls, 100 - calls);
+                (site.asked, site.is_saturated) = (1.0, is_saturated);
+            }
+        })
+    };
+    assert_eq!(settled(20, true), [1, 1, 1, 1]);
+    assert_eq!(settled(20, false), [1, 0, 0, 0]);
+    assert_eq!(settled(1, true), [1, 0, 0, 0]);
+}
+
+#[test]
+fn leaving_node_is_replaced_for_its_calls() {
+    let mut sites = with_instances(2.0, &[5, 0, 0]);
+    (sites[0].is_leaving, sites[0].busy) = (true, 3);
+    assert!(!is_replaced(&sites, &NEEDS));
+    assert_eq!(settle(sites.clone(), NEEDS, |_| {}), [5, 2, 1]);
+    (sites[0].instances, sites[0].busy) = (1, 0);
+    assert_eq!(
+        settle(sites.clone(), Needs { max: 1, ..NEEDS }, |_| {}),
+        [1, 1, 0]
+    );
+    sites[1].instances = 1;
+    assert!(is_replaced(&sites, &NEEDS));
+    sites[0].busy = 2;
+    assert!(!is_replaced(&sites, &NEEDS), "one is too few for its calls");
+    (sites[1].is_leaving, sites[2].is_leaving) = (true, true);
+    assert!(
+        is_replaced(&sites, &NEEDS),
+        "nobody waits when all nodes stop"
+    );
+}
+
+#[test]
+fn instances_beyond_max_stop_except_the_last_of_a_node() {
+    let needs = Needs { max: 4, ..NEEDS };
+    let sites = with_instances(2.0, &[4, 2, 1]);
+    let surplus = |at| plan_of(at, &sites, &needs).surplus.unwrap_or_default().0;
+    assert_eq!([0, 1, 2].map(surplus), [2, 0, 0]);
+}
+
+proptest! {
+    #[test]
+    fn nodes_settle_within_max(instances in prop::collection::vec(0..4u32, 1..6), min in 0..8u32, more in 0..4u32, is_loaded: bool) {
+        let max = (min + more).max(instances.iter().sum()).max(1);
+        let load = if is_loaded { overload } else { no_calls };
+        let settled = settle(with_instances(1.0, &instances), Needs { min, max, ..NEEDS }, load);
+        prop_assert!(settled.iter().sum::<u32>() >= min, "{:?}", settled);
+    }
+}

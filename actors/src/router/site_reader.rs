@@ -1,0 +1,161 @@
+//! Describes this node and its peers as [`Site`]s, from the snapshots.
+
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+use catalog::registry::Registered;
+use cluster::LocalState;
+use cluster::membership::Processors;
+use protocol::{Function, NodeId};
+
+use super::site::{Needs, Site, rank};
+use super::{PeerRoute, RouteTable};
+use crate::condition::Condition;
+use crate::executor::{Budget, Kind, Launchers, PoolKind};
+
+/// What describing the nodes needs; cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct SiteReader {
+    pub(crate) node_id: NodeId,
+    pub(crate) launchers: Launchers,
+    pub(crate) budget: Budget,
+    pub(crate) condition: Condition,
+    pub(crate) labels: Arc<BTreeMap<String, String>>,
+    pub(crate) zone: u64,
+    /// `executor.pack_until`.
+    pub(crate) pack_until: f64,
+}
+
+impl SiteReader {
+    pub(crate) fn needs(&self, function: &Function) -> Needs {
+        Needs::of(function, self.pack_until)
+    }
+
+    /// This node and its usable peers, in this order, with all that is known.
+    pub(crate) fn sites(
+        &self,
+        registered: &Registered,
+        pool: &PoolKind,
+        routes: &RouteTable,
+    ) -> Vec<Site> {
+        let here = self.complete_here(self.slots_here(pool), registered);
+        let needs = self.needs(&registered.function);
+        let peers = routes.peers.values().filter(|route| route.is_usable());
+        let peers = peers.map(|route| {
+            let site = slots_of(route, registered, &needs, here.processors);
+            complete(site, route, registered)
+        });
+        std::iter::once(here).chain(peers).collect()
+    }
+
+    /// What a choice among free slots needs to know of this node.
+    pub(crate) fn slots_here(&self, pool: &PoolKind) -> Site {
+        let status = pool.status();
+        Site {
+            free_slots: status.free_slots,
+            instances: status.open,
+            starting: status.starting,
+            busy: status.calls(),
+            is_outlier: (pool.pool()).is_some_and(|pool| pool.stats().symptom().is_some()),
+            ..with_processors(self.condition.processors(), 1.0)
+        }
+    }
+
+    /// Adds what a start needs to know of this node.
+    pub(crate) fn complete_here(&self, site: Site, registered: &Registered) -> Site {
+        let function = &registered.function;
+        let kind = Kind::of(function);
+        Site {
+            can_run: self.launchers.can_run(kind) && function.may_run_on(&self.labels),
+            has_image: function.image_digest().is_none_or(|digest| {
+                let launch = self.launchers.get(kind);
+                launch.is_some_and(|launch| launch.images().iter().any(|image| image == digest))
+            }),
+            // Idle instances can be stopped to make room, so only the node's limits count here.
+            has_room: self.budget.could_fit(function.limits().memory_mb),
+            has_problem: self.condition.problem().is_some(),
+            is_leaving: self.condition.is_leaving(),
+            memory_load: ratio(self.budget.used().memory_mb, self.budget.memory_max_mb()),
+            rank: rank(registered.key, &self.node_id),
+            zone: self.zone,
+            ..site
+        }
+    }
+}
+
+/// What a choice among free slots needs to know of a peer. One of an earlier version is assumed to have these processors.
+pub(crate) fn slots_of(
+    route: &PeerRoute,
+    registered: &Registered,
+    needs: &Needs,
+    assumed_processors: f64,
+) -> Site {
+    let site = Site {
+        is_outlier: route.health.latency.is_slow(),
+        ..with_processors(route.state.processors, assumed_processors)
+    };
+    let Some(slots) = route.slots(registered.key) else {
+        return site;
+    };
+    let counts = slots.counts();
+    let occupied = match counts.free {
+        0 => counts.instances.saturating_mul(needs.concurrency),
+        _ => 0,
+    };
+    Site {
+        free_slots: counts.free,
+        instances: counts.instances,
+        starting: slots.starting(counts.instances),
+        busy: counts.busy.max(occupied),
+        is_frozen: slots.is_frozen(),
+        is_outlier: site.is_outlier || slots.stats().symptom().is_some(),
+        ..site
+    }
+}
+
+/// Adds what a start needs to know of a peer.
+pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &Registered) -> Site {
+    let (function, state) = (&registered.function, &route.state);
+    let load = &state.load;
+    let memory_mb = load
+        .memory_used_mb
+        .saturating_add(function.limits().memory_mb.into());
+    Site {
+        can_run: route.can_run(function),
+        has_image: route.has_image(function),
+        has_room: memory_mb <= load.memory_max_mb && load.instances < load.instances_max,
+        has_problem: state.problem.is_some(),
+        is_leaving: state.is_leaving,
+        is_earlier: state.processors.total_millis == 0,
+        memory_load: ratio(load.memory_used_mb, load.memory_max_mb),
+        rank: rank(registered.key, &route.peer.id),
+        zone: zone_hash(state),
+        ..site
+    }
+}
+
+/// Equal for the nodes of one zone, and for those without one.
+pub(crate) fn zone_hash(state: &LocalState) -> u64 {
+    foldhash::fast::FixedState::default().hash_one(&state.zone)
+}
+
+fn with_processors(processors: Processors, assumed: f64) -> Site {
+    Site {
+        processors: match processors.total_millis {
+            0 => assumed,
+            millis => f64::from(millis) / 1000.0,
+        },
+        asked: f64::from(processors.asked_millis) / 1000.0,
+        is_saturated: processors.is_saturated,
+        ..Site::default()
+    }
+}
+
+fn ratio(used: u64, max: u64) -> f64 {
+    if max == 0 {
+        1.0
+    } else {
+        used as f64 / max as f64
+    }
+}

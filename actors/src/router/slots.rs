@@ -1,0 +1,142 @@
+//! The slots of one instance key on one peer: as gossiped, and corrected by each call and reply.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use cluster::Hint;
+use protocol::time::duration_ms;
+use tokio::time::Instant;
+
+use super::outlier::CallStats;
+
+/// How long a peer's reply overrides what gossip says of its free slots.
+pub(super) const REPLY_OVERRIDES_GOSSIP_FOR: Duration = Duration::from_secs(1);
+
+/// What a peer has of one instance key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Free slots.
+    pub free: u32,
+    /// Instances that take work.
+    pub instances: u32,
+    /// Calls that run or wait, where that is known.
+    pub busy: u32,
+}
+
+/// The slots of one instance key on one peer; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Slots {
+    gossiped: Counts,
+    starting: u32,
+    is_frozen: bool,
+    /// Kept from table to table.
+    learned: Arc<Learned>,
+}
+
+/// What this node's own calls have shown.
+#[derive(Debug)]
+struct Learned {
+    epoch: Instant,
+    free: AtomicU32,
+    instances: AtomicU32,
+    busy: AtomicU32,
+    /// Milliseconds after `epoch`; 0 if the counts were never corrected.
+    corrected_at_ms: AtomicU64,
+    stats: CallStats,
+}
+
+impl Slots {
+    /// Combines a hint, if there is one, with what was known before.
+    pub(super) fn new(known: Option<Self>, hint: Option<&Hint>) -> Self {
+        let learned = known.map(|known| known.learned).unwrap_or_else(|| {
+            Arc::new(Learned {
+                epoch: Instant::now(),
+                free: AtomicU32::new(0),
+                instances: AtomicU32::new(0),
+                busy: AtomicU32::new(0),
+                corrected_at_ms: AtomicU64::new(0),
+                stats: CallStats::default(),
+            })
+        });
+        Self {
+            gossiped: hint.map_or_else(Counts::default, |hint| Counts {
+                free: hint.free_slots,
+                instances: hint.instances,
+                busy: hint.busy,
+            }),
+            starting: hint.map_or(0, |hint| hint.starting),
+            is_frozen: hint.is_some_and(|hint| hint.instances > 0 && hint.frozen >= hint.instances),
+            learned,
+        }
+    }
+
+    /// The estimated counts: by recent calls and replies, else by gossip, which is delayed.
+    pub fn counts(&self) -> Counts {
+        if !self.is_corrected_lately() {
+            return self.gossiped;
+        }
+        Counts {
+            free: self.learned.free.load(Ordering::Acquire),
+            instances: self.learned.instances.load(Ordering::Acquire),
+            busy: self.learned.busy.load(Ordering::Acquire),
+        }
+    }
+
+    /// The instances that still start, if so many take work by now.
+    pub(super) fn starting(&self, instances: u32) -> u32 {
+        let started = instances.saturating_sub(self.gossiped.instances);
+        self.starting.saturating_sub(started)
+    }
+
+    /// Whether all instances are frozen. A recent call has thawed one, though gossip may not say so yet.
+    pub(super) fn is_frozen(&self) -> bool {
+        self.is_frozen && !self.is_corrected_lately()
+    }
+
+    pub(crate) fn stats(&self) -> &CallStats {
+        &self.learned.stats
+    }
+
+    /// Notes that a call was sent.
+    pub(crate) fn note_sent(&self) {
+        let (learned, now_ms) = (&self.learned, self.now_ms());
+        if !self.is_corrected_at(now_ms) {
+            self.correct(self.gossiped, now_ms);
+        }
+        learned.corrected_at_ms.store(now_ms, Ordering::Release);
+        let update = |count: &AtomicU32, change: fn(u32) -> Option<u32>| {
+            // A count stays within its range.
+            let _ = count.fetch_update(Ordering::AcqRel, Ordering::Acquire, change);
+        };
+        update(&learned.free, |free| free.checked_sub(1));
+        update(&learned.busy, |busy| busy.checked_add(1));
+    }
+
+    /// Takes over the counts in a peer's reply.
+    pub(crate) fn note_reply(&self, counts: Counts) {
+        self.correct(counts, self.now_ms());
+    }
+
+    pub(super) fn is_corrected_lately(&self) -> bool {
+        self.learned.corrected_at_ms.load(Ordering::Acquire) > 0
+            && self.is_corrected_at(self.now_ms())
+    }
+
+    fn correct(&self, counts: Counts, now_ms: u64) {
+        let learned = &self.learned;
+        learned.free.store(counts.free, Ordering::Release);
+        learned.instances.store(counts.instances, Ordering::Release);
+        learned.busy.store(counts.busy, Ordering::Release);
+        learned.corrected_at_ms.store(now_ms, Ordering::Release);
+    }
+
+    fn now_ms(&self) -> u64 {
+        duration_ms(self.learned.epoch.elapsed()).max(1)
+    }
+
+    fn is_corrected_at(&self, now_ms: u64) -> bool {
+        let at = self.learned.corrected_at_ms.load(Ordering::Acquire);
+        at > 0 && now_ms < at + duration_ms(REPLY_OVERRIDES_GOSSIP_FOR)
+    }
+}

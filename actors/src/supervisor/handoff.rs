@@ -1,0 +1,50 @@
+//! The step before a drain: the node goes on serving while its peers start instances that replace its own.
+
+use std::time::Duration;
+
+use catalog::Reader;
+use tokio::time::{Instant, sleep_until};
+
+use crate::executor::Pools;
+use crate::router::RouteTable;
+use crate::router::plan::is_replaced;
+use crate::router::site_reader::SiteReader;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Hands this node's functions over to its peers; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Handoff {
+    pub(super) site_reader: SiteReader,
+    pub(super) pools: Reader<Pools>,
+    pub(super) routes: Reader<RouteTable>,
+}
+
+impl Handoff {
+    /// Asks the peers for replacements, and waits until they are ready or the time is over.
+    pub async fn run(&self, until: Instant) {
+        self.site_reader.condition.begin_leaving();
+        while let functions @ 1.. = self.unreplaced() {
+            if Instant::now() >= until {
+                tracing::warn!(
+                    functions,
+                    "some functions have no instance on another node yet, draining all the same"
+                );
+                return;
+            }
+            sleep_until(until.min(Instant::now() + CHECK_INTERVAL)).await;
+        }
+    }
+
+    fn unreplaced(&self) -> usize {
+        let (pools, routes) = (self.pools.load(), self.routes.load());
+        let waiting = pools.active().filter(|(_, pool, registered)| {
+            pool.pool().is_some_and(|pool| pool.status().open > 0)
+                && !is_replaced(
+                    &self.site_reader.sites(registered, pool, &routes),
+                    &self.site_reader.needs(&registered.function),
+                )
+        });
+        waiting.count()
+    }
+}

@@ -18,10 +18,14 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use nix::time::ClockId;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::TaskTracker;
 
 pub(super) const ANSWER: &[u8] = br#"{"ok":true}"#;
+
+/// The processor time of a call of [`burn`].
+const WORK: Duration = Duration::from_millis(10);
 
 /// The path of this program, which is also the function: see `serve`.
 pub(super) fn program() -> anyhow::Result<String> {
@@ -40,16 +44,22 @@ pub(super) struct Upstream {
 impl Upstream {
     /// Starts it, and waits until it accepts connections.
     pub(super) async fn start(dir: &Path, ports: &Ports) -> anyhow::Result<Self> {
-        let port = ports.take();
         let mut command = Command::new(program()?);
-        command.args(["serve", "--port", &port.to_string()]);
+        command.arg("serve");
+        Ok(Self::start_command(command, dir, ports).await)
+    }
+
+    /// Like [`Self::start`], for a command that lacks only its `--port`.
+    pub(super) async fn start_command(mut command: Command, dir: &Path, ports: &Ports) -> Self {
+        let port = ports.take();
+        command.args(["--port", &port.to_string()]);
         let process = Process::spawn("the function", command, &dir.join("function.log"));
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         until("the function listens", Duration::from_secs(10), || async {
             TcpStream::connect(address).await.is_ok()
         })
         .await;
-        Ok(Self { process, address })
+        Self { process, address }
     }
 
     pub(super) fn address(&self) -> SocketAddr {
@@ -67,19 +77,47 @@ impl Upstream {
 /// # Errors
 /// When the port is not available.
 pub async fn serve(port: u16) -> anyhow::Result<()> {
+    listen(port, None).await
+}
+
+/// Like [`serve`], but each call uses a fixed amount of processor time, during which its thread serves no other.
+///
+/// # Errors
+/// When the port is not available.
+pub async fn burn(port: u16) -> anyhow::Result<()> {
+    listen(port, Some(WORK)).await
+}
+
+/// Uses this much processor time. Time in which the thread waits for a core does not count.
+pub(super) fn spin(work: Duration) {
+    let used = || {
+        let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+        Duration::from(time.expect("Linux has a clock for each thread"))
+    };
+    let end = used() + work;
+    while used() < end {
+        // Reading this clock is a system call, so most of the work is done between two readings.
+        for step in 0..10_000_u32 {
+            std::hint::black_box(step);
+        }
+    }
+}
+
+async fn listen(port: u16, work: Option<Duration>) -> anyhow::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .await
         .with_context(|| format!("listen on port {port}"))?;
     let tasks = TaskTracker::new();
     loop {
         let (stream, _) = listener.accept().await.context("accept a connection")?;
-        tasks.spawn(connection(stream));
+        tasks.spawn(connection(stream, work));
     }
 }
 
-async fn connection(stream: TcpStream) {
+async fn connection(stream: TcpStream, work: Option<Duration>) {
     let _ = stream.set_nodelay(true);
-    let service = service_fn(|request| async { Ok::<_, Infallible>(answer(request).await) });
+    let service =
+        service_fn(move |request| async move { Ok::<_, Infallible>(answer(request, work).await) });
     let mut builder = http1::Builder::new();
     builder.auto_date_header(false);
     // The error is ignored: every connection ends when the client closes it.
@@ -88,7 +126,7 @@ async fn connection(stream: TcpStream) {
         .await;
 }
 
-async fn answer(request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn answer(request: Request<Incoming>, work: Option<Duration>) -> Response<Full<Bytes>> {
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {
         if frame.is_err() {
@@ -96,6 +134,9 @@ async fn answer(request: Request<Incoming>) -> Response<Full<Bytes>> {
             *response.status_mut() = StatusCode::BAD_REQUEST;
             return response;
         }
+    }
+    if let Some(work) = work {
+        spin(work);
     }
     let mut response = Response::new(Full::new(Bytes::from_static(ANSWER)));
     response

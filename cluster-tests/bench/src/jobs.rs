@@ -285,7 +285,7 @@ fn script(name: &str) -> Command {
 }
 
 /// A directory on the disk of the build, since the directory for temporary files may be in memory.
-fn data_directory() -> anyhow::Result<TempDir> {
+pub(super) fn data_directory() -> anyhow::Result<TempDir> {
     let program = std::env::current_exe()?;
     let folder = program.parent().context("a program is in a folder")?;
     Ok(tempfile::tempdir_in(folder)?)

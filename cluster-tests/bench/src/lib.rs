@@ -5,6 +5,7 @@
 mod alias;
 mod aws;
 mod backlogs;
+mod capacity;
 mod cell;
 mod checks;
 mod cold;
@@ -15,6 +16,7 @@ mod emit;
 mod footprint;
 mod frozen;
 mod function;
+mod growth;
 mod http;
 mod jobs;
 mod lambda;
@@ -40,7 +42,7 @@ mod warm;
 mod webhook;
 mod zip;
 
-pub use function::serve;
+pub use function::{burn, serve};
 pub use lambda::probe_runtime_api;
 pub use report::{Report, Row, Target};
 pub use selection::{Selection, names};
@@ -125,6 +127,14 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&alias::NAMES, async |report| {
         alias::measure(selection, report).await
+    })
+    .await?;
+    run.part(&growth::NAMES, async |report| {
+        growth::measure(selection, report).await
+    })
+    .await?;
+    run.part(&capacity::NAMES, async |report| {
+        capacity::measure(selection, cores, report).await
     })
     .await?;
     run.part(&cold::NAMES, async |report| {

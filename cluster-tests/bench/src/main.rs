@@ -8,6 +8,7 @@ use benchmark::Selection;
 
 const USAGE: &str = "bench [--only ROW,...] [--rounds N] [--seconds S]
 bench serve [--port N]
+bench burn [--port N]
 bench ask
 
 Measures warm calls, forwarded calls, cold starts, the loss of a node, memory and start-up, prints a table and
@@ -19,7 +20,7 @@ if a row is missing.
   --seconds S     how many seconds each load runs (1)
 
 serve runs the called function, which listens on --port or $PORT. ask runs a function that polls the Runtime API of AWS Lambda, at
-$AWS_LAMBDA_RUNTIME_API, for its invocations.
+$AWS_LAMBDA_RUNTIME_API, for its invocations. burn is like serve, but uses 10 ms of processor time for each call.
 ";
 
 #[tokio::main(flavor = "current_thread")]
@@ -27,6 +28,10 @@ async fn main() -> anyhow::Result<ExitCode> {
     let mut arguments = std::env::args().skip(1).peekable();
     if arguments.next_if(|first| first == "serve").is_some() {
         benchmark::serve(port(arguments)?).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if arguments.next_if(|first| first == "burn").is_some() {
+        benchmark::burn(port(arguments)?).await?;
         return Ok(ExitCode::SUCCESS);
     }
     if arguments.next_if(|first| first == "ask").is_some() {
@@ -70,7 +75,7 @@ fn selection(arguments: impl Iterator<Item = String>) -> anyhow::Result<Option<S
 
 fn port(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<u16> {
     let port = match arguments.next().as_deref() {
-        None => std::env::var("PORT").context("serve needs --port or $PORT")?,
+        None => std::env::var("PORT").context("the function needs --port or $PORT")?,
         Some("--port") => arguments.next().context("--port needs a number")?,
         Some(other) => bail!("unknown argument {other}\n{USAGE}"),
     };

@@ -17,7 +17,7 @@ use super::function;
 use super::load::{self, Subject};
 
 /// The ids of the function that runs as a process, and of the one that is a webhook.
-const FUNCTION: &str = "bench";
+pub(super) const FUNCTION: &str = "bench";
 const WEBHOOK: &str = "webhook";
 
 /// The path that the webhook is subscribed to.

@@ -29,6 +29,29 @@ impl Proxy {
         ports: &Ports,
         function: SocketAddr,
     ) -> anyhow::Result<Self> {
+        let command = Command::new(daemon("haproxy"));
+        Self::start_haproxy(command, dir, ports, &[server_line(function)]).await
+    }
+
+    /// Like [`Self::haproxy`], but each request goes to the server that has the fewest in flight. `command` runs haproxy.
+    pub(super) async fn haproxy_leastconn(
+        command: Command,
+        dir: &Path,
+        ports: &Ports,
+        servers: &[SocketAddr],
+    ) -> anyhow::Result<Self> {
+        let mut lines = vec!["balance leastconn".to_owned()];
+        lines.extend(servers.iter().copied().map(server_line));
+        Self::start_haproxy(command, dir, ports, &lines).await
+    }
+
+    async fn start_haproxy(
+        mut command: Command,
+        dir: &Path,
+        ports: &Ports,
+        backend_lines: &[String],
+    ) -> anyhow::Result<Self> {
+        let backend = backend_lines.join("\n  ");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()));
         let configuration = format!(
             "global
@@ -41,12 +64,11 @@ listen bench
   timeout client 1h
   timeout server 1m
   http-reuse always
-  server function {function} pool-max-conn 256 pool-purge-delay 1h
+  {backend}
 "
         );
         let file = dir.join("haproxy.cfg");
         std::fs::write(&file, configuration)?;
-        let mut command = Command::new(daemon("haproxy"));
         command.args(["-db", "-f"]).arg(file);
         let process = Process::spawn(
             "haproxy (install it with make deps)",
@@ -75,6 +97,12 @@ listen bench
             _process: process,
         }
     }
+}
+
+/// A server in haproxy's configuration.
+fn server_line(address: SocketAddr) -> String {
+    let port = address.port();
+    format!("server function-{port} {address} pool-max-conn 256 pool-purge-delay 1h")
 }
 
 /// Waits until a proxy accepts connections.

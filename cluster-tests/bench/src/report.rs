@@ -10,7 +10,9 @@ use tabled::builder::Builder;
 use tabled::settings::object::Columns;
 use tabled::settings::{Alignment, Style};
 
+use super::load::Sample;
 use super::machine::Machine;
+use super::median;
 
 /// The bound for a ratio.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -151,6 +153,20 @@ impl Report {
     /// call, rounds.
     pub(super) fn detail(&mut self, detail: [String; 7]) {
         self.details.push(detail);
+    }
+
+    /// Adds the medians of the rounds of one load and route to the table of measurements.
+    pub(super) fn detail_of_rounds(&mut self, load: &str, way: &str, samples: &[Sample]) {
+        let median_of = |figure: fn(&Sample) -> f64| median(samples.iter().map(figure));
+        self.detail([
+            load.to_owned(),
+            way.to_owned(),
+            format!("{:.1}", median_of(|sample| sample.p50_us)),
+            format!("{:.1}", median_of(|sample| sample.p99_us)),
+            format!("{:.0}", median_of(|sample| sample.rps)),
+            format!("{:.1}", median_of(|sample| sample.cpu_us)),
+            samples.len().to_string(),
+        ]);
     }
 
     pub(super) fn note(&mut self, note: String) {

@@ -6,8 +6,8 @@ use anyhow::{bail, ensure};
 
 use super::cell::Comparison;
 use super::{
-    alias, aws, backlogs, checks, cold, costs, emit, footprint, frozen, jobs, lambda, loss, native,
-    queues, registry, scale, tls, variants, zip,
+    alias, aws, backlogs, capacity, checks, cold, costs, emit, footprint, frozen, growth, jobs,
+    lambda, loss, native, queues, registry, scale, tls, variants, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -98,6 +98,8 @@ pub fn names() -> Vec<String> {
         .chain(&backlogs::NAMES)
         .chain(&registry::NAMES)
         .chain(&alias::NAMES)
+        .chain(&growth::NAMES)
+        .chain(&capacity::NAMES)
         .chain(&cold::NAMES)
         .chain(&native::NAMES)
         .chain(&zip::NAMES)

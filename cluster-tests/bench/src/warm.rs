@@ -171,16 +171,7 @@ impl Measured {
 
     fn detail(&self, report: &mut Report) {
         for (way, samples) in &self.ways {
-            let median_of = |figure: fn(&Sample) -> f64| median(samples.iter().map(figure));
-            report.detail([
-                self.cell.label(),
-                way.label().to_owned(),
-                format!("{:.1}", median_of(|sample| sample.p50_us)),
-                format!("{:.1}", median_of(|sample| sample.p99_us)),
-                format!("{:.0}", median_of(|sample| sample.rps)),
-                format!("{:.1}", median_of(|sample| sample.cpu_us)),
-                samples.len().to_string(),
-            ]);
+            report.detail_of_rounds(&self.cell.label(), way.label(), samples);
         }
     }
 }

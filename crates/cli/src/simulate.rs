@@ -99,7 +99,7 @@ fn share(text: &str) -> Result<f64, String> {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::testing::{parse, run_line};
+    use crate::testing::{check_ok, parse, run_line};
 
     /// A call each half hour, which runs for a second.
     fn trace() -> String {
@@ -128,6 +128,18 @@ mod tests {
         assert!(found[0]["memory_gb_hours"].as_f64().unwrap() > 3.9);
         assert_eq!(found[1]["policy"], "adaptive");
         assert!(found[1]["cold_starts"].as_u64().unwrap() < 10, "{found}");
+    }
+
+    #[test]
+    fn unicode_text_of_a_spreadsheet_gives_the_same_result() {
+        let table = trace().replace(',', "\t").replace('.', ",").to_uppercase();
+        let text = format!("\u{feff}Calls in März\n\n{table}").replace('\n', "\r\n");
+        let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), bytes).unwrap();
+        let line = format!("simulate --trace {}", file.path().display());
+        let plain = run_line("simulate --trace -", &trace(), false);
+        check_ok(&run_line(&line, "", false), &plain.out);
     }
 
     #[test]

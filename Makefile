@@ -45,7 +45,7 @@ fuzz: ## Fuzzes each parser of foreign bytes for five minutes: make fuzz ARGS="-
 bench: ## Measures against nginx and the container engine, prints a table
 	scripts/bench.sh $(ARGS)
 
-chaos: ## Kills nodes, stores, links and disks under load: make chaos ARGS="--minutes 5 --scenarios all"
+chaos: ## Kills nodes, stores, links and disks under load, and writes a report: make chaos ARGS="--minutes 5 --scenarios all"
 	scripts/chaos.sh $(ARGS)
 
 docs: ## Builds the documentation site in target/site

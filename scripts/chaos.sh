@@ -1,11 +1,21 @@
 #!/usr/bin/env bash
 # Kills nodes under load and checks from outside what was promised; see cluster-tests.
 #
-# usage: scripts/chaos.sh [--minutes N] [--scenarios all|NAME,...] [--seed N]      without either: 5 minutes, and all scenarios
+# usage: scripts/chaos.sh [--release] [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--seed N] [--report FILE]
+#
+# Without --minutes and --scenarios: 5 minutes, and all scenarios. --release builds with optimisation. --help explains the others.
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 
+profile=dev directory=debug arguments=()
+for argument in "$@"; do
+  case $argument in
+    --release) profile=release directory=release ;;
+    *) arguments+=("$argument") ;;
+  esac
+done
+
 scripts/deps.sh build test
-cargo build --workspace --bin hearth --bin chaos
-scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/debug/chaos" "$@"
+cargo build --profile "$profile" --workspace --bin hearth --bin chaos
+scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/$directory/chaos" "${arguments[@]}"

@@ -29,3 +29,9 @@ jobs:
         with:
           name: fuzz-artifacts
           path: target/fuzz/artifacts
+      - name: Keep the chaos report
+        if: always() && matrix.recipe == 'chaos'
+        uses: actions/upload-artifact@v4
+        with:
+          name: chaos-report
+          path: target/chaos

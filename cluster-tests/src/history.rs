@@ -3,27 +3,34 @@
 //! [`Ledger`] is the record on disk, [`History::evaluate`] checks it without I/O, [`scenario::ALL`] lists the faults during which
 //! records are written, and [`run()`] runs one scenario.
 
+mod availability;
+mod callers;
 mod faults;
 mod jobs;
 mod ledger;
 mod line;
 mod lost;
+mod markdown;
+mod plot;
 mod report;
 mod run;
 pub mod scenario;
+mod size;
 mod subscriber;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub use availability::{Availability, Injection, Invocation};
 use jobs::Jobs;
 pub use ledger::Ledger;
 pub use line::{CallResult, Cause, EmitResult, Line};
 pub use report::Report;
-pub use run::{Outcome, Size, run};
+pub use run::{Outcome, run};
 pub use scenario::Scenario;
+pub use size::Size;
 
 /// How long before a kill a success may not yet have reached the queue's disk or etcd.
 const UNSETTLED_MS: u64 = 2_000;
@@ -32,16 +39,20 @@ const UNSETTLED_MS: u64 = 2_000;
 #[derive(Debug, Clone, Default)]
 pub struct History {
     subscribers: BTreeSet<String>,
-    emits: BTreeMap<String, EmitResult>,
+    /// The result of each event, and its time.
+    emits: BTreeMap<String, (EmitResult, Option<u64>)>,
     fates: BTreeMap<(String, String), EventOutcome>,
     troubles: Vec<(u64, u64, Cause)>,
     calls: usize,
     jobs: Jobs,
+    availability: Availability,
 }
 
 /// The outcome of an event at one of its subscribers.
 #[derive(Debug, Clone, Default)]
 struct EventOutcome {
+    /// The time of the first call.
+    first_call_ms: Option<u64>,
     /// The times of successful calls, in the order of the record.
     taken_ms: Vec<u64>,
     /// Whether a late success may have reached its caller.
@@ -69,6 +80,12 @@ pub enum Broken {
     FailedWithoutRun,
     /// More jobs ended as `interrupted` without having run than could hold a slot at the faults.
     TooManyInterrupted,
+    /// A ready node did not answer a synchronous call.
+    CallHung,
+    /// A synchronous call failed, and no fault explains that.
+    CallFailed,
+    /// Peers still forwarded more than half as many of their calls to a slow node as before.
+    SlowNodeKeptWork,
 }
 
 /// The results of checking a record.
@@ -96,6 +113,10 @@ pub struct Findings {
     pub interrupted_without_run: usize,
     /// The slots that jobs could hold at the faults.
     pub slots_at_faults: usize,
+    /// The longest time from the acceptance of an event to its first call.
+    pub wait_ms_max: Option<u64>,
+    /// The synchronous calls.
+    pub availability: Availability,
     /// Violated guarantees, with event and subscriber.
     pub broken: Vec<(Broken, String)>,
 }
@@ -107,8 +128,8 @@ impl History {
             Line::Subscriber(name) => {
                 self.subscribers.insert(name);
             }
-            Line::Emit { id, told } => {
-                self.emits.insert(id, told);
+            Line::Emit { id, told, at_ms } => {
+                self.emits.insert(id, (told, at_ms));
             }
             Line::Call {
                 subscriber,
@@ -118,6 +139,7 @@ impl History {
             } => {
                 self.calls += usize::from(did != CallResult::Awaited);
                 let fate = self.fates.entry((id, subscriber)).or_default();
+                fate.first_call_ms.get_or_insert(at_ms);
                 fate.may_be_taken |= did == CallResult::Awaited;
                 if did == CallResult::Took {
                     fate.taken_ms.push(at_ms);
@@ -144,35 +166,42 @@ impl History {
                 self.jobs.failures.insert(id, code);
             }
             Line::Slots(slots) => self.jobs.slots_at_faults += slots,
+            Line::Invoke(call) => self.availability.invocations.push(call),
+            Line::Fault(fault) => self.availability.faults.push(fault),
         }
     }
 
     /// Checks the outcomes of all events, once no delivery is queued.
     pub fn evaluate(&self) -> Findings {
-        let count = |result| self.emits.values().filter(|it| **it == result).count();
+        let count = |result| self.emits.values().filter(|it| it.0 == result).count();
         let mut findings = Findings {
             accepted: count(EmitResult::Accepted),
             indeterminate: count(EmitResult::Unknown),
             refused: count(EmitResult::Refused),
             calls: self.calls,
+            availability: self.availability.clone(),
             ..Findings::default()
         };
-        for (id, _) in self
-            .emits
-            .iter()
-            .filter(|(_, result)| **result == EmitResult::Accepted)
-        {
+        for (id, (result, at_ms)) in &self.emits {
+            if *result != EmitResult::Accepted {
+                continue;
+            }
+            let mut first_calls_ms = Vec::<u64>::new();
             for subscriber in &self.subscribers {
                 let fate = self.fates.get(&(id.clone(), subscriber.clone()));
+                first_calls_ms.extend(fate.and_then(|fate| fate.first_call_ms));
                 if fate.is_none_or(|fate| {
                     fate.taken_ms.is_empty() && fate.dead.is_empty() && !fate.may_be_taken
                 }) {
                     findings.breaks(Broken::Lost, id, subscriber);
                 }
             }
+            let times = first_calls_ms.into_iter().min().zip(*at_ms);
+            let wait_ms = times.map(|(called, accepted)| called.saturating_sub(accepted));
+            findings.wait_ms_max = findings.wait_ms_max.max(wait_ms);
         }
         for ((id, subscriber), fate) in &self.fates {
-            if matches!(self.emits.get(id), None | Some(EmitResult::Refused)) {
+            if matches!(self.emits.get(id), None | Some((EmitResult::Refused, _))) {
                 findings.breaks(Broken::NeverAccepted, id, subscriber);
             }
             findings.delivered += usize::from(!fate.taken_ms.is_empty());
@@ -196,6 +225,7 @@ impl History {
             }
         }
         self.jobs.evaluate(&self.troubles, &mut findings);
+        findings.broken.extend(self.availability.evaluate());
         findings
     }
 
@@ -234,8 +264,16 @@ impl fmt::Display for Broken {
             Self::RanTwice => "ran twice with one attempt",
             Self::FailedWithoutRun => "failed without having run",
             Self::TooManyInterrupted => "interrupted without having held a slot",
+            Self::CallHung => "call hung",
+            Self::CallFailed => "call failed for no reason",
+            Self::SlowNodeKeptWork => "slow node kept its work",
         })
     }
+}
+
+/// A period of a scenario, in the unit of the record.
+fn millis(period: Duration) -> u64 {
+    u64::try_from(period.as_millis()).expect("timeouts are seconds")
 }
 
 /// The time of the record, in milliseconds.

@@ -112,6 +112,34 @@ impl Network {
         self.route_between("delete", one, other);
     }
 
+    /// Drops the packets that reach a port of a node from the hub. What the node sends still arrives, and its own connections work.
+    pub fn cut_inbound(&self, node: u8, port: u16) {
+        self.filter_inbound("-I", node, port);
+    }
+
+    /// Ends [`Network::cut_inbound`].
+    pub fn heal_inbound(&self, node: u8, port: u16) {
+        self.filter_inbound("-D", node, port);
+    }
+
+    /// Inserts or deletes rules of the packet filter in the node's namespace.
+    fn filter_inbound(&self, change: &str, node: u8, port: u16) {
+        let namespace = self.namespace(node);
+        for protocol in ["tcp", "udp"] {
+            let rule = format!("INPUT -i peers -p {protocol} --dport {port} -j DROP");
+            let mut arguments = vec![
+                "netns",
+                "exec",
+                namespace.as_str(),
+                "iptables",
+                "-w",
+                change,
+            ];
+            arguments.extend(rule.split(' '));
+            ip(&arguments);
+        }
+    }
+
     /// Adds or deletes blackhole routes on both nodes.
     fn route_between(&self, change: &str, one: u8, other: u8) {
         for (from, to) in [(one, other), (other, one)] {

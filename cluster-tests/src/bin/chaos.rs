@@ -6,6 +6,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -14,16 +15,23 @@ use cluster_tests::history::{self, Ledger, Scenario, Size, scenario};
 use cluster_tests::{Load, Node, NodeOptions, Record, Sandbox, Targets, example, outage};
 use futures_util::future::join_all;
 use serde_json::json;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--seed N] | chaos --judge FILE
+const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--seed N] [--report FILE]
+chaos --judge FILE
 
 --minutes N    starts four nodes on one etcd, kills them for N minutes under load, and reports.
                Uses containers too if HEARTH_TEST_DOCKER names an engine.
 --scenarios X  emits 10,000 events in each scenario while nodes, stores, links, disks or functions
                fail, and reports whether each was delivered or is a dead letter, and whether a job with
-               one attempt ran twice or failed without having run. Needs root.
+               one attempt ran twice or failed without having run. Clients call functions meanwhile.
+               Needs root, and for etcd-full-disk an engine.
+--events N     emits at least N events in all scenarios together, instead of 10,000 in each.
+--parallel N   runs N scenarios at a time.
+--report FILE  writes the report of the scenarios to this Markdown file, and its plot beside it.
+               The default is target/chaos/chaos.md.
 --seed N       repeats the decisions of an earlier run.
 --judge FILE   evaluates the record of an earlier run, and starts nothing.
 
@@ -32,6 +40,12 @@ Without options it runs 5 minutes and all scenarios. Exits with 1 if a guarantee
 
 /// How long after a restart until only instances are left, and until every node knows the warm ones.
 const CLEANED: Duration = Duration::from_secs(30);
+
+/// The most events of a run. The checker needs about 1 kB of memory for each event of a scenario.
+const EVENTS_MAX: usize = 10_000_000;
+
+/// The most scenarios at a time. Each has three nodes and a store.
+const PARALLEL_MAX: usize = 16;
 
 /// Nodes that run functions. One, two or all nodes are killed at a time.
 const WORKERS: usize = 3;
@@ -58,6 +72,9 @@ struct Run {
 struct Options {
     minutes: Option<u64>,
     scenarios: Vec<Scenario>,
+    events: Option<usize>,
+    parallel: usize,
+    report: PathBuf,
     record: Option<PathBuf>,
     seed: u64,
 }
@@ -69,6 +86,12 @@ async fn main() -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
     let seed = options.seed;
+    if !options.scenarios.is_empty()
+        && let Some(dir) = options.report.parent()
+    {
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("--report: make {}", dir.display()))?;
+    }
     let mut all_promises_held = true;
     if let Some(record) = &options.record {
         let report = evaluate(record)?;
@@ -89,8 +112,11 @@ async fn main() -> anyhow::Result<ExitCode> {
         all_promises_held &= report.all_promises_held();
     }
     if !options.scenarios.is_empty() {
-        let report = run_scenarios(&options.scenarios, seed).await;
+        let begun = Instant::now();
+        let report = run_scenarios(&options).await;
         print(&report.to_string());
+        report.save(&options.report, &origin(&options, begun.elapsed()))?;
+        print(&format!("the report is in {}\n", options.report.display()));
         all_promises_held &= report.all_promises_held();
     }
     Ok(if all_promises_held {
@@ -118,24 +144,65 @@ fn evaluate(record: &Path) -> anyhow::Result<history::Report> {
     Ok(report)
 }
 
-/// Runs the scenarios one after the other. One that panics is reported, and the next one runs.
-async fn run_scenarios(scenarios: &[Scenario], seed: u64) -> history::Report {
-    let tasks = TaskTracker::new();
-    let mut report = history::Report::default();
-    for scenario in scenarios.iter().copied() {
+/// Runs the scenarios in their order, some at a time. One that panics is reported, and the next one runs.
+async fn run_scenarios(options: &Options) -> history::Report {
+    let (tasks, seed) = (TaskTracker::new(), options.seed);
+    let permits = Arc::new(Semaphore::new(options.parallel));
+    let sizes = Size::full(&options.scenarios, options.events);
+    let mut runs = Vec::new();
+    for (scenario, size) in options.scenarios.iter().copied().zip(sizes) {
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
         let name = scenario.name;
-        print(&format!("{name}, seed {seed}: "));
-        let run = tasks.spawn(async move { history::run(&scenario, Size::FULL, seed).await });
-        let outcome = run.await.map_err(|error| error.to_string());
-        let verdict = match &outcome {
-            Ok(outcome) if outcome.all_promises_held() => "kept",
-            Ok(_) => "BROKEN",
-            Err(_) => "broke off",
-        };
-        print(&format!("{verdict}\n"));
-        report.add(name, seed, outcome);
+        print(&format!("{name}: {} events, seed {seed}\n", size.events));
+        let run = tasks.spawn(async move {
+            let outcome = history::run(&scenario, size, seed).await;
+            print(&format!("{name}: {}\n", outcome.verdict()));
+            drop(permit);
+            outcome
+        });
+        runs.push((name, run));
+    }
+    let mut report = history::Report::default();
+    for (name, run) in runs {
+        report.add(name, seed, run.await.map_err(|error| error.to_string()));
     }
     report
+}
+
+/// Describes in Markdown where the scenarios ran, and the command that repeats them.
+fn origin(options: &Options, took: Duration) -> String {
+    let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model = processors
+        .lines()
+        .find(|line| line.starts_with("model name"));
+    let model = model.and_then(|line| line.split_once(": "));
+    let model = model.map_or("an unknown processor", |(_, model)| model);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let names: Vec<_> = options.scenarios.iter().map(|it| it.name).collect();
+    let names = if scenario::ALL
+        .iter()
+        .map(|it| it.name)
+        .eq(names.iter().copied())
+    {
+        "all".to_owned()
+    } else {
+        names.join(",")
+    };
+    let release = if cfg!(debug_assertions) {
+        ""
+    } else {
+        "--release "
+    };
+    let events = options.events.map(|events| format!(" --events {events}"));
+    format!(
+        "Nodes, stores and clients shared {cores} cores of {model}. The scenarios ran {parallel} at a time, and took {} s:\n\n\
+        ```sh\nmake chaos ARGS=\"{release}--scenarios {names}{} --parallel {parallel} --seed {}\"\n```",
+        took.as_secs(),
+        events.unwrap_or_default(),
+        options.seed,
+        parallel = options.parallel,
+    )
 }
 
 impl Run {
@@ -430,7 +497,8 @@ async fn is_back(node: &Node, count: usize) -> bool {
 fn arguments() -> anyhow::Result<Option<Options>> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
     let (mut minutes, mut scenarios, mut seed) = (None, None, now.as_secs());
-    let mut record = None;
+    let (mut record, mut events, mut parallel) = (None, None, 1);
+    let mut report = PathBuf::from("target/chaos/chaos.md");
     let mut arguments = std::env::args().skip(1);
     while let Some(flag) = arguments.next() {
         if flag == "--help" {
@@ -446,6 +514,16 @@ fn arguments() -> anyhow::Result<Option<Options>> {
         match flag.as_str() {
             "--minutes" => minutes = Some(number()?),
             "--seed" => seed = number()?,
+            "--events" => events = Some(count(&flag, &value, EVENTS_MAX)?),
+            "--parallel" => parallel = count(&flag, &value, PARALLEL_MAX)?,
+            "--report" => {
+                report = PathBuf::from(&value);
+                let is_markdown = report.extension().is_some_and(|it| it == "md");
+                anyhow::ensure!(
+                    is_markdown,
+                    "--report {value}: expected a file that ends with .md"
+                );
+            }
             "--judge" => record = Some(PathBuf::from(&value)),
             "--scenarios" => scenarios = Some(find_scenarios(&value)?),
             _ => bail!("unknown flag {flag}\n{USAGE}"),
@@ -454,12 +532,24 @@ fn arguments() -> anyhow::Result<Option<Options>> {
     if minutes.is_none() && scenarios.is_none() && record.is_none() {
         (minutes, scenarios) = (Some(5), Some(scenario::ALL.to_vec()));
     }
+    let needs_scenarios = events.is_some() && scenarios.is_none();
+    anyhow::ensure!(!needs_scenarios, "--events needs --scenarios");
     Ok(Some(Options {
         minutes,
         scenarios: scenarios.unwrap_or_default(),
+        events,
+        parallel,
+        report,
         record,
         seed,
     }))
+}
+
+/// Parses the value of a flag as a number from 1 to `max`.
+fn count(flag: &str, value: &str, max: usize) -> anyhow::Result<usize> {
+    let count = value.parse::<usize>().ok();
+    let count = count.filter(|count| (1..=max).contains(count));
+    count.with_context(|| format!("{flag} {value}: expected a number from 1 to {max}"))
 }
 
 /// Finds the scenarios with these names.

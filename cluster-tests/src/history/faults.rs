@@ -1,19 +1,23 @@
 //! Injects the faults of a scenario, round after round, while events are emitted.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
+use super::callers::Callers;
 use super::jobs::SLOTS;
 use super::scenario::{Backend, Fault};
 use super::writers::Writers;
-use super::{Cause, Ledger, Line, now_ms};
+use super::{Cause, Injection, Ledger, Line, millis, now_ms};
 use crate::chaos::Rng;
 use crate::disk::Disk;
 use crate::namespace::Network;
 use crate::nats::Nats;
 use crate::node::Node;
+use crate::record::Record;
 use crate::sandbox::Sandbox;
 use crate::wait::outage;
 
@@ -35,6 +39,22 @@ const STREAMS: usize = 3;
 /// How long NATS may take to elect another leader; longer than the timeout of queue operations.
 const LED_AGAIN: Duration = Duration::from_secs(8);
 
+/// How long after the repair of a fault calls may still fail.
+const REPAIRED: Duration = Duration::from_secs(5);
+
+/// How long calls may fail after a node fell silent: until probes or gossip have noticed that on both sides.
+const NOTICED: Duration = Duration::from_secs(8);
+
+/// The length of a lasting fault. It exceeds the time limit of the callers, so that it cannot release a call that hangs.
+const LASTING: Duration = Duration::from_secs(12);
+
+/// The pauses of a slow node, each shorter than the time limit of a probe, and its runs between them.
+const SLOW_PAUSE: Duration = Duration::from_millis(150);
+const SLOW_RUN: Duration = Duration::from_millis(50);
+
+/// The functions that get their first call while a disk is full. Nearly always, its node is the home of some.
+const COLD_FUNCTIONS: usize = 9;
+
 /// The system into which faults are injected.
 #[derive(Debug)]
 pub(super) struct Scene {
@@ -46,6 +66,8 @@ pub(super) struct Scene {
     /// The disks of the nodes, if the scenario fills them.
     pub(super) disks: Vec<Disk>,
     pub(super) ledger: Arc<Ledger>,
+    /// The clients that call functions, if the scenario has them.
+    pub(super) callers: Option<Callers>,
 }
 
 impl Scene {
@@ -60,24 +82,48 @@ impl Scene {
         writers: &Writers,
         rng: &mut Rng,
     ) {
+        let rounds = match fault {
+            Fault::LostMachine => 1,
+            _ if fault.is_lasting() => rounds.min(2),
+            _ => rounds,
+        };
         for round in 0..rounds {
             writers.begin(round, rounds).await;
-            self.round(fault, round, rng).await;
+            let nodes = self.sandbox.nodes();
+            let place = match &self.callers {
+                Some(callers) if fault.is_lasting() => callers.busiest(),
+                _ => rng.below(nodes.len()),
+            };
+            let from_ms = now_ms();
+            Box::pin(self.round(fault, round, place, rng)).await;
+            if fault != Fault::Nothing {
+                let injection = injection(fault, from_ms, &nodes[place]);
+                self.ledger.note(&Line::Fault(injection));
+            }
+            if matches!(fault, Fault::OneWay | Fault::LostMachine) {
+                Box::pin(self.sandbox.wait_settled()).await;
+            }
+            if let Some(callers) = &self.callers {
+                callers.wait_recovered().await;
+            }
         }
     }
 
-    /// Injects a fault once, alternating between its variants.
-    async fn round(&mut self, fault: Fault, round: usize, rng: &mut Rng) {
+    /// Injects a fault once, alternating between its variants. `place` is the node that it strikes, if it strikes one.
+    async fn round(&mut self, fault: Fault, round: usize, place: usize, rng: &mut Rng) {
         let is_even = round.is_multiple_of(2);
         let nodes = self.sandbox.nodes();
-        let place = rng.below(nodes.len());
         let affected = match fault {
             // A drain lets running jobs finish.
-            Fault::Nothing | Fault::Drain => 0,
-            Fault::KillOne | Fault::Stop => 1,
+            Fault::Nothing | Fault::Drain | Fault::Slow | Fault::OneFullDisk => 0,
+            Fault::KillOne | Fault::Stop | Fault::LostMachine => 1,
             // A cut between two nodes has two ends.
             Fault::Cut => 1 + usize::from(is_even),
-            Fault::KillAll | Fault::KillStore | Fault::Replicas | Fault::FullDisk => nodes.len(),
+            Fault::KillAll
+            | Fault::KillStore
+            | Fault::Replicas
+            | Fault::FullDisk
+            | Fault::OneWay => nodes.len(),
         };
         self.ledger
             .note(&Line::Slots(affected * usize::from(SLOTS)));
@@ -91,6 +137,10 @@ impl Scene {
             Fault::Replicas => self.hurt_replicas(round, rng).await,
             Fault::Cut => self.cut(place, is_even, rng).await,
             Fault::FullDisk => self.fill(&nodes[place], is_even, rng).await,
+            Fault::OneFullDisk => self.fill_one(place, round).await,
+            Fault::OneWay => self.cut_one_way(place).await,
+            Fault::Slow => slow_down(&nodes[place]).await,
+            Fault::LostMachine => self.lose(place).await,
         }
     }
 
@@ -167,9 +217,8 @@ impl Scene {
 
     /// Cuts the link to one other node, or those to all other nodes and the store.
     async fn cut(&self, place: usize, is_between: bool, rng: &mut Rng) {
-        let network = self.network.as_ref().expect("this scene has a network");
+        let network = self.network();
         let count = self.sandbox.nodes().len();
-        let place_of = |node: usize| u8::try_from(node).expect("there are few nodes");
         let (one, other) = (place_of(place), place_of((place + 1) % count));
         let from_ms = now_ms();
         if is_between {
@@ -184,6 +233,42 @@ impl Scene {
             network.heal(one);
         }
         self.note(from_ms, now_ms(), SESSION * 2, Cause::Cut);
+    }
+
+    async fn cut_one_way(&self, place: usize) {
+        let address = self.sandbox.node(place).peer_address();
+        let address: SocketAddr = address.parse().expect("a node has an IP address");
+        let from_ms = now_ms();
+        self.network().cut_inbound(place_of(place), address.port());
+        outage(LASTING).await;
+        self.network().heal_inbound(place_of(place), address.port());
+        self.note(from_ms, now_ms(), SESSION * 2, Cause::Cut);
+    }
+
+    /// Cuts the link before the kill, since a lost machine does not close its connections.
+    async fn lose(&self, place: usize) {
+        let from_ms = now_ms();
+        self.network().cut(place_of(place));
+        self.sandbox.node(place).kill9();
+        self.note(from_ms, now_ms(), ON_ITS_WAY, Cause::Killed);
+        outage(LASTING).await;
+    }
+
+    /// Fills one disk, and makes the first calls of new functions through each node in turn.
+    async fn fill_one(&self, place: usize, round: usize) {
+        let callers = self.callers.as_ref().expect("this scene has callers");
+        let id = |number: usize| format!("cold-{round}-{number}");
+        for number in 0..COLD_FUNCTIONS {
+            let record = Record::container(&id(number), "sleep");
+            self.sandbox.register(&record).await;
+        }
+        self.disks[place].fill();
+        let end = Instant::now() + LASTING;
+        for number in 0..COLD_FUNCTIONS {
+            callers.call(number, &id(number)).await;
+        }
+        outage(end.saturating_duration_since(Instant::now())).await;
+        self.disks[place].free();
     }
 
     /// Fills all disks, and may kill this node before they have free space again.
@@ -203,13 +288,59 @@ impl Scene {
         node.wait_ready(READY).await;
     }
 
+    fn network(&self) -> &Network {
+        self.network.as_ref().expect("this scene has a network")
+    }
+
     fn note(&self, from_ms: u64, until_ms: u64, after: Duration, cause: Cause) {
-        let after = u64::try_from(after.as_millis()).expect("timeouts are seconds");
         self.ledger.note(&Line::Trouble {
             from_ms,
-            until_ms: until_ms + after,
+            until_ms: until_ms + millis(after),
             cause,
         });
+    }
+}
+
+/// Describes a round that has just ended, with the period in which calls may fail.
+fn injection(fault: Fault, from_ms: u64, node: &Node) -> Injection {
+    let ended_ms = now_ms();
+    let excused_until_ms = match fault {
+        // Calls need no store, a drain lets them finish, and a start that a node cannot make is tried on another.
+        Fault::Nothing | Fault::KillStore | Fault::Replicas | Fault::Drain | Fault::OneFullDisk => {
+            0
+        }
+        Fault::OneWay | Fault::LostMachine => from_ms + millis(NOTICED),
+        Fault::KillOne
+        | Fault::KillAll
+        | Fault::Stop
+        | Fault::Cut
+        | Fault::FullDisk
+        | Fault::Slow => ended_ms + millis(REPAIRED),
+    };
+    Injection {
+        from_ms,
+        until_ms: if fault == Fault::LostMachine {
+            u64::MAX
+        } else {
+            ended_ms
+        },
+        excused_until_ms,
+        slow_node: (fault == Fault::Slow).then(|| node.name().to_owned()),
+    }
+}
+
+fn place_of(node: usize) -> u8 {
+    u8::try_from(node).expect("there are few nodes")
+}
+
+/// Pauses a node again and again, as a quota of processor time does. That explains no repeated delivery, unless it loses its session.
+async fn slow_down(node: &Node) {
+    let end = Instant::now() + LASTING;
+    while Instant::now() < end {
+        node.stop();
+        outage(SLOW_PAUSE).await;
+        node.cont();
+        outage(SLOW_RUN).await;
     }
 }
 

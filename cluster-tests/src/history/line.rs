@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use anyhow::{Context, bail};
 
+use super::{Injection, Invocation};
+
 /// A line of the record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Line {
@@ -16,6 +18,8 @@ pub enum Line {
         id: String,
         /// The result for the writer.
         told: EmitResult,
+        /// The time of the result. Records of earlier versions lack it.
+        at_ms: Option<u64>,
     },
     /// A function was called.
     Call {
@@ -59,6 +63,10 @@ pub enum Line {
     },
     /// A fault affected nodes on which that function has this many slots.
     Slots(usize),
+    /// A client has made a synchronous call.
+    Invoke(Invocation),
+    /// A fault was injected.
+    Fault(Injection),
 }
 
 /// The causes of unrecorded successes, which are repeated.
@@ -141,7 +149,10 @@ impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Subscriber(name) => write!(f, "subscriber {name}"),
-            Self::Emit { id, told } => write!(f, "emit {id} {}", word(&TOLD, *told)),
+            Self::Emit { id, told, at_ms } => {
+                write!(f, "emit {id} {}", word(&TOLD, *told))?;
+                at_ms.iter().try_for_each(|at_ms| write!(f, " {at_ms}"))
+            }
             Self::Call {
                 subscriber,
                 id,
@@ -162,6 +173,18 @@ impl fmt::Display for Line {
             Self::Ran(id) => write!(f, "ran {id}"),
             Self::Failed { id, code } => write!(f, "failed {id} {code}"),
             Self::Slots(slots) => write!(f, "slots {slots}"),
+            Self::Invoke(call) => write!(f, "invoke {call}"),
+            Self::Fault(Injection {
+                from_ms,
+                until_ms,
+                excused_until_ms,
+                slow_node,
+            }) => {
+                write!(f, "fault {from_ms} {until_ms} {excused_until_ms}")?;
+                slow_node
+                    .iter()
+                    .try_for_each(|node| write!(f, " slow {node}"))
+            }
         }
     }
 }
@@ -173,9 +196,10 @@ impl FromStr for Line {
         let words: Vec<_> = line.split(' ').collect();
         Ok(match words[..] {
             ["subscriber", name] => Self::Subscriber(name.into()),
-            ["emit", id, told] => Self::Emit {
+            ["emit", id, told] | ["emit", id, told, _] => Self::Emit {
                 id: id.into(),
                 told: parse_word(&TOLD, told)?,
+                at_ms: words.get(3).map(|at_ms| at_ms.parse::<u64>()).transpose()?,
             },
             ["call", subscriber, id, did, at_ms] => Self::Call {
                 subscriber: subscriber.into(),
@@ -200,6 +224,23 @@ impl FromStr for Line {
                 code: code.into(),
             },
             ["slots", slots] => Self::Slots(slots.parse()?),
+            ["invoke", begun_ms, ended_ms, entry, end, detail] => Self::Invoke(Invocation {
+                begun_ms: begun_ms.parse()?,
+                ended_ms: ended_ms.parse()?,
+                entry: entry.into(),
+                result: match end {
+                    "ok" => Ok(detail.into()),
+                    "failed" => Err(detail.into()),
+                    _ => bail!("unknown word: {end:?}"),
+                },
+            }),
+            ["fault", from_ms, until_ms, excused_until_ms]
+            | ["fault", from_ms, until_ms, excused_until_ms, "slow", _] => Self::Fault(Injection {
+                from_ms: from_ms.parse()?,
+                until_ms: until_ms.parse()?,
+                excused_until_ms: excused_until_ms.parse()?,
+                slow_node: words.get(5).map(|node| (*node).to_owned()),
+            }),
             _ => bail!("invalid line of a record: {line:?}"),
         })
     }
@@ -237,6 +278,11 @@ mod tests {
             "ran j-1",
             "failed j-1 interrupted",
             "slots 2",
+            "emit e-1 accepted 17",
+            "invoke 17 18 n1 ok n2",
+            "invoke 17 18 n1 failed interrupted",
+            "fault 17 18 19",
+            "fault 17 18 19 slow n2",
         ] {
             assert_eq!(line.parse::<Line>().unwrap().to_string(), line);
         }
@@ -247,6 +293,7 @@ mod tests {
             "call a e-1 took x",
             "trouble 1 2",
             "trouble 1 2 bored",
+            "invoke 1 2 n1 maybe n2",
         ] {
             assert!(line.parse::<Line>().is_err(), "{line:?}");
         }

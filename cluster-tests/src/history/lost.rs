@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::{Cause, Line};
+use super::{Cause, Line, millis};
 
 /// Parts of the log messages about lost sessions and leases.
 const LOST_MESSAGES: [&str; 3] = [
@@ -13,7 +13,7 @@ const LOST_MESSAGES: [&str; 3] = [
 
 /// The periods around such messages in which a success may not have reached the queue. `timeout` is that of sessions and leases.
 pub(super) fn troubles(log: &str, timeout: Duration) -> Vec<Line> {
-    let timeout = u64::try_from(timeout.as_millis()).expect("timeouts are seconds");
+    let timeout = millis(timeout);
     let lines = log
         .lines()
         .filter(|line| LOST_MESSAGES.iter().any(|message| line.contains(message)));

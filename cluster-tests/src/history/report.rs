@@ -11,7 +11,7 @@ use super::{Broken, Outcome};
 /// Violations of a scenario that are listed in detail; the rest are only counted.
 const DETAILS_MAX: usize = 10;
 
-const TITLES: [&str; 12] = [
+const TITLES: [&str; 15] = [
     "scenario",
     "seed",
     "accepted",
@@ -21,6 +21,9 @@ const TITLES: [&str; 12] = [
     "dead letters",
     "duplicates",
     "losses",
+    "calls",
+    "failed calls",
+    "recovery",
     "other breaks",
     "seconds",
     "verdict",
@@ -28,7 +31,7 @@ const TITLES: [&str; 12] = [
 
 /// The outcomes of scenarios, or the panic message of one that did not complete.
 #[derive(Debug, Default)]
-pub struct Report(Vec<(&'static str, u64, Result<Outcome, String>)>);
+pub struct Report(pub(super) Vec<(&'static str, u64, Result<Outcome, String>)>);
 
 impl Report {
     /// Adds a scenario.
@@ -49,7 +52,16 @@ impl Outcome {
         self.findings.broken.is_empty()
     }
 
-    fn row(&self) -> [String; 10] {
+    /// The word for that in reports.
+    pub fn verdict(&self) -> &'static str {
+        if self.all_promises_held() {
+            "kept"
+        } else {
+            "BROKEN"
+        }
+    }
+
+    fn row(&self) -> [String; 13] {
         let findings = &self.findings;
         let losses = findings.count(Broken::Lost);
         [
@@ -60,14 +72,12 @@ impl Outcome {
             findings.dead_letters.to_string(),
             findings.duplicates.to_string(),
             losses.to_string(),
+            findings.availability.calls().to_string(),
+            findings.availability.failed_calls().to_string(),
+            seconds(findings.availability.recovery_ms()),
             (findings.broken.len() - losses).to_string(),
             self.took.as_secs().to_string(),
-            if self.all_promises_held() {
-                "kept"
-            } else {
-                "BROKEN"
-            }
-            .to_owned(),
+            self.verdict().to_owned(),
         ]
     }
 }
@@ -102,8 +112,20 @@ impl fmt::Display for Report {
     }
 }
 
+/// Formats milliseconds as seconds, rounded up to a tenth.
+pub(super) fn seconds(ms: Option<u64>) -> String {
+    match ms.map(|ms| ms.div_ceil(100)) {
+        Some(tenths) => format!("{}.{} s", tenths / 10, tenths % 10),
+        None => "-".to_owned(),
+    }
+}
+
 /// Writes the violations, the causes of duplicates, the counts of jobs, and the path of the logs.
-fn write_details(f: &mut fmt::Formatter<'_>, name: &str, outcome: &Outcome) -> fmt::Result {
+pub(super) fn write_details(
+    f: &mut fmt::Formatter<'_>,
+    name: &str,
+    outcome: &Outcome,
+) -> fmt::Result {
     for (broken, whom) in outcome.findings.broken.iter().take(DETAILS_MAX) {
         writeln!(f, "{name}: {broken}: {whom}")?;
     }

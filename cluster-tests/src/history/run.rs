@@ -11,12 +11,13 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::callers::{Callers, FUNCTIONS};
 use super::faults::{SESSION, Scene};
 use super::jobs::SLOTS;
 use super::scenario::{Backend, Fault, Scenario};
 use super::subscriber::{DEADLINE, Mood, Subscriber};
 use super::writers::Writers;
-use super::{Broken, Findings, Ledger, Line, lost};
+use super::{Broken, Findings, Ledger, Line, Size, lost};
 use crate::chaos::Rng;
 use crate::disk::Disk;
 use crate::namespace::Network;
@@ -37,46 +38,11 @@ const LISTED: Duration = Duration::from_secs(60);
 /// The size of the disks that are filled: enough for the queue's reserve, two of its files and the node's other data.
 const DISK_MEBIBYTES: u32 = 64;
 
+/// Disks and the limit of dead letters get a further MiB for this many events, of which a tenth become dead letters.
+const EVENTS_PER_MEBIBYTE: usize = 4_096;
+
 /// The default timeout of sessions and leases.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The number of events in a run, and its duration.
-#[derive(Debug, Clone, Copy)]
-pub struct Size {
-    /// The number of events to accept.
-    pub events: usize,
-    /// The number of concurrent clients.
-    pub writers: usize,
-    /// How long emitting them takes without faults.
-    pub pace: Duration,
-    /// How many times the fault is injected meanwhile.
-    pub rounds: usize,
-    /// How long after that all deliveries may take to end.
-    pub settled: Duration,
-    /// Whether a function with one attempt gets jobs meanwhile.
-    pub has_jobs: bool,
-}
-
-impl Size {
-    /// For `make chaos`.
-    pub const FULL: Self = Self {
-        events: 10_000,
-        writers: 32,
-        pace: Duration::from_secs(20),
-        rounds: 6,
-        settled: Duration::from_secs(120),
-        has_jobs: true,
-    };
-    /// For `make test`.
-    pub const SHORT: Self = Self {
-        events: 300,
-        writers: 12,
-        pace: Duration::from_secs(3),
-        rounds: 2,
-        settled: Duration::from_secs(60),
-        has_jobs: false,
-    };
-}
 
 /// The outcome of a run.
 #[derive(Debug)]
@@ -99,22 +65,18 @@ pub struct Outcome {
 /// When the cluster does not start, or does not recover.
 pub async fn run(scenario: &Scenario, size: Size, seed: u64) -> Outcome {
     let begun = Instant::now();
-    let mut run = Run::start(scenario, size.has_jobs, seed).await;
+    let mut run = Box::pin(Run::start(scenario, size, seed)).await;
     let nodes = run.scene.sandbox.nodes();
     let ledger = Arc::clone(&run.scene.ledger);
-    let writers = Writers::new(
-        nodes,
-        ledger,
-        size.events,
-        size.writers,
-        size.pace,
-        size.has_jobs,
-    );
+    let writers = Writers::new(nodes, ledger, size);
     let mut rng = Rng::new(seed);
     let faults = run
         .scene
         .hurt(scenario.fault, size.rounds, &writers, &mut rng);
     tokio::join!(writers.write(), faults);
+    if let Some(callers) = run.scene.callers.take() {
+        callers.stop().await;
+    }
     let mut findings = run.settle(size.settled).await;
     let drifts = run.drifts().await;
     findings.broken.extend(drifts);
@@ -134,6 +96,7 @@ pub async fn run(scenario: &Scenario, size: Size, seed: u64) -> Outcome {
 /// A running scenario.
 struct Run {
     scene: Scene,
+    fault: Fault,
     /// The timeout of sessions and leases.
     timeout: Duration,
     has_jobs: bool,
@@ -141,13 +104,29 @@ struct Run {
 }
 
 impl Run {
-    async fn start(scenario: &Scenario, has_jobs: bool, seed: u64) -> Self {
+    async fn start(scenario: &Scenario, size: Size, seed: u64) -> Self {
+        let has_jobs = size.has_jobs;
+        let more_mebibytes =
+            u32::try_from(size.events / EVENTS_PER_MEBIBYTE).expect("events fit into memory");
+        // The default limits, or more: a dead letter that is dropped at a limit would count as lost.
+        let dead_len_max = size.events.max(10_000).to_string();
+        let dead_bytes_max = format!("{}MiB", 64 + more_mebibytes);
         let mut builder = Sandbox::builder()
             .env("HEARTH_QUEUE__BACKEND", scenario.backend.setting())
             .env("HEARTH_QUEUE__AUDIT_INTERVAL", "1s")
             // The default is five minutes, too long for a test.
             .env("HEARTH_QUEUE__RETRY_BACKOFF_MAX", "2s")
+            .env("HEARTH_QUEUE__DEAD_LEN_MAX", &dead_len_max)
+            .env("HEARTH_QUEUE__DEAD_BYTES_MAX", &dead_bytes_max)
             .env("HEARTH_HTTP__EJECTION", "1s");
+        if scenario.fault == Fault::OneFullDisk {
+            // A native container needs the node's disk to start, unless it is a spare.
+            builder = builder
+                .containers()
+                .env("HEARTH_CONTAINERS__RUNTIME", "native")
+                .env("HEARTH_CONTAINERS__SPARE_SANDBOXES", "0")
+                .env("HEARTH_CONTAINERS__SPARE_CONTAINERS_MAX", "0");
+        }
         // Short only in these scenarios: in others a slow machine would end sessions, and repeat deliveries without a fault.
         let mut timeout = DEFAULT_TIMEOUT;
         if matches!(scenario.fault, Fault::Stop | Fault::Cut | Fault::KillStore) {
@@ -164,7 +143,10 @@ impl Run {
             builder = builder.nats();
         }
         let (mut network, mut host) = (None, Ipv4Addr::LOCALHOST);
-        if scenario.fault == Fault::Cut {
+        if matches!(
+            scenario.fault,
+            Fault::Cut | Fault::OneWay | Fault::LostMachine
+        ) {
             let ports = Ports::reserve();
             let created = Network::create(ports.number(), NODES);
             host = created.test_address();
@@ -178,8 +160,8 @@ impl Run {
                 place: network.as_ref().map(|network| network.place(place)),
                 ..NodeOptions::default()
             };
-            if scenario.fault == Fault::FullDisk {
-                let disk = Disk::mount(DISK_MEBIBYTES);
+            if matches!(scenario.fault, Fault::FullDisk | Fault::OneFullDisk) {
+                let disk = Disk::mount(DISK_MEBIBYTES + more_mebibytes);
                 options.data_dir = Some(disk.dir().join("data"));
                 disks.push(disk);
             }
@@ -195,15 +177,21 @@ impl Run {
             subscribe(&sandbox, &subscriber, mood).await;
             subscribers.push(subscriber);
         }
+        let mut callers = None;
+        if size.has_calls || scenario.fault.is_lasting() {
+            callers = Some(Box::pin(start_callers(&sandbox, scenario.fault, &ledger)).await);
+        }
         let scene = Scene {
             sandbox,
             backend: scenario.backend,
             network,
             disks,
             ledger,
+            callers,
         };
         Self {
             scene,
+            fault: scenario.fault,
             timeout,
             has_jobs,
             _subscribers: subscribers,
@@ -212,9 +200,10 @@ impl Run {
 
     /// Waits until no delivery is queued and no event is missing, or until the timeout, and evaluates the record.
     async fn settle(&self, bound: Duration) -> Findings {
-        let nodes = self.scene.sandbox.nodes();
+        let nodes = self.remaining_nodes();
         let give_up = Instant::now() + bound;
         loop {
+            let begun = Instant::now();
             let waiting = nodes
                 .iter()
                 .map(|node| node.metric("gateway_events_backlog", ""));
@@ -225,23 +214,32 @@ impl Run {
                 if self.has_jobs {
                     end.extend(failed_executions(&nodes[0]).await);
                 }
-                let logs = nodes.iter().map(Node::log);
-                end.extend(logs.flat_map(|log| lost::troubles(&log, self.timeout)));
-                let mut history = self.scene.ledger.read();
-                end.iter().cloned().for_each(|line| history.add(line));
-                let findings = history.evaluate();
+                for node in self.scene.sandbox.nodes() {
+                    end.extend(lost::troubles(&node.log(), self.timeout));
+                }
+                let findings = evaluate(Arc::clone(&self.scene.ledger), end.clone()).await;
                 if is_late || findings.count(Broken::Lost) == 0 {
                     end.iter().for_each(|line| self.scene.ledger.note(line));
                     return findings;
                 }
             }
-            outage(Duration::from_millis(200)).await;
+            // A large record takes seconds, and the nodes need the processor.
+            outage(begun.elapsed().max(Duration::from_millis(200))).await;
         }
+    }
+
+    /// The nodes without a lost machine. All others must respond.
+    fn remaining_nodes(&self) -> Vec<Node> {
+        let mut nodes = self.scene.sandbox.nodes();
+        if self.fault == Fault::LostMachine {
+            nodes.retain(Node::is_running);
+        }
+        nodes
     }
 
     /// Finds nodes whose books do not balance after all deliveries.
     async fn drifts(&self) -> Vec<(Broken, String)> {
-        let nodes = self.scene.sandbox.nodes();
+        let nodes = self.remaining_nodes();
         let drifts = nodes.iter().map(async |node| {
             let done = || node.metric("hearth_queue_audits_total", "done");
             let (before, give_up) = (done().await, Instant::now() + AUDITED);
@@ -276,6 +274,33 @@ impl Run {
         self.scene.sandbox.preserve_logs();
         self.scene.sandbox.dir().to_owned()
     }
+}
+
+/// Evaluates the record with further lines, on a thread that serves no function.
+async fn evaluate(ledger: Arc<Ledger>, further: Vec<Line>) -> Findings {
+    let findings = tokio::task::spawn_blocking(move || {
+        let mut history = ledger.read();
+        for line in further {
+            history.add(line);
+        }
+        history.evaluate()
+    });
+    findings.await.expect("the record is valid")
+}
+
+/// Starts an instance of each function, and then the clients that call them.
+async fn start_callers(sandbox: &Sandbox, fault: Fault, ledger: &Arc<Ledger>) -> Callers {
+    for id in FUNCTIONS {
+        let record = match fault {
+            Fault::OneFullDisk => Record::container(id, "sleep"),
+            _ => Record::process(id, "sleep"),
+        };
+        let record = record.concurrency(64);
+        sandbox.register_warm(&record, json!({ "ms": 1 })).await;
+    }
+    let callers = Callers::start(sandbox.nodes(), Arc::clone(ledger));
+    callers.wait_recovered().await;
+    callers
 }
 
 /// Registers the webhook as a function, and subscribes it to its events.

@@ -47,6 +47,14 @@ pub enum Fault {
     Cut,
     /// The disks of the nodes are full; sometimes a node is killed meanwhile.
     FullDisk,
+    /// The disk of one node is full, while functions have their first calls.
+    OneFullDisk,
+    /// Packets of peers to a node are dropped, while its own still arrive.
+    OneWay,
+    /// A node runs for a quarter of the time only.
+    Slow,
+    /// The link of a node is cut and the node is killed, for good.
+    LostMachine,
 }
 
 /// All scenarios, in the order of the report.
@@ -89,6 +97,13 @@ pub const ALL: &[Scenario] = &[
         Fault::FullDisk,
         Mood::Picky,
     ),
+    scenario(
+        "embedded-one-way",
+        Backend::Embedded,
+        Fault::OneWay,
+        Mood::Picky,
+    ),
+    scenario("embedded-slow", Backend::Embedded, Fault::Slow, Mood::Picky),
     scenario("etcd-functions", Backend::Etcd, Fault::Nothing, Mood::Moody),
     scenario("etcd-kill-one", Backend::Etcd, Fault::KillOne, Mood::Moody),
     scenario("etcd-kill-all", Backend::Etcd, Fault::KillAll, Mood::Picky),
@@ -99,6 +114,20 @@ pub const ALL: &[Scenario] = &[
         "etcd-kill-store",
         Backend::Etcd,
         Fault::KillStore,
+        Mood::Picky,
+    ),
+    scenario(
+        "etcd-full-disk",
+        Backend::Etcd,
+        Fault::OneFullDisk,
+        Mood::Picky,
+    ),
+    scenario("etcd-one-way", Backend::Etcd, Fault::OneWay, Mood::Picky),
+    scenario("etcd-slow", Backend::Etcd, Fault::Slow, Mood::Picky),
+    scenario(
+        "etcd-lost-machine",
+        Backend::Etcd,
+        Fault::LostMachine,
         Mood::Picky,
     ),
     scenario(
@@ -144,6 +173,12 @@ pub const ALL: &[Scenario] = &[
         Fault::Replicas,
         Mood::Picky,
     ),
+    scenario(
+        "jetstream-lost-machine",
+        Backend::JetStream,
+        Fault::LostMachine,
+        Mood::Picky,
+    ),
 ];
 
 /// Finds a scenario by its name.
@@ -157,6 +192,35 @@ const fn scenario(name: &'static str, backend: Backend, fault: Fault, mood: Mood
         backend,
         fault,
         mood,
+    }
+}
+
+impl Fault {
+    /// Whether it strikes one node for so long that the others must route around it.
+    pub(super) fn is_lasting(self) -> bool {
+        matches!(
+            self,
+            Self::OneFullDisk | Self::OneWay | Self::Slow | Self::LostMachine
+        )
+    }
+
+    /// A few words for the report.
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Self::Nothing => "a function fails and hangs",
+            Self::KillOne => "a node is killed",
+            Self::KillAll => "all nodes are killed",
+            Self::Stop => "a node is paused",
+            Self::Drain => "a node drains",
+            Self::KillStore => "the store is killed",
+            Self::Replicas => "NATS servers fail",
+            Self::Cut => "links are cut",
+            Self::FullDisk => "all disks are full",
+            Self::OneFullDisk => "one disk is full",
+            Self::OneWay => "one-way partition",
+            Self::Slow => "a node is slow",
+            Self::LostMachine => "a machine is lost for good",
+        }
     }
 }
 

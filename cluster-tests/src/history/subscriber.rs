@@ -57,7 +57,7 @@ struct Served {
     mood: Mood,
     seed: u64,
     ledger: Arc<Ledger>,
-    /// The number of calls by event.
+    /// The number of calls by event, if the reaction depends on it.
     calls: Mutex<HashMap<String, u64>>,
 }
 
@@ -185,8 +185,11 @@ impl Served {
         }
     }
 
-    /// Returns how often the event was received before.
+    /// Returns how often a moody function received the event before.
     fn count(&self, id: &str) -> u64 {
+        if self.mood != Mood::Moody {
+            return 0;
+        }
         let mut calls = self.calls.lock();
         let count = calls.entry(id.to_owned()).or_default();
         *count += 1;

@@ -1,7 +1,7 @@
 //! Clients that emit events with unique ids, submit jobs, and record the results.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::subscriber::Mood;
-use super::{EmitResult, Ledger, Line};
+use super::{EmitResult, Ledger, Line, Size, now_ms};
 use crate::api::{Answer, Lost, send};
 use crate::node::Node;
 use crate::wait::until;
@@ -18,14 +18,14 @@ use crate::wait::until;
 /// How long a writer waits for a response before it tries another node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long until all events must be accepted, in spite of the faults.
+/// How long until all events must be accepted in spite of the faults, besides four times their pace.
 const WRITTEN: Duration = Duration::from_secs(240);
 
 /// The pause of a writer after a result other than 202, or while it must wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// One of this many events is followed by a job. It is odd and no multiple of the number of nodes, so that each node gets both kinds.
-const EVENTS_PER_JOB: usize = 7;
+/// About as many jobs per second as the slots of their function can run, so that some wait, and no backlog outlasts the events.
+const JOBS_PER_SECOND: usize = 70;
 
 /// The writers, and their progress.
 #[derive(Debug)]
@@ -38,8 +38,10 @@ pub(super) struct Writers {
     pub(super) count: usize,
     /// How long emitting should take.
     pub(super) pace: Duration,
-    /// Whether they also submit jobs.
-    has_jobs: bool,
+    /// One of this many events is followed by a job, if there are jobs.
+    events_per_job: Option<usize>,
+    /// Whether the next event gets a type without subscribers.
+    drops_next: AtomicBool,
     /// How many events may be accepted so far.
     allowed: AtomicUsize,
     accepted: AtomicUsize,
@@ -47,21 +49,19 @@ pub(super) struct Writers {
 }
 
 impl Writers {
-    pub(super) fn new(
-        nodes: Vec<Node>,
-        ledger: Arc<Ledger>,
-        events: usize,
-        count: usize,
-        pace: Duration,
-        has_jobs: bool,
-    ) -> Self {
+    pub(super) fn new(nodes: Vec<Node>, ledger: Arc<Ledger>, size: Size) -> Self {
+        let seconds = usize::try_from(size.pace.as_secs()).expect("usize has 64 bits");
+        let least = size.events / seconds.max(1) / JOBS_PER_SECOND;
+        // It is odd and no multiple of the number of nodes, so that each node gets both kinds of jobs.
+        let events_per_job = least.saturating_sub(1).max(1).next_multiple_of(6) + 1;
         Self {
             nodes,
             ledger,
-            events,
-            count,
-            pace,
-            has_jobs,
+            events: size.events,
+            count: size.writers,
+            pace: size.pace,
+            events_per_job: size.has_jobs.then_some(events_per_job),
+            drops_next: AtomicBool::new(size.drops_event),
             allowed: AtomicUsize::new(0),
             accepted: AtomicUsize::new(0),
             emitted: AtomicUsize::new(0),
@@ -74,15 +74,14 @@ impl Writers {
     /// When they are not accepted in time, or one is refused as invalid.
     pub(super) async fn write(&self) {
         let writers = (0..self.count).map(|_| self.write_some());
-        timeout(WRITTEN, join_all(writers))
-            .await
-            .unwrap_or_else(|_| {
-                let accepted = self.accepted.load(Ordering::Relaxed);
-                panic!(
-                    "{accepted} of {} events are accepted after {WRITTEN:?}",
-                    self.events
-                )
-            });
+        let bound = self.bound();
+        timeout(bound, join_all(writers)).await.unwrap_or_else(|_| {
+            let accepted = self.accepted.load(Ordering::Relaxed);
+            panic!(
+                "{accepted} of {} events are accepted after {bound:?}",
+                self.events
+            )
+        });
     }
 
     /// Releases one of several parts of the events, and waits until half of it was accepted.
@@ -91,10 +90,14 @@ impl Writers {
         self.allowed.store(end, Ordering::Relaxed);
         let middle = self.events * (2 * part + 1) / (2 * parts);
         let what = format!("{middle} events are accepted");
-        until(&what, WRITTEN, || async {
+        until(&what, self.bound(), || async {
             self.accepted.load(Ordering::Relaxed) >= middle
         })
         .await;
+    }
+
+    fn bound(&self) -> Duration {
+        WRITTEN + self.pace * 4
     }
 
     fn are_done(&self) -> bool {
@@ -116,12 +119,24 @@ impl Writers {
                 format!("e-{number}"),
                 &self.nodes[number % self.nodes.len()],
             );
-            let result = match timeout(RESPONSE_TIMEOUT, emit(node, "tick", &id)).await {
+            let is_dropped = self.drops_next.swap(false, Ordering::Relaxed);
+            let event_type = if is_dropped { "unsubscribed" } else { "tick" };
+            let result = match timeout(RESPONSE_TIMEOUT, emit(node, event_type, &id)).await {
                 Ok(answer) => emit_result(&answer),
                 Err(_) => EmitResult::Unknown,
             };
-            self.ledger.note(&Line::Emit { id, told: result });
-            if self.has_jobs && number.is_multiple_of(EVENTS_PER_JOB) {
+            if is_dropped && result != EmitResult::Accepted {
+                self.drops_next.store(true, Ordering::Relaxed);
+            }
+            self.ledger.note(&Line::Emit {
+                id,
+                told: result,
+                at_ms: Some(now_ms()),
+            });
+            if self
+                .events_per_job
+                .is_some_and(|events| number.is_multiple_of(events))
+            {
                 let job = timeout(RESPONSE_TIMEOUT, Box::pin(submit_job(node, number))).await;
                 if let Ok(Some(id)) = job {
                     self.ledger.note(&Line::Job(id));

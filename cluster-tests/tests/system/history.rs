@@ -71,3 +71,18 @@ async fn events_in_replicated_nats_are_delivered() {
 async fn cut_network_links_lose_no_events() {
     check(["embedded-cut", "etcd-cut"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_calls_avoid_unreachable_and_lost_nodes() {
+    check([
+        "etcd-one-way",
+        "etcd-lost-machine",
+        "jetstream-lost-machine",
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_calls_avoid_slow_nodes_and_full_disks() {
+    check(["etcd-slow", "etcd-full-disk"]).await;
+}

@@ -1,0 +1,93 @@
+//! The load of a scenario.
+
+use std::time::Duration;
+
+use super::scenario::Scenario;
+use super::subscriber::Mood;
+
+/// The shortest time over which a full run emits its events.
+const PACE_MIN: Duration = Duration::from_secs(20);
+
+/// The number of events in a run, and its duration.
+#[derive(Debug, Clone, Copy)]
+pub struct Size {
+    /// The number of events to accept.
+    pub events: usize,
+    /// The number of concurrent clients.
+    pub writers: usize,
+    /// How long emitting them takes without faults.
+    pub pace: Duration,
+    /// How many times the fault is injected meanwhile, at most.
+    pub rounds: usize,
+    /// How long after that all deliveries may take to end.
+    pub settled: Duration,
+    /// Whether a function with one attempt gets jobs meanwhile.
+    pub has_jobs: bool,
+    /// Whether clients call functions meanwhile. They always do at faults that the cluster must route around.
+    pub has_calls: bool,
+    /// Whether one event gets a type without subscribers, so that a node accepts and drops it. This tests the checker.
+    pub drops_event: bool,
+}
+
+impl Size {
+    /// For `make test`.
+    pub const SHORT: Self = Self {
+        events: 300,
+        writers: 12,
+        pace: Duration::from_secs(3),
+        rounds: 2,
+        settled: Duration::from_secs(60),
+        has_jobs: false,
+        has_calls: false,
+        drops_event: false,
+    };
+
+    /// The sizes of scenarios for `make chaos`: 10,000 events each, or at least `total` together, divided so that all emit for
+    /// the same time.
+    pub fn full(scenarios: &[Scenario], total: Option<usize>) -> Vec<Self> {
+        let rates: usize = scenarios.iter().map(rate_max).sum();
+        let sizes = scenarios.iter().map(rate_max).map(|rate| {
+            let events = total.map_or(10_000, |total| (total * rate).div_ceil(rates));
+            let seconds = u64::try_from(events / rate).expect("usize has 64 bits at most");
+            let pace = Duration::from_secs(seconds).max(PACE_MIN);
+            Self {
+                events: events.max(Self::SHORT.events),
+                writers: (events / 500).clamp(32, 64),
+                pace,
+                rounds: 6,
+                settled: Duration::from_secs(40) + pace * 4,
+                has_jobs: true,
+                has_calls: true,
+                drops_event: false,
+            }
+        });
+        sizes.collect()
+    }
+}
+
+/// The events per second that a scenario emits at most. The calls of a moody function that hang occupy its permits.
+fn rate_max(scenario: &Scenario) -> usize {
+    match scenario.mood {
+        Mood::Moody => 500,
+        Mood::Steady | Mood::Picky | Mood::Once => 1_500,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::scenario::ALL;
+
+    #[test]
+    fn total_of_events_is_divided_between_scenarios() {
+        let sizes = Size::full(ALL, Some(1_000_000));
+        let total: usize = sizes.iter().map(|size| size.events).sum();
+        assert!((1_000_000..1_000_000 + ALL.len()).contains(&total));
+        assert!(sizes.iter().all(|size| size.pace == sizes[0].pace));
+        let alone = Size::full(&ALL[..1], Some(1_000_000))[0];
+        assert_eq!((alone.events, alone.pace.as_secs()), (1_000_000, 2_000));
+        for size in Size::full(ALL, None) {
+            assert_eq!((size.events, size.pace), (10_000, PACE_MIN));
+        }
+    }
+}

@@ -8,6 +8,7 @@ mod auth_matrix;
 mod authorizers;
 mod backlog;
 mod backup;
+mod checker;
 mod contexts;
 mod dead_letters;
 mod destinations;

@@ -71,6 +71,7 @@ nav:
       - concepts/glossary.md
   - Operate:
       - operate/cluster.md
+      - operate/cluster-size.md
       - operate/network.md
       - operate/tls.md
       - operate/security.md

@@ -26,7 +26,7 @@ section! {
         pub secret_reload_interval: Duration = Duration::from_secs(2),
         /// Addresses of peers, `HOST:PORT`, through which the node joins the cluster.
         pub seeds: Vec<String> = Vec::new(),
-        /// Interval between gossip messages. Use 500 ms for 20 nodes or more.
+        /// Interval between rounds of gossip. With more than 8 nodes, rounds become longer by themselves: up to 4 intervals, but not beyond 800 ms.
         #[serde(with = "humantime_serde")]
         pub gossip_interval: Duration = Duration::from_millis(200),
         /// Threshold of the phi accrual failure detector: with a higher value, a silent node counts as dead later.

@@ -6,34 +6,45 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chitchat::transport::Transport;
 use chitchat::{
-    ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersion, spawn_chitchat,
+    ChitchatConfig, ChitchatId, FailureDetectorConfig, NodeState, ProtocolVersion, spawn_chitchat,
 };
 use config::Keyring;
 use config::settings::ClusterSettings;
 use parking_lot::Mutex;
 use protocol::{Generation, NodeId};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::hint::Hint;
 use crate::identity::Identity;
-use crate::peer::Peer;
+use crate::peer::{Fingerprint, Peer};
 
 mod gossip;
+#[cfg(any(test, feature = "test-util"))]
+pub mod in_memory;
+mod incarnations;
 mod keys;
+mod outbox;
+mod pace;
 #[cfg(any(test, feature = "test-util"))]
 pub mod scripted;
 mod sealed;
 mod seeds;
+mod throttle;
 
 use gossip::Gossip;
 use keys::Bounds;
+use outbox::Outbox;
+use pace::Pace;
 use sealed::SealedTransport;
 #[cfg(feature = "test-util")]
 pub use sealed::test_util;
 use seeds::Seeds;
+use throttle::{THROTTLE_KEY, Throttle, ThrottledTransport};
 
 #[cfg(test)]
 mod tests;
@@ -154,6 +165,17 @@ pub struct Args<'a> {
     pub shutdown: CancellationToken,
 }
 
+/// What gossip needs on any transport.
+struct Setup<'a> {
+    settings: &'a ClusterSettings,
+    id: ChitchatId,
+    fingerprint: Fingerprint,
+    keyring: watch::Receiver<Keyring>,
+    local: LocalState,
+    contacts: mpsc::Receiver<SocketAddr>,
+    shutdown: CancellationToken,
+}
+
 /// Why gossip did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -207,7 +229,7 @@ impl Membership {
             settings,
             identity,
             keyring,
-            mut local,
+            local,
             socket,
             advertise,
             shutdown,
@@ -215,47 +237,83 @@ impl Membership {
         let listen_address = socket.local_addr().map_err(Error::Socket)?;
         let advertise = fill_port(advertise, listen_address)?;
         let transport = SealedTransport::new(socket, keyring.clone(), &settings.id);
+        let (contact, contacts) = mpsc::channel(CONTACTS_MAX);
+        let (node_id, generation) = (identity.node_id(), identity.generation());
+        let setup = Setup {
+            settings,
+            id: ChitchatId::new(node_id.as_str(), generation.0, advertise),
+            fingerprint: identity.fingerprint(),
+            keyring,
+            local,
+            contacts,
+            shutdown,
+        };
+        let membership = Self::start_on(transport, setup).await?;
+        let seeds = Seeds {
+            names: settings.seeds.clone(),
+            listen: listen_address,
+            advertise,
+        };
+        if !seeds.names.is_empty() {
+            let watch = seeds.watch(membership.members(), contact);
+            let stop = membership.stop.clone();
+            membership
+                .tasks
+                .spawn(stop.run_until_cancelled_owned(watch));
+        }
+        Ok(membership)
+    }
+
+    async fn start_on(transport: impl Transport, setup: Setup<'_>) -> Result<Self, Error> {
+        let Setup {
+            settings,
+            id,
+            fingerprint,
+            keyring,
+            mut local,
+            contacts,
+            shutdown,
+        } = setup;
+        let advertise = id.gossip_advertise_addr;
         let bounds = Bounds {
             hints_max: settings.hints_max,
             images_max: settings.images_max,
         };
         let mut gossip_keyring = keyring.clone();
         local.secrets = gossip_keyring.borrow_and_update().ids(&settings.id);
-        let entries = keys::write(&local, identity.fingerprint(), bounds);
-        let handle = spawn_chitchat(
-            chitchat_config(settings, identity, listen_address, advertise),
-            entries.clone().into_iter().collect(),
-            &transport,
-        )
-        .await
-        .map_err(|error| Error::Start {
-            why: format!("{error:#}"),
-        })?;
+        let entries = keys::write(&local, fingerprint, bounds);
+        let mut initial = Vec::from_iter(entries.clone());
+        initial.push((THROTTLE_KEY.to_owned(), String::new()));
         let (members_sender, members) = watch::channel(Arc::default());
+        let (share_sender, share) = watch::channel(1.0);
+        let transport = ThrottledTransport {
+            inner: transport,
+            throttle: Throttle::new(share, members.clone()),
+        };
+        let handle = spawn_chitchat(chitchat_config(settings, id), initial, &transport)
+            .await
+            .map_err(|error| Error::Start {
+                why: format!("{error:#}"),
+            })?;
         let (local_sender, local) = watch::channel(local);
         let (stop, failed, tasks) = (
             shutdown.child_token(),
             CancellationToken::new(),
             TaskTracker::new(),
         );
-        let seeds = Seeds {
-            names: settings.seeds.clone(),
-            listen: listen_address,
-            advertise,
-        };
-        let (contact, contacts) = mpsc::channel(CONTACTS_MAX);
-        if !seeds.names.is_empty() {
-            let watch = seeds.watch(members.clone(), contact);
-            tasks.spawn(stop.clone().run_until_cancelled_owned(watch));
-        }
         let gossip = Gossip {
             handle,
             contacts,
-            identity: identity.clone(),
+            fingerprint,
             bounds,
-            interval: settings.gossip_interval,
+            pace: Pace {
+                interval: settings.gossip_interval,
+                nodes: 1,
+            },
             phi_threshold: settings.phi_threshold,
-            entries,
+            outbox: Outbox::new(entries, Instant::now()),
+            share: share_sender,
+            read_from: Instant::now(),
             local,
             keyring: gossip_keyring,
             cluster_id: settings.id.clone(),
@@ -304,7 +362,7 @@ impl Membership {
     }
 
     /// Publishes a new state of this node. Cheap at any rate: gossip sends the latest state only, at most once per interval, and
-    /// only the keys that changed.
+    /// only the keys that changed. In a large cluster, changes of load, hints and images wait for this node's share of the traffic.
     pub fn publish(&self, local: LocalState) {
         self.local.send_if_modified(|current| {
             let is_changed = *current != local;
@@ -364,21 +422,13 @@ fn fill_port(mut advertise: SocketAddr, listen_address: SocketAddr) -> Result<So
     Ok(advertise)
 }
 
-fn chitchat_config(
-    settings: &ClusterSettings,
-    identity: &Identity,
-    listen_addr: SocketAddr,
-    advertise: SocketAddr,
-) -> ChitchatConfig {
+fn chitchat_config(settings: &ClusterSettings, id: ChitchatId) -> ChitchatConfig {
     ChitchatConfig {
-        chitchat_id: ChitchatId::new(
-            identity.node_id().as_str(),
-            identity.generation().0,
-            advertise,
-        ),
+        // The sealed transport has its socket already, and ignores this address.
+        listen_addr: id.gossip_advertise_addr,
+        chitchat_id: id,
         cluster_id: settings.id.clone(),
         gossip_interval: settings.gossip_interval,
-        listen_addr,
         seed_nodes: settings.seeds.clone(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: settings.phi_threshold,
@@ -390,7 +440,9 @@ fn chitchat_config(
         },
         marked_for_deletion_grace_period: settings.dead_node_grace,
         catchup_callback: None,
-        extra_liveness_predicate: None,
+        // This only keeps chitchat from copying the states of all nodes into its watch at each change. The watch still reports the
+        // change, and `live_nodes` ignores the predicate.
+        extra_liveness_predicate: Some(Box::new(|_: &NodeState| false)),
         protocol_version: ProtocolVersion::V1,
     }
 }

@@ -1,32 +1,34 @@
 //! The task between chitchat and the rest of the node: gossips this node's state, and publishes the state of the others.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use chitchat::{Chitchat, ChitchatHandle, ChitchatId, Heartbeat, NodeState};
+use chitchat::ChitchatHandle;
 use config::Keyring;
-use protocol::{Generation, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::incarnations::{KnownIncarnations, Reading};
 use super::keys::{self, Bounds};
-use super::{LocalState, Member, Members};
-use crate::identity::Identity;
-use crate::peer::Peer;
+use super::outbox::Outbox;
+use super::pace::Pace;
+use super::{LocalState, Members};
+use crate::peer::Fingerprint;
 
 pub(super) struct Gossip {
     pub(super) handle: ChitchatHandle,
     /// Addresses to gossip with at once.
     pub(super) contacts: mpsc::Receiver<SocketAddr>,
-    pub(super) identity: Identity,
+    pub(super) fingerprint: Fingerprint,
     pub(super) bounds: Bounds,
-    pub(super) interval: Duration,
+    pub(super) pace: Pace,
     pub(super) phi_threshold: f64,
-    /// The entries that chitchat has.
-    pub(super) entries: BTreeMap<String, String>,
+    pub(super) outbox: Outbox,
+    /// The share of exchanges that the throttle lets begin.
+    pub(super) share: watch::Sender<f64>,
+    /// When all changed states of peers are read again.
+    pub(super) read_from: Instant,
     pub(super) local: watch::Receiver<LocalState>,
     pub(super) keyring: watch::Receiver<Keyring>,
     pub(super) cluster_id: String,
@@ -40,12 +42,9 @@ impl Gossip {
         let mut live = self.handle.chitchat().lock().await.live_nodes_watcher();
         let terminated = self.handle.termination_watcher();
         tokio::pin!(terminated);
-        let mut ticks = interval(self.interval);
+        let mut ticks = interval(self.pace.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut incarnations = KnownIncarnations {
-            silent_ticks_max: self.phi_threshold / 2.0,
-            ..KnownIncarnations::default()
-        };
+        let mut incarnations = KnownIncarnations::default();
         let mut publish_from = Instant::now();
         loop {
             tokio::select! {
@@ -60,13 +59,13 @@ impl Gossip {
                 Ok(()) = live.changed() => self.publish_members(&mut incarnations).await,
                 // chitchat reports that a node is alive or dead, but not that it was removed.
                 _ = ticks.tick() => {
-                    incarnations.incarnations.values_mut().for_each(|known| known.silent_ticks += 1);
+                    incarnations.tick();
                     self.publish_members(&mut incarnations).await;
                 }
                 Ok(()) = self.keyring.changed() => self.publish_local_state().await,
                 () = next_change(&mut self.local, publish_from) => {
                     self.publish_local_state().await;
-                    publish_from = Instant::now() + self.interval;
+                    publish_from = Instant::now() + self.pace.interval;
                 }
             }
         }
@@ -75,35 +74,50 @@ impl Gossip {
         }
     }
 
-    /// Passes the changed entries to chitchat.
+    /// Passes the changed entries to chitchat, as far as the pace allows.
     async fn publish_local_state(&mut self) {
         let local = LocalState {
             secrets: self.keyring.borrow_and_update().ids(&self.cluster_id),
             ..self.local.borrow_and_update().clone()
         };
-        let entries = keys::write(&local, self.identity.fingerprint(), self.bounds);
+        let entries = keys::write(&local, self.fingerprint, self.bounds);
+        let changes = self.outbox.take(&entries, self.pace, Instant::now());
+        if self.outbox.has_waiting() {
+            self.local.mark_changed();
+        }
         let chitchat = self.handle.chitchat();
         let mut chitchat = chitchat.lock().await;
         let node_state = chitchat.self_node_state();
-        for (key, value) in &entries {
-            if self.entries.get(key) != Some(value) {
-                node_state.set(key, value);
+        for (key, value) in changes {
+            match value {
+                Some(value) => node_state.set(key, value),
+                None => node_state.delete(&key),
             }
         }
-        for key in self
-            .entries
-            .keys()
-            .filter(|key| !entries.contains_key(*key))
-        {
-            node_state.delete(key);
-        }
-        drop(chitchat);
-        self.entries = entries;
     }
 
-    async fn publish_members(&self, incarnations: &mut KnownIncarnations) {
+    /// Publishes the members, and adapts the pace to their number.
+    async fn publish_members(&mut self, incarnations: &mut KnownIncarnations) {
+        let now = Instant::now();
+        let reading = Reading {
+            silent_ticks_max: self.phi_threshold / 2.0 * self.pace.intervals_per_round(),
+            parses_all: now >= self.read_from,
+        };
+        if reading.parses_all {
+            self.read_from = now + self.pace.read_interval();
+        }
         let chitchat = self.handle.chitchat();
-        let members = incarnations.update(&*chitchat.lock().await, &self.identity);
+        if !incarnations.update(&*chitchat.lock().await, reading) {
+            return;
+        }
+        self.pace.nodes = incarnations.live_peers() + 1;
+        let share = if incarnations.allows_throttle() {
+            self.pace.intervals_per_round().recip()
+        } else {
+            1.0
+        };
+        self.share.send_replace(share);
+        let members = incarnations.members();
         self.members.send_if_modified(|published| {
             let is_changed = !is_same(published, &members);
             if is_changed {
@@ -132,99 +146,4 @@ fn is_same(left: &Members, right: &Members) -> bool {
             .values()
             .zip(right.values())
             .all(|(left, right)| Arc::ptr_eq(left, right))
-}
-
-/// The parsed state of every incarnation that chitchat knows, so that only changed ones are parsed again.
-#[derive(Default)]
-struct KnownIncarnations {
-    incarnations: HashMap<ChitchatId, Incarnation>,
-    /// A member stays alive for this many ticks after a heartbeat, whatever chitchat says. Its failure detector is too quick
-    /// after a burst of heartbeats, and after a pause of this node, which counts as one tick.
-    silent_ticks_max: f64,
-    has_warned_of_duplicate_id: bool,
-}
-
-#[derive(Default)]
-struct Incarnation {
-    version: u64,
-    heartbeat: Heartbeat,
-    silent_ticks: u32,
-    member: Option<Arc<Member>>,
-}
-
-impl KnownIncarnations {
-    fn update(&mut self, chitchat: &Chitchat, identity: &Identity) -> Members {
-        let states = chitchat.node_states();
-        self.incarnations.retain(|id, _| states.contains_key(id));
-        let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
-        for (id, state) in states {
-            if *id.node_id == *identity.node_id().as_str() {
-                self.warn_of_duplicate_id(id, live.contains(id), identity);
-            } else {
-                self.read(id, state, live.contains(id));
-            }
-        }
-        let mut members = Members::new();
-        for member in self
-            .incarnations
-            .values()
-            .filter_map(|incarnation| incarnation.member.as_ref())
-        {
-            let rank = |member: &Member| (member.generation, member.is_alive, member.peer.address);
-            match members.get(&member.id) {
-                Some(other) if rank(other) >= rank(member) => {}
-                _ => drop(members.insert(member.id.clone(), Arc::clone(member))),
-            }
-        }
-        members
-    }
-
-    fn read(&mut self, id: &ChitchatId, state: &NodeState, is_alive: bool) {
-        let known = self.incarnations.entry(id.clone()).or_default();
-        if known.heartbeat != state.heartbeat() {
-            (known.heartbeat, known.silent_ticks) = (state.heartbeat(), 0);
-        }
-        let was_alive = known.member.as_ref().is_some_and(|member| member.is_alive);
-        let is_recent = f64::from(known.silent_ticks) <= self.silent_ticks_max;
-        let is_alive = is_alive || (was_alive && is_recent);
-        if known.version != state.max_version() {
-            known.version = state.max_version();
-            known.member = read_member(id, state, is_alive).map(Arc::new);
-        } else if let Some(member) = &mut known.member
-            && member.is_alive != is_alive
-        {
-            // Only debug: the router logs the change and its consequence.
-            tracing::debug!(peer = member.peer.name, is_alive, "member liveness changed");
-            Arc::make_mut(member).is_alive = is_alive;
-        }
-    }
-
-    /// Warns of two nodes with one id, from a copied data directory: each would hide the other from its peers.
-    fn warn_of_duplicate_id(&mut self, id: &ChitchatId, is_alive: bool, own: &Identity) {
-        if is_alive && id.generation_id > own.generation().0 && !self.has_warned_of_duplicate_id {
-            self.has_warned_of_duplicate_id = true;
-            tracing::error!(
-                node_id = %id.node_id, address = %id.gossip_advertise_addr,
-                "another node gossips with this node's id: was a data directory copied?"
-            );
-        }
-    }
-}
-
-fn read_member(id: &ChitchatId, state: &NodeState, is_alive: bool) -> Option<Member> {
-    let node_id: NodeId = id.node_id.parse().ok()?;
-    let (state, fingerprint) = keys::read(state.key_values())?;
-    let peer = Peer {
-        id: node_id.clone(),
-        name: state.name.clone(),
-        address: id.gossip_advertise_addr,
-        fingerprint,
-    };
-    Some(Member {
-        id: node_id,
-        generation: Generation(id.generation_id),
-        is_alive,
-        state,
-        peer,
-    })
 }

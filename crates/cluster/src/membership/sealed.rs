@@ -254,9 +254,15 @@ impl SealedSocket {
     /// its content.
     fn send_out(&self, to: SocketAddr, datagrams: &[Vec<u8>]) {
         for datagram in datagrams {
-            if let Err(error) = self.outside.try_send_to(datagram, to) {
-                metrics::counter!("hearth_gossip_send_errors_total").increment(1);
-                tracing::debug!(%to, %error, "gossip datagram not sent");
+            match self.outside.try_send_to(datagram, to) {
+                Ok(bytes) => {
+                    let bytes = (bytes + packet_header_bytes(to)) as u64;
+                    metrics::counter!("hearth_gossip_sent_bytes_total").increment(bytes);
+                }
+                Err(error) => {
+                    metrics::counter!("hearth_gossip_send_errors_total").increment(1);
+                    tracing::debug!(%to, %error, "gossip datagram not sent");
+                }
             }
         }
     }
@@ -271,6 +277,24 @@ impl SealedSocket {
             tracing::warn!(%from, "gossip message dropped: encrypted with another cluster secret or cluster id");
         }
     }
+}
+
+/// The bytes that a message takes on the network, between nodes of this version that know each other's sessions.
+#[cfg(any(test, feature = "test-util"))]
+pub(super) fn wire_bytes(to: SocketAddr, message_bytes: usize) -> usize {
+    use parts::{PART_BYTES_MAX, PAYLOAD_BYTES_MAX, SENT_BYTES_MAX};
+    let capacity = if message_bytes <= PAYLOAD_BYTES_MAX {
+        PAYLOAD_BYTES_MAX
+    } else {
+        PART_BYTES_MAX
+    };
+    let overhead = SENT_BYTES_MAX - capacity + packet_header_bytes(to);
+    message_bytes + message_bytes.div_ceil(capacity) * overhead
+}
+
+/// The headers of IP and UDP.
+fn packet_header_bytes(to: SocketAddr) -> usize {
+    if to.is_ipv4() { 28 } else { 48 }
 }
 
 /// Derives the gossip keys: the first one seals, all of them open.

@@ -279,6 +279,11 @@ pub const METERS: &[Meter] = &[
         "datagrams that could not be sent",
     ),
     counter(
+        "hearth_gossip_sent_bytes_total",
+        &[],
+        "bytes of gossip sent to peers, with the headers of IP and UDP",
+    ),
+    counter(
         "hearth_peer_strangers_total",
         &[],
         "peer connections with an unknown certificate; a few are normal for a new node",

@@ -17,7 +17,8 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = SENT_BYTES_MAX - OVERHEAD_BYTES;
 /// The most bytes that a datagram may have over IPv4. chitchat fills a message up to this size.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 65_507;
 
-const PART_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 2;
+/// The most bytes of a message that one part carries.
+pub(super) const PART_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 2;
 
 /// The most parts of a message.
 pub(super) const PARTS_MAX: usize = DATAGRAM_BYTES_MAX.div_ceil(PART_BYTES_MAX);

@@ -59,6 +59,21 @@ fn connected_ends() -> (Sessions, Sessions) {
 }
 
 #[test]
+fn computed_wire_bytes_are_those_of_the_datagrams() {
+    use crate::membership::sealed::{packet_header_bytes, wire_bytes};
+    let (mut one, _) = connected_ends();
+    let to = address(2);
+    for len in [1, 1142, 1143, 2280, 2281, DATAGRAM_BYTES_MAX] {
+        let message = vec![1; len];
+        let datagrams = one.outgoing(to, &message);
+        let packets = datagrams
+            .iter()
+            .map(|datagram| datagram.len() + packet_header_bytes(to));
+        assert_eq!(wire_bytes(to, len), packets.sum::<usize>(), "{len}");
+    }
+}
+
+#[test]
 fn the_first_message_arrives_after_a_hello() {
     let (mut one, mut other) = ends();
     let first = one.outgoing(address(2), b"syn");

@@ -197,7 +197,9 @@ impl Sandbox {
     pub async fn wait_settled(&self) {
         let running: Vec<_> = self.nodes().into_iter().filter(Node::is_running).collect();
         join_all(running.iter().map(|node| node.wait_ready(READY))).await;
-        let names: Vec<_> = running.iter().map(|node| node.name().to_owned()).collect();
+        let mut names: Vec<_> = running.iter().map(|node| node.name().to_owned()).collect();
+        // As `Node::alive` has them: n10 comes before n2.
+        names.sort();
         for node in &running {
             let what = format!("{} sees {names:?} alive", node.name());
             eventually(&what, READY, || async {

@@ -4,6 +4,7 @@ use std::fs::{self, File, Permissions};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 
@@ -19,6 +20,8 @@ const LOCKS: &str = "/tmp/hearth-test-ports";
 pub struct Ports {
     number: u16,
     next: Mutex<u16>,
+    /// The block that is reserved when this one is used up.
+    further: OnceLock<Box<Ports>>,
     _lock: File,
 }
 
@@ -36,6 +39,7 @@ impl Ports {
                 return Self {
                     number,
                     next: Mutex::new(0),
+                    further: OnceLock::new(),
                     _lock: lock,
                 };
             }
@@ -48,10 +52,10 @@ impl Ports {
         self.number
     }
 
-    /// Takes the next port that is free for TCP and UDP.
+    /// Takes the next port that is free for TCP and UDP, from a further block if this one has none left.
     ///
     /// # Panics
-    /// When no port of the block is free.
+    /// When all blocks are taken.
     pub fn take(&self) -> u16 {
         let mut next = self.next.lock();
         while *next < BLOCK_LEN {
@@ -62,7 +66,8 @@ impl Ports {
                 return port;
             }
         }
-        panic!("a block has {BLOCK_LEN} ports, and all are taken");
+        let further = self.further.get_or_init(|| Box::new(Self::reserve()));
+        further.take()
     }
 }
 
@@ -94,6 +99,13 @@ mod tests {
         assert!(lock(dir.path(), 8).is_some());
         drop(first);
         assert!(lock(dir.path(), 7).is_some());
+    }
+
+    #[test]
+    fn used_up_block_continues_in_another() {
+        let ports = Ports::reserve();
+        let taken: std::collections::HashSet<_> = (0..=BLOCK_LEN).map(|_| ports.take()).collect();
+        assert_eq!(taken.len(), usize::from(BLOCK_LEN) + 1);
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod backlogs;
 mod capacity;
 mod cell;
 mod checks;
+mod cluster_size;
 mod cold;
 mod cores;
 mod costs;
@@ -147,6 +148,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&zip::NAMES, async |report| {
         zip::measure(selection, report).await
+    })
+    .await?;
+    run.part(&cluster_size::names(), async |report| {
+        cluster_size::measure(selection, report).await
     })
     .await?;
     run.part(&frozen::NAMES, async |report| {

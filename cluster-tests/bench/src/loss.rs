@@ -141,7 +141,11 @@ async fn lose(sandbox: &Sandbox, id: &str, victim: &Node) -> anyhow::Result<Loss
 }
 
 /// Measures how long after the kill a survivor reports the node as dead.
-async fn noticed(survivor: &Node, victim: &Node, at: Instant) -> anyhow::Result<Duration> {
+pub(super) async fn noticed(
+    survivor: &Node,
+    victim: &Node,
+    at: Instant,
+) -> anyhow::Result<Duration> {
     loop {
         if let Ok(cluster) = survivor.cluster().await {
             let mut nodes = cluster.nodes.iter();

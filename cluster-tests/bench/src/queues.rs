@@ -96,7 +96,7 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
 }
 
 /// The directory of the example programs, which the build writes beside this program.
-fn programs() -> anyhow::Result<PathBuf> {
+pub(super) fn programs() -> anyhow::Result<PathBuf> {
     let program = std::env::current_exe()?;
     let folder = program.parent().context("a program is in a folder")?;
     Ok(folder.join("examples"))

@@ -109,6 +109,7 @@ pub fn names() -> Vec<String> {
     names_of_loads()
         .into_iter()
         .chain(variants::names())
+        .chain(super::cluster_size::names())
         .chain(costs::names())
         .chain(fixed.map(|name| (*name).to_owned()))
         .collect()

@@ -1,0 +1,153 @@
+//! One simulated node: the product's membership and actors, with default settings.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+
+use actors::executor::{Journal, Launchers};
+use actors::processors::ProcessorMeter;
+use actors::router::announce::Announce;
+use actors::supervisor::{self, Parts};
+use actors::{Invoker, Remotes};
+use anyhow::Context;
+use cluster::membership::in_memory::InMemoryGossip;
+use cluster::membership::scripted::local_state;
+use cluster::peer::Fingerprint;
+use cluster::{Membership, Peer, PeerClient};
+use config::{Settings, Store};
+use protocol::{Generation, NodeId};
+use providers::Outputs;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use tokio_util::task::TaskTracker;
+
+use crate::instances::Instances;
+use crate::network::Network;
+use crate::processors::Processors;
+
+/// The memory for the instances of a node, in MiB.
+const MEMORY_MB: u64 = 16_384;
+
+/// The first nodes are the seeds of all.
+const SEEDS: u32 = 3;
+
+/// Generations are start times. These are spread over a month, since equal ones would make digests smaller than they are.
+const GENERATIONS_MS: std::ops::Range<u64> = 1_800_000_000_000..1_802_592_000_000;
+
+/// What the nodes of a cluster share.
+#[derive(Debug)]
+pub(crate) struct Environment<'a> {
+    pub(crate) gossip: InMemoryGossip,
+    pub(crate) network: Arc<Network>,
+    pub(crate) store: Arc<dyn Store>,
+    /// For the files that nodes write.
+    pub(crate) dir: &'a Path,
+}
+
+#[derive(Debug)]
+pub(crate) struct Node {
+    pub(crate) peer: Peer,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) invoker: Invoker,
+    pub(crate) processors: Arc<Processors>,
+    network: Arc<Network>,
+}
+
+impl Node {
+    /// Starts the node with this number, which counts from 1.
+    pub(crate) async fn start(
+        number: u32,
+        environment: &Environment<'_>,
+        rng: &mut StdRng,
+    ) -> anyhow::Result<Self> {
+        let peer = Peer {
+            id: node_id(rng)?,
+            name: format!("n{number}"),
+            address: address(number),
+            fingerprint: Fingerprint(rng.random()),
+        };
+        let generation = Generation(rng.random_range(GENERATIONS_MS));
+        let settings = settings(&peer.name);
+        let mut base = local_state(&peer.name);
+        base.functions_address = SocketAddr::new(peer.address.ip(), 3000);
+        base.config_address = SocketAddr::new(peer.address.ip(), 4001);
+        let gossip = &environment.gossip;
+        let joined = gossip.join(&settings.cluster, &peer, generation, base.clone());
+        let membership = Arc::new(joined.await?);
+        let processors = Arc::new(Processors::new());
+        let instances = Instances::new(generation, Arc::clone(&processors));
+        let dir = environment.dir.join(&peer.name);
+        std::fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
+        let network = Arc::clone(&environment.network);
+        let parts = Parts {
+            node_id: peer.id.clone(),
+            generation,
+            peer_address: peer.address,
+            base,
+            store: Arc::clone(&environment.store),
+            vault: catalog::testing::vault(&environment.store),
+            launchers: Launchers {
+                container: None,
+                process: Some(Arc::new(instances)),
+            },
+            processors: Arc::clone(&processors) as Arc<dyn ProcessorMeter>,
+            remotes: Remotes::default(),
+            outputs: Outputs::new(&settings.logs, &peer.name),
+            members: membership.members(),
+            announce: Arc::clone(&membership) as Arc<dyn Announce>,
+            client: Arc::clone(&network) as Arc<dyn PeerClient>,
+            journal: Journal::open_file(&dir.join("busy")).context("open a node's journal")?,
+            memory_max_mb: MEMORY_MB,
+            snapshot_path: dir.join("records"),
+            quotas: None,
+            packages: None,
+            propagate: None,
+            tracker: TaskTracker::new(),
+            settings,
+        };
+        let running = Box::pin(supervisor::start(parts)).await?;
+        network.connect(peer.address, running.serving);
+        Ok(Self {
+            peer,
+            membership,
+            invoker: running.control.invoker,
+            processors,
+            network,
+        })
+    }
+
+    /// For its peers, this is `kill -9`: its gossip ends without notice, and calls are refused.
+    pub(crate) async fn kill(self) {
+        self.membership.shutdown().await;
+    }
+}
+
+/// The network holds the node's invoker, which holds the network: without this, neither would be freed.
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.network.disconnect(self.peer.address);
+    }
+}
+
+/// An address of the range for benchmarks, 198.18.0.0/15. No socket is opened.
+fn address(number: u32) -> SocketAddr {
+    let first = Ipv4Addr::new(198, 18, 0, 0).to_bits();
+    (Ipv4Addr::from_bits(first + number), 7400).into()
+}
+
+/// An id in the form of a UUID, as real nodes have it: ids are most of a digest.
+fn node_id(rng: &mut StdRng) -> anyhow::Result<NodeId> {
+    let mut text = format!("{:032x}", rng.random::<u128>());
+    for at in [20, 16, 12, 8] {
+        text.insert(at, '-');
+    }
+    Ok(text.parse()?)
+}
+
+fn settings(name: &str) -> Arc<Settings> {
+    let mut settings = Settings::default();
+    settings.node.name = name.into();
+    settings.process.allow = true;
+    settings.cluster.seeds = (1..=SEEDS).map(|seed| address(seed).to_string()).collect();
+    Arc::new(settings)
+}

@@ -1,0 +1,82 @@
+//! The simulated processors of one node, which its calls share in time slices.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use actors::processors::{ProcessorMeter, ProcessorSample};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+/// The processors of every node.
+pub(crate) const PROCESSORS: u8 = 4;
+
+/// How long a call keeps a processor before the next one in line gets it.
+pub(crate) const SLICE: Duration = Duration::from_millis(10);
+
+#[derive(Debug)]
+pub(crate) struct Processors {
+    /// Grants its permits in the order of the requests.
+    free: Semaphore,
+    used_slices: AtomicU32,
+    /// When the last sample was taken, and the time used until then.
+    sampled: Mutex<(Instant, Duration)>,
+}
+
+impl Processors {
+    pub(crate) fn new() -> Self {
+        Self {
+            free: Semaphore::new(usize::from(PROCESSORS)),
+            used_slices: AtomicU32::new(0),
+            sampled: Mutex::new((Instant::now(), Duration::ZERO)),
+        }
+    }
+
+    /// Waits until the caller has had this many slices.
+    pub(crate) async fn compute(&self, slices: u8) {
+        for _ in 0..slices {
+            let _processor = self.free.acquire().await.expect("it is never closed");
+            sleep(SLICE).await;
+            self.used_slices.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The time of all processors that calls have used so far.
+    pub(crate) fn used(&self) -> Duration {
+        SLICE * self.used_slices.load(Ordering::Relaxed)
+    }
+}
+
+impl ProcessorMeter for Processors {
+    fn sample(&self) -> ProcessorSample {
+        let (now, used) = (Instant::now(), self.used());
+        let (then, used_then) = std::mem::replace(&mut *self.sampled.lock(), (now, used));
+        ProcessorSample {
+            processors: f64::from(PROCESSORS),
+            utilization: utilization(used - used_then, now - then),
+        }
+    }
+}
+
+/// The share of a node's processors that was in use, from 0 to 1. A slice counts when it ends.
+pub(crate) fn utilization(used: Duration, within: Duration) -> f64 {
+    let available = within.max(SLICE) * u32::from(PROCESSORS);
+    used.div_duration_f64(available).min(1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn twice_as_many_calls_as_processors_take_twice_as_long() {
+        let (processors, begun) = (Processors::new(), Instant::now());
+        join_all((0..2 * PROCESSORS).map(|_| processors.compute(10))).await;
+        assert_eq!(begun.elapsed(), SLICE * 20);
+        assert!(processors.sample().utilization > 0.99);
+        join_all([processors.compute(10), processors.compute(5)]).await;
+        assert!((processors.sample().utilization - 0.375).abs() < 0.01);
+    }
+}

@@ -1,21 +1,24 @@
 //! Resolves an image reference once, at registration, to the digest that every node will run.
 
 mod base_digests;
+mod runtime;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use catalog::{Capabilities, Reader};
+use catalog::{Capabilities, Reader, Registry};
 use cluster::PeerClient;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
+use packages::Packages;
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
 use tokio::time::Instant;
 
 use self::base_digests::BaseDigests;
+use self::runtime::Runtime;
 use crate::executor::{Kind, Launchers};
 use crate::router::RouteTable;
 
@@ -33,6 +36,8 @@ pub struct Images {
     /// Whether this node runs functions of type `process`.
     allows_processes: bool,
     base_digests: Arc<BaseDigests>,
+    /// The store of blobs has only a weak reference to it.
+    runtime: Option<Arc<Runtime>>,
 }
 
 impl Images {
@@ -51,7 +56,28 @@ impl Images {
             timeout,
             allows_processes,
             base_digests: Arc::default(),
+            runtime: None,
         }
+    }
+
+    /// Lets the store of blobs reach this node's runtime, for as long as this resolver or a clone exists.
+    #[must_use]
+    pub(crate) fn with_blobs(
+        mut self,
+        packages: Option<&Packages>,
+        registry: Reader<Registry>,
+    ) -> Self {
+        let runtime = Runtime {
+            launchers: self.launchers.clone(),
+            routes: self.routes.clone(),
+            registry,
+        };
+        let runtime = self.runtime.insert(Arc::new(runtime));
+        if let Some(packages) = packages {
+            let weak: Weak<Runtime> = Arc::downgrade(runtime);
+            packages.set_runtime(weak);
+        }
+        self
     }
 
     /// The digest that this node has for an image reference.
@@ -190,6 +216,13 @@ impl Capabilities for Images {
             )
         })?;
         launch.import_image(archive, name).await
+    }
+
+    async fn resolve_tag_here(&self, image: &str) -> Option<(String, SystemTime)> {
+        self.launchers
+            .get(Kind::Container)?
+            .resolve_tag(image)
+            .await
     }
 
     fn nodes_without(&self, feature: protocol::Feature) -> Vec<String> {

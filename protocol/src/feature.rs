@@ -6,6 +6,8 @@
 pub enum Feature {
     /// A function limits the files of its containers.
     DiskLimit,
+    /// The cluster stores container images as blobs.
+    StoredImages,
     /// A function ends loops after a number of hops that its owner chose.
     LoopLimit,
     /// An access key carries its secret, since it was imported from a cluster with another data key.
@@ -38,8 +40,9 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::DiskLimit,
+        Self::StoredImages,
         Self::LoopLimit,
         Self::ImportedAccessKey,
         Self::RetryOn,
@@ -60,6 +63,7 @@ impl Feature {
     pub const fn name(self) -> &'static str {
         match self {
             Self::DiskLimit => "limits.diskMb",
+            Self::StoredImages => "images.stored",
             Self::LoopLimit => "delivery.hopsMax",
             Self::ImportedAccessKey => "keys.sealedSecret",
             Self::RetryOn => "delivery.retryOn",

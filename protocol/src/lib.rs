@@ -14,6 +14,7 @@ pub mod feature;
 pub mod function;
 pub mod function_url;
 pub mod id;
+pub mod image;
 pub mod invocation;
 pub mod json;
 pub mod label;

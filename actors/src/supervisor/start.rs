@@ -260,7 +260,8 @@ impl Startup {
             Arc::clone(client),
             settings.docker.resolve_timeout,
             settings.process.allow,
-        );
+        )
+        .with_blobs(parts.packages.as_ref(), self.registry.reader());
         let output = ClusterOutput::new(parts.outputs.clone(), routes.reader(), Arc::clone(client));
         let catalog = self.catalog(&images);
         let backup =

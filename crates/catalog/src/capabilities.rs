@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -62,6 +63,11 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
             Effect::Refused,
             message,
         ))
+    }
+
+    /// The digest that this node's runtime has for a tag, and when that image was built or got the tag.
+    async fn resolve_tag_here(&self, _image: &str) -> Option<(String, SystemTime)> {
+        None
     }
 
     /// Names the nodes that do not support a feature.

@@ -28,6 +28,7 @@ mod records;
 mod rules;
 mod schedules;
 mod secrets;
+mod stored_images;
 mod subscriptions;
 mod versioned;
 mod versions;

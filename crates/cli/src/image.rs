@@ -23,7 +23,7 @@ const SHARED_PATH: &[&str] = &["v1", "images", "shared"];
 /// Subcommands of `hearth image`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
-    /// Import an archive of images on the node of --api
+    /// Import an archive of images into the cluster
     Import(ImportArgs),
 
     /// Let all spaces use an imported or private image

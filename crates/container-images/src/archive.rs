@@ -2,10 +2,19 @@
 
 mod files;
 
+use std::io;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
 use serde::Deserialize;
 
-pub(crate) use self::files::Files;
+use self::files::Files;
+pub use self::files::Part;
 use crate::Error;
+use crate::blob::{self, blocking};
+use crate::budget::Budget;
 use crate::digest::Digest;
 use crate::manifest::{self, Configuration, Descriptor, Manifest};
 
@@ -13,10 +22,32 @@ const DOCKER_MANIFEST: &str = "manifest.json";
 const OCI_INDEX: &str = "index.json";
 const IMAGES_MAX: usize = 256;
 
+/// An archive that has arrived whole, and has at least one image.
+#[derive(Debug)]
+pub struct Archive {
+    pub(crate) files: Files,
+    pub(crate) images: Vec<ArchivedImage>,
+}
+
+/// The files of an image, as they came.
+#[derive(Debug)]
+pub struct Parts {
+    /// The digest of its configuration.
+    pub id: String,
+    /// The digests of its manifests or indexes.
+    pub digests: Vec<String>,
+    /// Its configuration.
+    pub config: Part,
+    /// Its layers, lowest first. They may be compressed.
+    pub layers: Vec<Part>,
+}
+
 /// An image in an archive.
 #[derive(Debug)]
 pub(crate) struct ArchivedImage {
     pub(crate) configuration: Configuration,
+    /// The file of its configuration.
+    config_file: String,
     /// The files of its layers, lowest first.
     pub(crate) layers: Vec<String>,
     pub(crate) tags: Vec<String>,
@@ -32,8 +63,57 @@ struct DockerEntry {
     layers: Option<Vec<String>>,
 }
 
+impl Archive {
+    /// Writes an archive to files without a name in `scratch`, and finds its images. The caller limits the time.
+    ///
+    /// # Errors
+    /// Of the stream, the archive or the disk.
+    pub async fn receive(
+        archive: BoxStream<'_, io::Result<Bytes>>,
+        scratch: PathBuf,
+        bytes_max: u64,
+    ) -> Result<Self, Error> {
+        let (received, _guard) = Budget::new("the archive", bytes_max);
+        let (expanded, _guard) = Budget::new("the decompressed archive", bytes_max);
+        let file = blob::spool(archive.map_err(incomplete), scratch.clone(), &received).await?;
+        blocking(move || {
+            let files = Files::read(file, &scratch, &expanded).map_err(|error| match error {
+                Error::Invalid(why) => Error::Invalid(format!(
+                    "{why}; expected a whole tar archive of docker save, podman save or buildah push"
+                )),
+                error => error,
+            })?;
+            let images = list(&files)?;
+            Ok(Self { files, images })
+        })
+        .await
+    }
+
+    /// The files of each image. They keep the archive on the disk.
+    ///
+    /// # Errors
+    /// When one is missing, or does not have the digest in its name.
+    pub fn parts(&self) -> Result<Vec<Parts>, Error> {
+        let mut all = Vec::new();
+        for image in &self.images {
+            let layers = image.layers.iter().map(|name| self.files.open(name));
+            all.push(Parts {
+                id: image.configuration.id.to_string(),
+                digests: image.digests.clone(),
+                config: self.files.open(&image.config_file)?,
+                layers: layers.collect::<Result<_, _>>()?,
+            });
+        }
+        Ok(all)
+    }
+}
+
+fn incomplete(error: io::Error) -> Error {
+    Error::Unavailable(format!("the archive did not arrive: {error}"))
+}
+
 /// The images of an archive, at least one, and each once.
-pub(crate) fn list(files: &Files) -> Result<Vec<ArchivedImage>, Error> {
+fn list(files: &Files) -> Result<Vec<ArchivedImage>, Error> {
     let listed = match (files.contains(DOCKER_MANIFEST), files.contains(OCI_INDEX)) {
         (true, _) => list_docker(files)?,
         (false, true) => list_oci(files)?,
@@ -73,8 +153,10 @@ fn list_docker(files: &Files) -> Result<Vec<ArchivedImage>, Error> {
     let mut images = Vec::new();
     for entry in entries {
         let layers = entry.layers.unwrap_or_default();
+        let config = files.document(&entry.config)?;
         images.push(ArchivedImage {
-            configuration: Configuration::parse(&files.document(&entry.config)?, layers.len())?,
+            configuration: Configuration::parse_any_platform(&config, layers.len())?,
+            config_file: entry.config,
             layers,
             tags: entry.repo_tags.unwrap_or_default(),
             digests: Vec::new(),
@@ -107,9 +189,10 @@ fn read_oci(files: &Files, entry: &Descriptor) -> Result<ArchivedImage, Error> {
             continue;
         };
         let layers = manifest.layers.unwrap_or_default();
-        let config = files.document(&blob_name(&config.digest))?;
+        let config_file = blob_name(&config.digest);
         return Ok(ArchivedImage {
-            configuration: Configuration::parse(&config, layers.len())?,
+            configuration: Configuration::parse(&files.document(&config_file)?, layers.len())?,
+            config_file,
             layers: layers
                 .iter()
                 .map(|layer| blob_name(&layer.digest))

@@ -14,6 +14,7 @@ mod system;
 #[cfg(feature = "test-util")]
 pub mod test_util;
 
+pub use archive::{Archive, Part, Parts};
 pub use error::Error;
 pub use oci_spec::image::Config;
 pub use registry::{Credentials, Registry, RegistryOptions};

@@ -113,7 +113,7 @@ impl fmt::Display for Platform {
     }
 }
 
-/// The configuration of an image that can run here.
+/// The configuration of an image.
 #[derive(Debug)]
 pub(crate) struct Configuration {
     /// The image id: the digest of the document.
@@ -121,6 +121,7 @@ pub(crate) struct Configuration {
     pub(crate) config: Config,
     /// The digests of the uncompressed layers, lowest first.
     pub(crate) diff_ids: Vec<Digest>,
+    platform: Platform,
 }
 
 #[derive(Deserialize)]
@@ -137,13 +138,24 @@ struct RootFs {
 }
 
 impl Configuration {
-    /// Reads the configuration of a manifest with `layer_count` layers.
+    /// Reads the configuration of a manifest with `layer_count` layers, whose image must run here.
     pub(crate) fn parse(json: &[u8], layer_count: usize) -> Result<Self, Error> {
-        let file: ConfigurationFile = parse("the image's configuration", json)?;
-        if !file.platform.runs_here() {
-            let found = file.platform.to_string();
-            return Err(Error::Platform { found });
+        let configuration = Self::parse_any_platform(json, layer_count)?;
+        configuration.check_platform()?;
+        Ok(configuration)
+    }
+
+    pub(crate) fn check_platform(&self) -> Result<(), Error> {
+        if self.platform.runs_here() {
+            return Ok(());
         }
+        let found = self.platform.to_string();
+        Err(Error::Platform { found })
+    }
+
+    /// An engine may emulate another platform.
+    pub(crate) fn parse_any_platform(json: &[u8], layer_count: usize) -> Result<Self, Error> {
+        let file: ConfigurationFile = parse("the image's configuration", json)?;
         let diff_ids = file.rootfs.diff_ids.unwrap_or_default();
         if diff_ids.len() != layer_count {
             return Err(Error::Invalid(format!(
@@ -160,6 +172,7 @@ impl Configuration {
             id: Digest::of(json),
             config: file.config.unwrap_or_default(),
             diff_ids,
+            platform: file.platform,
         })
     }
 }

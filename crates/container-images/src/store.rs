@@ -33,7 +33,7 @@ pub struct Store(Arc<Shared>);
 /// An unpacked image. The store keeps its layers while an `Arc` of it exists.
 #[derive(Debug)]
 pub struct Image {
-    /// The digest of its configuration.
+    /// The digest of its configuration, or a [`private_id`].
     pub id: String,
     /// The absolute paths of its lower directories for overlayfs, lowest first. There is at least one, and none is repeated.
     pub layers: Vec<PathBuf>,

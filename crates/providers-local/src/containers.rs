@@ -10,6 +10,8 @@ pub(crate) mod package;
 pub(crate) mod reference;
 #[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod registry;
+#[cfg(any(feature = "docker", feature = "native"))]
+pub(crate) mod stored;
 pub(crate) mod user;
 
 use std::path::PathBuf;

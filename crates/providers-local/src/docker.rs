@@ -37,6 +37,7 @@ use bollard::models::ContainerSummary;
 use bollard::query_parameters::StopContainerOptionsBuilder;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use protocol::image::StoredImage;
 use protocol::{Failure, Function, Generation, InstanceId, Invocation, Phases, Reply};
 use tokio::sync::mpsc;
 
@@ -285,6 +286,14 @@ impl Launch for Docker {
         name: Option<&str>,
     ) -> Result<BTreeMap<String, String>, Failure> {
         image::import(self, archive, name).await
+    }
+
+    async fn resolve_tag(&self, image: &str) -> Option<(String, SystemTime)> {
+        image::resolve_tag(self, image).await.ok().flatten()
+    }
+
+    async fn export_image(&self, digest: &str) -> Result<StoredImage, Error> {
+        image::export(self, digest).await
     }
 
     async fn resolve_remote(&self, image: &str) -> Result<String, Error> {

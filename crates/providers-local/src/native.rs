@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -78,13 +79,7 @@ impl Native {
         });
         let (runtime, recovered) = opened.await.map_err(|error| error.to_string())?;
         let networks = Networks::new(&setup).await?;
-        let images = Images::open(
-            &setup.settings,
-            &setup.containers,
-            &setup.data_dir,
-            &setup.tasks,
-            &setup.stop,
-        );
+        let images = Images::open(&setup);
         let native = Self(Arc::new(Shared {
             images: images
                 .map_err(|error| format!("opening the images in node.data_dir: {error}"))?,
@@ -242,6 +237,11 @@ impl Launch for Native {
         name: Option<&str>,
     ) -> Result<BTreeMap<String, String>, Failure> {
         self.0.images.import(archive, name).await
+    }
+
+    async fn resolve_tag(&self, image: &str) -> Option<(String, SystemTime)> {
+        self.0.spares.request(Network::Open);
+        self.0.images.resolve_tag(image).await.ok().flatten()
     }
 }
 

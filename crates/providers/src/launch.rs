@@ -8,6 +8,7 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use protocol::image::StoredImage;
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, Generation, InstanceId,
     InstanceKey, Invocation, Phases, Reply, Space,
@@ -198,6 +199,22 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
             ErrorCode::EngineUnavailable,
             "this node runs no containers",
         ))
+    }
+
+    /// Resolves a tag with the images that are present. Also returns when the image was built, or got the tag.
+    async fn resolve_tag(&self, _image: &str) -> Option<(String, SystemTime)> {
+        None
+    }
+
+    /// Writes an image that is present to the node's blobs, within `docker.pull_timeout`.
+    ///
+    /// # Errors
+    /// When it is not present, or the engine or the disk fails.
+    async fn export_image(&self, digest: &str) -> Result<StoredImage, Error> {
+        Err(Error::ImageNotFound {
+            image: digest.to_owned(),
+            why: "this provider has no images".into(),
+        })
     }
 }
 

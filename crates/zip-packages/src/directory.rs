@@ -34,7 +34,15 @@ struct State {
 pub(crate) struct Lease {
     pub(crate) path: PathBuf,
     /// One permit, so that concurrent users create the entry once.
-    pub(crate) creation: Semaphore,
+    pub(crate) creation: Arc<Semaphore>,
+}
+
+/// The place of an unfinished entry, which is removed with this value.
+#[derive(Debug)]
+pub(crate) struct Scratch {
+    pub(crate) path: PathBuf,
+    _dir: TempDir,
+    _lease: Arc<Lease>,
 }
 
 impl Directory {
@@ -60,7 +68,7 @@ impl Directory {
             .unwrap_or_else(|| {
                 let lease = Arc::new(Lease {
                     path: self.path.join(name),
-                    creation: Semaphore::new(1),
+                    creation: Arc::new(Semaphore::new(1)),
                 });
                 state.leases.insert(name.to_owned(), Arc::downgrade(&lease));
                 lease
@@ -73,22 +81,24 @@ impl Directory {
         entry: &Lease,
         write: impl FnOnce(&Path) -> Result<(), E>,
     ) -> Result<(), E> {
+        let scratch = self.scratch()?;
+        write(&scratch.path)?;
+        Ok(support::files::rename(&scratch.path, &entry.path)?)
+    }
+
+    pub(crate) fn scratch(&self) -> io::Result<Scratch> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.path)?;
         // If the node is killed, this is an unused entry like any other.
-        let scratch = TempDir::new_in(&self.path)?;
-        let _lease = self.lease(
-            &scratch
-                .path()
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy(),
-        );
-        let path = scratch.path().join("new");
-        write(&path)?;
-        Ok(support::files::rename(&path, &entry.path)?)
+        let dir = TempDir::new_in(&self.path)?;
+        let lease = self.lease(&dir.path().file_name().unwrap_or_default().to_string_lossy());
+        Ok(Scratch {
+            path: dir.path().join("new"),
+            _dir: dir,
+            _lease: lease,
+        })
     }
 
     pub(crate) fn names(&self) -> io::Result<HashSet<String>> {

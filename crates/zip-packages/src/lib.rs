@@ -1,4 +1,5 @@
 //! The zip archives of functions and layers: checked, stored by digest on the nodes or in a bucket, and unpacked for containers.
+//! The same store has the blobs of container images that no registry serves.
 
 mod archive;
 mod directory;
@@ -14,6 +15,6 @@ mod unused;
 pub use archive::CheckedArchive;
 pub use error::Error;
 pub use record::{ArchiveRecord, archives_of};
-pub use remote::{ObjectStore, Peers};
+pub use remote::{ImageRuntime, ObjectStore, Peers};
 pub use runtimes::{base_image, base_images};
-pub use store::{Args, Compiler, Packages, Tree, Unpacked};
+pub use store::{Args, Compiler, FoundImage, Packages, Tree, Unpacked};

@@ -1,10 +1,12 @@
-//! The other places that have archives: peers, and S3.
+//! The other places that have archives: peers, and S3. Images also come from the runtime of containers.
 
 use std::fmt::Debug;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use protocol::image::StoredImage;
+use protocol::package::Digest;
 use protocol::{NodeId, Space};
 
 use crate::Error;
@@ -49,4 +51,14 @@ pub trait ObjectStore: Debug + Send + Sync {
     /// # Errors
     /// When it may still exist.
     async fn delete(&self, bucket: &str, key: &str) -> Result<(), Error>;
+}
+
+/// The images that a node runs.
+#[async_trait]
+pub trait ImageRuntime: Debug + Send + Sync {
+    /// Stores an image of the node's runtime with [`crate::Packages::write_image`].
+    ///
+    /// # Errors
+    /// When the runtime does not have it, or fails.
+    async fn export(&self, sha256: Digest) -> Result<StoredImage, Error>;
 }

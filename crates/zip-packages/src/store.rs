@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use config::Store;
 use config::settings::PackagesSettings;
@@ -14,10 +14,12 @@ use tokio_util::task::TaskTracker;
 
 use crate::directory::{Directory, entry_name};
 use crate::record::decode;
-use crate::{ArchiveRecord, Error, ObjectStore, Peers};
+use crate::{ArchiveRecord, Error, ImageRuntime, ObjectStore, Peers};
 
+mod blobs;
 mod bytecode;
 mod fetch;
+mod images;
 mod peers;
 mod sweep;
 #[cfg(test)]
@@ -26,6 +28,7 @@ mod trees;
 mod upload;
 
 pub use bytecode::{Compiler, Tree};
+pub use images::FoundImage;
 pub use trees::Unpacked;
 
 /// How many archives a node receives at once from users, and how many from peers or the bucket. Each is in memory meanwhile.
@@ -61,10 +64,17 @@ struct Shared {
     args: Args,
     archives: Directory,
     trees: Directory,
+    /// The configurations and layers of images.
+    blobs: Directory,
+    /// The records of the images whose blobs this node has, so that a start needs no config store.
+    manifests: Directory,
+    /// Weak, since the runtime has this store.
+    runtime: OnceLock<Weak<dyn ImageRuntime>>,
     /// Part of the names of trees. They are not flushed to disk, so they are only trusted until the machine restarts.
     boot_id: String,
     uploads: Arc<Semaphore>,
     fetches: Semaphore,
+    blob_fetches: Semaphore,
     compilations: bytecode::Compilations,
 }
 
@@ -74,6 +84,10 @@ impl Packages {
         Self(Arc::new(Shared {
             archives: Directory::new(args.dir.join("archives")),
             trees: Directory::new(args.dir.join("trees")),
+            blobs: Directory::new(args.dir.join("blobs")),
+            manifests: Directory::new(args.dir.join("manifests")),
+            runtime: OnceLock::new(),
+            blob_fetches: Semaphore::new(TRANSFERS_MAX),
             boot_id: std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default(),
             uploads: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             fetches: Semaphore::new(TRANSFERS_MAX),

@@ -1,5 +1,5 @@
 //! Which images a space may use. Imported images and the node's registry credentials serve the spaces of `docker.spaces`. All
-//! spaces may use base images, shared images, local images of an engine, and public images.
+//! spaces may use base images, shared images, local images of an engine, public images, and the images that they have sent.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use crate::{Catalog, Change, Error};
 
-/// The prefix of both kinds of entries about images. Their values are empty objects.
+/// The prefix of all entries about images. The values of the two kinds below are empty objects.
 pub(crate) const IMAGES_PREFIX: &str = "images/";
 /// Followed by a reference that all spaces may use.
 const SHARED_PREFIX: &str = "images/shared/";
@@ -28,10 +28,10 @@ struct Owner {
 }
 
 impl Catalog {
-    /// Imports the images of an archive on this node, and returns their digests by tag. `name` is one more tag.
+    /// Imports the images of an archive, has peers copy them, and returns their digests by tag. `name` is one more tag.
     ///
     /// # Errors
-    /// When the archive or the name is invalid, this node cannot store images, or the store does not answer.
+    /// When the archive or the name is invalid, this node or too many peers cannot store images, or the store does not answer.
     pub async fn import_image(
         &self,
         archive: BoxStream<'static, io::Result<Bytes>>,
@@ -48,6 +48,7 @@ impl Catalog {
                 ..failure
             })?;
         }
+        Box::pin(self.publish_imports(&images)).await?;
         Ok(images)
     }
 
@@ -89,14 +90,21 @@ impl Catalog {
 
     /// Resolves an image reference to the digest that a function of a space runs.
     pub(crate) async fn resolve_image(&self, space: &Space, image: &str) -> Result<String, Error> {
-        let resolved = if self.access.base_images.contains(image) {
-            self.cluster.resolve_base_image(image).await
-        } else if self.uses_private_images(space).await? {
-            self.cluster.resolve_image(image).await
+        let is_base = self.access.base_images.contains(image);
+        let name = if is_base || self.uses_private_images(space).await? {
+            image.to_owned()
         } else if let Some(name) = self.name_for_all(image).await? {
-            self.cluster.resolve_image(&name).await
+            name
         } else {
             return self.resolve_unrestricted(space, image).await;
+        };
+        if let Some(digest) = self.resolve_imported(&name).await? {
+            return Ok(digest);
+        }
+        let resolved = if is_base {
+            self.cluster.resolve_base_image(&name).await
+        } else {
+            self.cluster.resolve_image(&name).await
         };
         resolved.map_err(Error::Image)
     }
@@ -110,7 +118,7 @@ impl Catalog {
     }
 
     /// Whether a space may use imported images and the node's credentials.
-    pub(super) async fn uses_private_images(&self, space: &Space) -> Result<bool, Error> {
+    pub(crate) async fn uses_private_images(&self, space: &Space) -> Result<bool, Error> {
         let named = &self.access.image_spaces;
         if self.access.is_open || !named.is_empty() {
             let is_named = |name: &String| name == "*" || name == space.as_str();

@@ -2,8 +2,10 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek};
+use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use tar::EntryType;
 
@@ -18,8 +20,26 @@ const LINKS_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Files {
-    contents: File,
+    contents: Arc<File>,
     members: HashMap<PathBuf, Member>,
+}
+
+/// The configuration or a layer of an image, in a temporary file. Reading it blocks.
+#[derive(Debug)]
+pub struct Part {
+    file: Arc<File>,
+    offset: u64,
+    end: u64,
+}
+
+impl Read for Part {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = usize::try_from(self.end - self.offset).unwrap_or(usize::MAX);
+        let wanted = left.min(buffer.len());
+        let len = self.file.read_at(&mut buffer[..wanted], self.offset)?;
+        self.offset += len as u64;
+        Ok(len)
+    }
 }
 
 #[derive(Debug)]
@@ -69,6 +89,7 @@ impl Files {
             members.insert(name, member);
             Ok(())
         })?;
+        let contents = Arc::new(contents);
         Ok(Self { contents, members })
     }
 
@@ -76,8 +97,8 @@ impl Files {
         self.members.contains_key(Path::new(name))
     }
 
-    /// Opens a file, and verifies it if it is named by its digest. Only the file that was opened last can be read.
-    pub(crate) fn open(&self, name: &str) -> Result<io::Take<File>, Error> {
+    /// Opens a file, and verifies it if it is named by its digest.
+    pub(crate) fn open(&self, name: &str) -> Result<Part, Error> {
         let mut path = &normalize(Path::new(name));
         let expected = digest_in_name(path);
         for _ in 0..LINKS_MAX {
@@ -90,9 +111,11 @@ impl Files {
                     if let Some(expected) = expected {
                         expected.verify("a file of the archive", digest)?;
                     }
-                    let mut file = self.contents.try_clone()?;
-                    file.seek(SeekFrom::Start(*offset))?;
-                    return Ok(file.take(*len));
+                    return Ok(Part {
+                        file: Arc::clone(&self.contents),
+                        offset: *offset,
+                        end: offset + len,
+                    });
                 }
                 Some(Member::Link(target)) => path = target,
                 None => break,
@@ -103,7 +126,7 @@ impl Files {
 
     pub(super) fn document(&self, name: &str) -> Result<Vec<u8>, Error> {
         let mut file = self.open(name)?;
-        manifest::check_size(name, file.limit())?;
+        manifest::check_size(name, file.end - file.offset)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         Ok(bytes)

@@ -30,6 +30,12 @@ pub(super) struct NewImage {
     pub(super) tags: Vec<String>,
 }
 
+impl NewImage {
+    fn id(&self) -> String {
+        self.configuration.id.to_string()
+    }
+}
+
 impl Store {
     /// Awaits `blob` and unpacks it, unless the layer is present or another caller unpacks it meanwhile.
     pub(super) async fn add_layer<R: Read + Send + 'static>(
@@ -134,9 +140,7 @@ impl Store {
         insert(&mut state.index, images, last_use, now);
         state.present = None;
         drop(state);
-        let leases = images
-            .iter()
-            .map(|image| self.lease(image.configuration.id.as_str()));
+        let leases = images.iter().map(|image| self.lease(&image.id()));
         Ok(leases
             .map(|lease| lease.expect("only the writer removes images"))
             .collect())
@@ -145,7 +149,7 @@ impl Store {
 
 fn insert(index: &mut Index, images: &[NewImage], last_use: u64, imported_at: SystemTime) {
     for image in images {
-        let id = image.configuration.id.to_string();
+        let id = image.id();
         for digest in image.digests.iter().filter(|digest| **digest != id) {
             index.digests.insert(digest.clone(), id.clone());
         }

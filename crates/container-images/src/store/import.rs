@@ -4,13 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
 
 use super::add::NewImage;
 use super::{Image, Store};
-use crate::archive::{self, ArchivedImage, Files};
-use crate::blob::{self, blocking};
+use crate::archive::{Archive, ArchivedImage};
+use crate::blob::blocking;
 use crate::budget::Budget;
 use crate::{Error, manifest};
 
@@ -48,7 +47,34 @@ impl Store {
         archive: BoxStream<'_, io::Result<Bytes>>,
         origin: Origin<'_>,
     ) -> Result<Vec<Imported>, Error> {
-        let (files, mut found) = self.receive(archive).await?;
+        let archive = self.receive(archive).await?;
+        self.import_received(archive, origin).await
+    }
+
+    /// The first half of [`Store::import`].
+    ///
+    /// # Errors
+    /// Of the stream, the archive or the disk.
+    pub async fn receive(
+        &self,
+        archive: BoxStream<'_, io::Result<Bytes>>,
+    ) -> Result<Archive, Error> {
+        Archive::receive(archive, self.scratch_dir(), self.0.bytes_max).await
+    }
+
+    /// The second half of [`Store::import`].
+    ///
+    /// # Errors
+    /// Of the archive or the disk.
+    pub async fn import_received(
+        &self,
+        archive: Archive,
+        origin: Origin<'_>,
+    ) -> Result<Vec<Imported>, Error> {
+        let (files, mut found) = (archive.files, archive.images);
+        for image in &found {
+            image.configuration.check_platform()?;
+        }
         apply_origin(&mut found, origin)?;
         let (budget, _guard) = Budget::new("the unpacked image", self.0.bytes_max);
         let (mut images, mut names) = (Vec::new(), Vec::new());
@@ -80,31 +106,6 @@ impl Store {
             .map(|(image, tags)| Imported { image, tags })
             .collect())
     }
-
-    async fn receive(
-        &self,
-        archive: BoxStream<'_, io::Result<Bytes>>,
-    ) -> Result<(Files, Vec<ArchivedImage>), Error> {
-        let (received, _guard) = Budget::new("the archive", self.0.bytes_max);
-        let (expanded, _guard) = Budget::new("the decompressed archive", self.0.bytes_max);
-        let file = blob::spool(archive.map_err(incomplete), self.scratch_dir(), &received).await?;
-        let scratch = self.scratch_dir();
-        blocking(move || {
-            let files = Files::read(file, &scratch, &expanded).map_err(|error| match error {
-                Error::Invalid(why) => Error::Invalid(format!(
-                    "{why}; expected a whole tar archive of docker save, podman save or buildah push"
-                )),
-                error => error,
-            })?;
-            let images = archive::list(&files)?;
-            Ok((files, images))
-        })
-        .await
-    }
-}
-
-fn incomplete(error: io::Error) -> Error {
-    Error::Unavailable(format!("the archive did not arrive: {error}"))
 }
 
 fn apply_origin(images: &mut [ArchivedImage], origin: Origin<'_>) -> Result<(), Error> {

@@ -1,5 +1,6 @@
 //! Pulls an image into the store.
 
+use std::fs::File;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -48,14 +49,9 @@ impl Store {
         let mut fetches = Vec::new();
         for (diff_id, layer) in configuration.diff_ids.iter().zip(blobs) {
             let diff_id = diff_id.clone();
-            let download = async move {
-                let chunks = registry.blob(&layer.digest);
-                blob::spool(chunks, self.scratch_dir(), downloaded).await
-            };
             fetches.push(async move {
-                let lease = self
-                    .add_layer(diff_id, Box::pin(download), unpacked)
-                    .await?;
+                let download = Box::pin(self.download(registry, &layer.digest, downloaded));
+                let lease = self.add_layer(diff_id, download, unpacked).await?;
                 self.record_finished_layer(&lease);
                 Ok::<_, Error>(lease)
             });
@@ -70,6 +66,15 @@ impl Store {
             tags: Vec::new(),
         };
         Ok(self.commit(vec![image]).await?.remove(0))
+    }
+
+    async fn download(
+        &self,
+        registry: &Registry,
+        digest: &Digest,
+        budget: &Budget,
+    ) -> Result<File, Error> {
+        blob::spool(registry.blob(digest), self.scratch_dir(), budget).await
     }
 
     fn record_finished_layer(&self, layer: &LayerLease) {

@@ -1,4 +1,4 @@
-//! Imports an archive of container images on this node. The body is streamed, since it may have gigabytes.
+//! Imports an archive of container images. The body is streamed, since it may have gigabytes.
 
 use std::io;
 use std::sync::Arc;
@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
-use futures_util::{StreamExt, stream};
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use gateway_core::{Error, Query, Shared, body};
 use http_body_util::BodyExt;
 use protocol::api::Errors;
@@ -16,6 +17,8 @@ use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 
 use super::JsonLine;
+
+type Chunks = mpsc::Sender<io::Result<Bytes>>;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -28,7 +31,7 @@ pub(super) struct ImportQuery {
 /// The images that an archive added.
 #[derive(Serialize, ToSchema)]
 pub(super) struct ImportedImages {
-    /// The node that has them.
+    /// The node that received them.
     node: String,
     /// One entry for each name.
     images: Vec<ImportedImage>,
@@ -43,9 +46,9 @@ struct ImportedImage {
     digest: String,
 }
 
-/// Import an archive of container images on this node.
+/// Import an archive of container images.
 ///
-/// `docker.image_disk_max` limits its size, and `docker.pull_timeout` the time.
+/// It succeeds when `packages.copies_min` nodes have the images, or all live nodes if they are fewer. `docker.image_disk_max` limits its size, and `docker.pull_timeout` the time.
 #[utoipa::path(
     post,
     path = "/v1/images",
@@ -58,7 +61,7 @@ struct ImportedImage {
         (status = 400, description = "The archive or the name is invalid", body = Errors),
         (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
         (status = 413, description = "The images exceed `docker.image_disk_max`", body = Errors),
-        (status = 503, description = "The disk is full, or the node runs no containers", body = Errors),
+        (status = 503, description = "The disk is full, too few nodes have a copy, or the node runs no containers", body = Errors),
     ),
 )]
 pub(super) async fn import(
@@ -66,20 +69,12 @@ pub(super) async fn import(
     Query(query): Query<ImportQuery>,
     request: Request,
 ) -> Result<JsonLine<ImportedImages>, Error> {
-    let mut body = request.into_body();
-    let (sender, mut chunks) = mpsc::channel(1);
-    let archive = stream::poll_fn(move |context| chunks.poll_recv(context)).boxed();
-    let imported = tokio::select! {
-        // A failed upload drops the import before it sees the stream's end.
-        biased;
-        Err(error) = forward(&mut body, sender, shared.limits.body_timeout) => return Err(error),
-        imported = shared.catalog().import_image(archive, query.name.as_deref()) => imported,
-    };
-    if imported.is_err() {
-        // Without the request's `Expect`: the client was told to continue, and may still be sending.
-        body::discard(&http::HeaderMap::new(), &mut body).await;
-    }
-    let images = imported?.into_iter().map(|(name, digest)| {
+    let (sender, archive) = body_channel();
+    let import = shared
+        .catalog()
+        .import_image(archive, query.name.as_deref());
+    let imported = feed(&shared, request, sender, import.err_into::<Error>().boxed()).await?;
+    let images = imported.into_iter().map(|(name, digest)| {
         tracing::info!(image = name, digest, "image imported");
         ImportedImage { name, digest }
     });
@@ -89,12 +84,36 @@ pub(super) async fn import(
     }))
 }
 
+/// A stream of the chunks that [`feed`] sends.
+pub(super) fn body_channel() -> (Chunks, BoxStream<'static, io::Result<Bytes>>) {
+    let (sender, mut chunks) = mpsc::channel(1);
+    let stream = stream::poll_fn(move |context| chunks.poll_recv(context));
+    (sender, stream.boxed())
+}
+
+/// Runs a consumer of a [`body_channel`], and sends it the body of a request.
+pub(super) async fn feed<T>(
+    shared: &Shared,
+    request: Request,
+    sender: Chunks,
+    consumer: BoxFuture<'_, Result<T, Error>>,
+) -> Result<T, Error> {
+    let mut body = request.into_body();
+    let consumed = tokio::select! {
+        // A failed upload drops the consumer before it sees the stream's end.
+        biased;
+        Err(error) = forward(&mut body, sender, shared.limits.body_timeout) => return Err(error),
+        consumed = consumer => consumed,
+    };
+    if consumed.is_err() {
+        // Without the request's `Expect`: the client was told to continue, and may still be sending.
+        body::discard(&http::HeaderMap::new(), &mut body).await;
+    }
+    consumed
+}
+
 /// Passes a body on, until it ends or the receiver is dropped.
-async fn forward(
-    body: &mut Body,
-    sender: mpsc::Sender<io::Result<Bytes>>,
-    pause_max: Duration,
-) -> Result<(), Error> {
+async fn forward(body: &mut Body, sender: Chunks, pause_max: Duration) -> Result<(), Error> {
     let slow = |_| Error::body_slow(pause_max);
     while let Some(frame) = timeout(pause_max, body.frame()).await.map_err(slow)? {
         let frame = frame.map_err(|error| Error::body_broken(&error))?;

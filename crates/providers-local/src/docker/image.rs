@@ -1,6 +1,7 @@
 //! Images of the engine: lists them, resolves references, pulls missing images and removes unused ones.
 
 mod collect;
+mod export;
 mod import;
 mod index;
 pub(crate) mod lookup;
@@ -9,16 +10,17 @@ pub(crate) mod unrestricted;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use config::settings::DockerSettings;
 use parking_lot::Mutex;
 use protocol::Function;
-use protocol::function::Provider;
+use protocol::function::{ContainerProvider, Provider};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::collect::PulledImages;
+pub(super) use self::export::export;
 pub(super) use self::import::import;
 pub(crate) use self::index::Index;
 pub(crate) use self::pull::pull;
@@ -86,7 +88,7 @@ async fn list(docker: &Docker) -> Result<(), CallError> {
     Ok(())
 }
 
-/// Returns the id of a function's image. Pulls the image if it is missing, and then also returns how long that took in
+/// Returns the id of a function's image. Loads or pulls the image if it is missing, and then also returns how long that took in
 /// microseconds.
 pub(super) async fn ensure(
     docker: &Docker,
@@ -107,6 +109,13 @@ pub(super) async fn ensure(
     if let Some(id) = find(docker, &container.image, container.digest.as_deref()).await? {
         return Ok((id, None));
     }
+    let id = pull_missing(docker, container).await?;
+    Ok((id, Some(micros(began))))
+}
+
+async fn pull_missing(docker: &Docker, container: &ContainerProvider) -> Result<String, Error> {
+    let images = &docker.shared.images;
+    let reference = container.digest.as_deref().unwrap_or(&container.image);
     let (engine, settings) = (&docker.shared.engine, &docker.shared.setup.settings);
     pull(
         engine,
@@ -122,7 +131,7 @@ pub(super) async fn ensure(
     })?;
     images.pulled.lock().add(&id);
     images.changed();
-    Ok((id, Some(micros(began))))
+    Ok(id)
 }
 
 /// Finds or pulls the image again after the engine reported that it does not have `id`.
@@ -157,6 +166,14 @@ async fn find(docker: &Docker, image: &str, digest: Option<&str>) -> Result<Opti
 
 /// The digest of an image that is present: the registry's where it has one, else the engine's id.
 pub(super) async fn resolve_present(docker: &Docker, image: &str) -> Result<Option<String>, Error> {
+    Ok(resolve_tag(docker, image).await?.map(|(digest, _)| digest))
+}
+
+/// See [`crate::Launch::resolve_tag`].
+pub(super) async fn resolve_tag(
+    docker: &Docker,
+    image: &str,
+) -> Result<Option<(String, SystemTime)>, Error> {
     let Some(inspected) = lookup::inspect(&docker.shared.engine, image).await? else {
         return Ok(None);
     };
@@ -164,7 +181,7 @@ pub(super) async fn resolve_present(docker: &Docker, image: &str) -> Result<Opti
     if let (Some(digest), Some(id)) = (&resolved, &inspected.id) {
         docker.shared.images.index.lock().add(digest, id);
     }
-    Ok(resolved)
+    Ok(resolved.map(|digest| (digest, lookup::tagged_at(&inspected))))
 }
 
 /// Has the engine resolve the digest of an image in its registry.

@@ -1,4 +1,4 @@
-//! The images of the native runtime. They come from the node's store, else from a local engine, else from their registry.
+//! The images of the native runtime. They come from the node's store, else from a local engine, the cluster or their registry.
 
 #[cfg_attr(not(feature = "docker"), path = "images/no_engine.rs")]
 mod engine;
@@ -6,17 +6,17 @@ mod fetch;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use config::settings::{ContainersSettings, DockerSettings};
+use config::settings::DockerSettings;
 use futures_util::stream::BoxStream;
 use images::{Image, Origin, RegistryOptions, Store};
+use packages::Packages;
 use parking_lot::Mutex;
 use protocol::function::ContainerProvider;
-use protocol::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure, Space};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -24,9 +24,9 @@ use tokio_util::task::TaskTracker;
 
 use self::engine::LocalEngine;
 use crate::Error;
-use crate::containers::micros;
 use crate::containers::reference::Reference;
 use crate::containers::registry::{lookup_error, no_answer, registry_options};
+use crate::containers::{Setup, micros, stored};
 use providers::import_failure;
 
 /// How often the engine's images are listed and unused images are removed.
@@ -42,9 +42,10 @@ pub(super) struct Images(Arc<Shared>);
 struct Shared {
     store: Store,
     engine: LocalEngine,
+    packages: Option<Packages>,
     settings: DockerSettings,
     registries: RegistryOptions,
-    /// The running fetches, by `REPOSITORY@DIGEST`.
+    /// The running fetches, by space, repository and digest.
     fetches: Mutex<HashMap<String, fetch::Outcome>>,
     transfers: Semaphore,
     present: Mutex<Present>,
@@ -61,16 +62,19 @@ struct Present {
 
 impl Images {
     /// Opens the store. Nothing is removed before the first fetch or import, or [`MAINTENANCE_INTERVAL`].
-    pub(super) fn open(
-        docker: &DockerSettings,
-        containers: &ContainersSettings,
-        data_dir: &Path,
-        tasks: &TaskTracker,
-        stop: &CancellationToken,
-    ) -> io::Result<Self> {
+    pub(super) fn open(setup: &Setup) -> io::Result<Self> {
+        let Setup {
+            settings: docker,
+            containers,
+            data_dir,
+            tasks,
+            stop,
+            ..
+        } = setup;
         let images = Self(Arc::new(Shared {
             store: Store::open(&data_dir.join("images"), docker.image_disk_max.as_u64())?,
             engine: LocalEngine::new(docker),
+            packages: setup.packages.clone(),
             settings: docker.clone(),
             registries: registry_options(docker, containers),
             fetches: Mutex::default(),
@@ -89,6 +93,7 @@ impl Images {
     /// Leases a function's image. Fetches it if it is missing, and then also returns how long that took in microseconds.
     pub(super) async fn ensure(
         &self,
+        space: &Space,
         provider: &ContainerProvider,
     ) -> Result<(Arc<Image>, Option<u64>), Error> {
         let began = Instant::now();
@@ -99,7 +104,7 @@ impl Images {
         if let Some(image) = self.lease(digest) {
             return Ok((image, None));
         }
-        let image = self.fetch(&provider.image, digest).await?;
+        let image = self.fetch(space, &provider.image, digest).await?;
         Ok((image, Some(micros(began))))
     }
 
@@ -121,20 +126,27 @@ impl Images {
         Arc::clone(&present.merged)
     }
 
-    /// Resolves a reference with the store and the engine. If both have a tag, the one that was set later counts.
+    /// Resolves a reference with the store and the engine.
     pub(super) async fn resolve_present(&self, image: &str) -> Result<Option<String>, Error> {
         let digest = Reference::parse(image).digest.unwrap_or(image);
-        if self.lease(digest).is_some() {
+        // The ids of the images of spaces begin otherwise.
+        if digest.starts_with("sha256:") && self.lease(digest).is_some() {
             return Ok(Some(digest.to_owned()));
         }
+        Ok(self.resolve_tag(image).await?.map(|(digest, _)| digest))
+    }
+
+    /// See [`crate::Launch::resolve_tag`]. If the store and the engine both have a tag, the one that was set later counts.
+    pub(super) async fn resolve_tag(
+        &self,
+        image: &str,
+    ) -> Result<Option<(String, SystemTime)>, Error> {
         let built = self.0.engine.resolve(image).await;
         match (self.0.store.tag(image), built) {
-            (Some(tag), Ok(Some((digest, tagged_at)))) if tagged_at > tag.imported_at => {
-                Ok(Some(digest))
-            }
+            (Some(tag), Ok(Some(built))) if built.1 > tag.imported_at => Ok(Some(built)),
             // The lease marks it as used, so that it is among the digests that peers learn.
-            (Some(tag), _) => Ok(self.lease(&tag.id).map(|_| tag.id)),
-            (None, built) => Ok(built?.map(|(digest, _)| digest)),
+            (Some(tag), _) => Ok(self.lease(&tag.id).map(|_| (tag.id, tag.imported_at))),
+            (None, built) => built,
         }
     }
 
@@ -191,9 +203,9 @@ impl Images {
         let limit = self.0.settings.pull_timeout;
         let import = async {
             let _permit = self.0.transfers.acquire().await;
-            self.0.store.import(archive, Origin::Upload { name }).await
+            self.import_with_blobs(archive, name).await
         };
-        let imported = timeout(limit, import).await;
+        let imported = timeout(limit, Box::pin(import)).await;
         self.collect().await;
         let imported = imported.map_err(|_| {
             let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
@@ -208,6 +220,28 @@ impl Images {
             digests.extend(tags.into_iter().map(|tag| (tag, image.id.clone())));
         }
         Ok(digests)
+    }
+
+    /// Also writes the blobs, since the store keeps no layer as it came.
+    async fn import_with_blobs(
+        &self,
+        archive: BoxStream<'static, io::Result<Bytes>>,
+        name: Option<&str>,
+    ) -> Result<Vec<images::Imported>, images::Error> {
+        let (store, packages) = (&self.0.store, self.0.packages.as_ref());
+        let archive = store.receive(archive).await?;
+        let all_parts = archive.parts();
+        let origin = Origin::Upload { name };
+        let imported = store.import_received(archive, origin).await?;
+        if packages.is_none() {
+            return Ok(imported);
+        }
+        for parts in all_parts? {
+            let id = parts.id.clone();
+            let written = stored::write(packages, &id, parts).await;
+            written.map_err(|error| images::Error::Unavailable(error.to_string()))?;
+        }
+        Ok(imported)
     }
 
     async fn resolve(&self, image: &str) -> Result<String, Error> {

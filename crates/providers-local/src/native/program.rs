@@ -49,7 +49,11 @@ async fn create_and_start(
 ) -> Result<StartedProgram, Error> {
     let (setup, function) = (&native.0.setup, &spec.function);
     let contract = function.contract().unwrap_or(Contract::Http);
-    let (image, pulled) = native.0.images.ensure(provider(function)?).await?;
+    let (image, pulled) = native
+        .0
+        .images
+        .ensure(&function.space, provider(function)?)
+        .await?;
     phases.pull = pulled;
 
     let began = Instant::now();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::Space;
-use protocol::package::Archive;
+use protocol::package::{Archive, Digest};
 
 use super::{Packages, file_name};
 use crate::Error;
@@ -22,7 +22,7 @@ impl Packages {
         let lease = self.0.archives.lease(&file_name(space, &archive));
         self.within_timeout(Box::pin(async {
             let _creation = lease.creation.acquire().await;
-            if let Some(file) = self.open_file(&lease, archive).await? {
+            if let Some(file) = self.open_file(&lease, archive.sha256).await? {
                 return Ok(file);
             }
             let _permit = self.0.fetches.acquire().await;
@@ -58,14 +58,19 @@ impl Packages {
         .await
     }
 
-    async fn open_file(&self, lease: &Lease, archive: Archive) -> Result<Option<File>, Error> {
+    /// Opens a file if it has this digest, and removes it if it has another.
+    pub(super) async fn open_file(
+        &self,
+        lease: &Lease,
+        sha256: Digest,
+    ) -> Result<Option<File>, Error> {
         let path = lease.path.clone();
         self.blocking(move |_| {
             let mut file = match File::open(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 file => file?,
             };
-            if digest(&file)? != archive.sha256 {
+            if digest(&file)? != sha256 {
                 tracing::warn!(path = %path.display(), "damaged archive removed");
                 fs::remove_file(path)?;
                 return Ok(None);

@@ -1,23 +1,27 @@
-//! Copies archives between nodes. The node that needs one reads it in pieces.
+//! Copies archives and blobs between nodes. The node that needs one reads it in pieces.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use protocol::image::{Blob, StoredImage};
 use protocol::package::Archive;
 use protocol::{NodeId, Space};
 use serde::{Deserialize, Serialize};
 
+use super::blobs::blob_name;
 use super::{Packages, file_name};
 use crate::Error;
 
-const PIECE_BYTES_MAX: u64 = 2 << 20;
+pub(super) const PIECE_BYTES_MAX: u64 = 2 << 20;
 const PIECE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Query {
+pub(super) enum Query {
     /// The answer is a piece of the peer's copy; empty if it has none.
     ReadArchive {
         space: Space,
@@ -27,67 +31,138 @@ enum Query {
     },
     /// The answer is empty once the peer has a copy on disk, or else the text of its error.
     CopyArchive { space: Space, archive: Archive },
+    /// Like `ReadArchive`.
+    ReadBlob {
+        space: Option<Space>,
+        blob: Blob,
+        offset: u64,
+        len: u64,
+    },
+    /// Like `CopyArchive`, for all blobs of an image.
+    CopyImage { image: StoredImage },
+}
+
+/// A file that peers may have.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Item<'a> {
+    Archive(&'a Space, Archive),
+    Blob(Option<&'a Space>, Blob),
 }
 
 impl Packages {
-    /// Answers the query of a peer; `None` if it is not about archives.
+    /// Answers the query of a peer; `None` if it is not about archives or images.
     pub async fn answer(&self, query: &[u8]) -> Option<Bytes> {
-        Some(match serde_json::from_slice(query).ok()? {
+        let query: Query = serde_json::from_slice(query).ok()?;
+        let packages = self.clone();
+        Some(match query {
             Query::ReadArchive {
                 space,
                 archive,
                 offset,
                 len,
             } => {
-                let piece = self.blocking(move |shared| {
-                    let mut file =
-                        File::open(shared.archives.path().join(file_name(&space, &archive)))?;
-                    file.seek(SeekFrom::Start(offset))?;
-                    let mut piece = Vec::new();
-                    file.take(len.min(PIECE_BYTES_MAX))
-                        .read_to_end(&mut piece)?;
-                    Ok(piece)
-                });
-                piece.await.unwrap_or_default().into()
+                let path = self.0.archives.path().join(file_name(&space, &archive));
+                self.read_own_piece(path, offset, len).await
             }
             Query::CopyArchive { space, archive } => {
-                let packages = self.clone();
                 let copied = self.detached(async move { packages.open(&space, archive).await });
                 copied
                     .await
                     .map_or_else(|error| error.to_string().into(), |_| Bytes::new())
             }
+            Query::ReadBlob {
+                space,
+                blob,
+                offset,
+                len,
+            } => {
+                let name = blob_name(space.as_ref(), blob.sha256);
+                self.read_own_piece(self.0.blobs.path().join(name), offset, len)
+                    .await
+            }
+            Query::CopyImage { image } => {
+                let copy = Box::pin(async move { packages.copy_image(&image).await });
+                self.detached(copy)
+                    .await
+                    .map_or_else(|error| error.to_string().into(), |()| Bytes::new())
+            }
         })
+    }
+
+    async fn read_own_piece(&self, path: PathBuf, offset: u64, len: u64) -> Bytes {
+        let piece = self.blocking(move |_| {
+            let mut file = File::open(path)?;
+            file.seek(SeekFrom::Start(offset))?;
+            let mut piece = Vec::new();
+            file.take(len.min(PIECE_BYTES_MAX))
+                .read_to_end(&mut piece)?;
+            Ok(piece)
+        });
+        piece.await.unwrap_or_default().into()
     }
 
     /// Asks all live peers to copy an archive from this node, and waits until enough of them have.
     pub(super) async fn replicate(&self, space: &Space, archive: Archive) -> Result<(), Error> {
-        let peers = self.0.args.peers.live();
-        let needed = self.settings().copies_min.min(peers.len() + 1);
         let query = Query::CopyArchive {
             space: space.clone(),
             archive,
         };
+        let peers = self.0.args.peers.live();
+        let copies = self.request_copies("the archive", &query, peers, usize::MAX);
+        copies.await.map(drop)
+    }
+
+    /// Asks peers for a copy, in their order, until `packages.copies_min` nodes have one with this node. At most `copies_max` peers
+    /// make one. Returns those that have confirmed theirs.
+    pub(super) async fn request_copies(
+        &self,
+        what: &str,
+        query: &Query,
+        peers: Vec<NodeId>,
+        copies_max: usize,
+    ) -> Result<Vec<NodeId>, Error> {
+        let needed = self.settings().copies_min.min(peers.len() + 1);
         let timeout = self.settings().transfer_timeout;
-        let mut answers: FuturesUnordered<_> = peers
-            .iter()
-            .map(|peer| self.ask(peer, &query, timeout))
-            .collect();
-        let (mut copies, mut errors) = (1, Vec::new());
-        while copies < needed {
+        let mut waiting = peers.into_iter();
+        let mut answers = FuturesUnordered::<BoxFuture<'_, (Result<Bytes, Error>, NodeId)>>::new();
+        let (mut holders, mut errors) = (Vec::new(), Vec::new());
+        while holders.len() + 1 < needed {
+            while holders.len() + answers.len() < copies_max {
+                let Some(peer) = waiting.next() else { break };
+                answers.push(Box::pin(async move {
+                    let answer = self.ask(&peer, query, timeout).await;
+                    (answer, peer)
+                }));
+            }
             match answers.next().await {
-                Some(Ok(answer)) if answer.is_empty() => copies += 1,
-                Some(Ok(answer)) => errors.push(String::from_utf8_lossy(&answer).into_owned()),
-                Some(Err(error)) => errors.push(error.to_string()),
+                Some((Ok(answer), peer)) if answer.is_empty() => holders.push(peer),
+                Some((Ok(answer), _)) => errors.push(String::from_utf8_lossy(&answer).into_owned()),
+                Some((Err(error), _)) => errors.push(error.to_string()),
                 None => {
                     return Err(Error::Unavailable(format!(
-                        "the archive reached {copies} of {needed} nodes (packages.copies_min): {}",
+                        "{what} reached {} of {needed} nodes (packages.copies_min): {}",
+                        holders.len() + 1,
                         errors.join("; ")
                     )));
                 }
             }
         }
-        Ok(())
+        Ok(holders)
+    }
+
+    /// Asks all live peers for the first byte of a file. Each result is a peer that has it, or an error.
+    pub(super) fn probe_peers<'a>(
+        &'a self,
+        item: Item<'a>,
+    ) -> FuturesUnordered<BoxFuture<'a, Result<NodeId, Error>>> {
+        let probes = FuturesUnordered::<BoxFuture<'a, Result<NodeId, Error>>>::new();
+        for peer in self.0.args.peers.live() {
+            probes.push(Box::pin(async move {
+                let first_byte = self.read_piece(&peer, item, 0, 1).await;
+                first_byte.map(|_| peer)
+            }));
+        }
+        probes
     }
 
     /// Tries the peers that have a copy, in the order in which they answer.
@@ -96,12 +171,7 @@ impl Packages {
         space: &Space,
         archive: Archive,
     ) -> Result<Bytes, Error> {
-        let probe = |peer: NodeId| async move {
-            let first_byte = self.read_piece(&peer, space, archive, 0, 1).await;
-            first_byte.map(|_| peer)
-        };
-        let mut probes: FuturesUnordered<_> =
-            self.0.args.peers.live().into_iter().map(probe).collect();
+        let mut probes = self.probe_peers(Item::Archive(space, archive));
         let mut last_error = Error::Unavailable("no live peer has it".to_owned());
         while let Some(probed) = probes.next().await {
             let Ok(peer) = probed else { continue };
@@ -121,25 +191,33 @@ impl Packages {
     ) -> Result<Bytes, Error> {
         let mut bytes = Vec::new();
         while (bytes.len() as u64) < archive.size {
-            let piece = self.read_piece(peer, space, archive, bytes.len() as u64, PIECE_BYTES_MAX);
+            let item = Item::Archive(space, archive);
+            let piece = self.read_piece(peer, item, bytes.len() as u64, PIECE_BYTES_MAX);
             bytes.extend_from_slice(&piece.await?);
         }
         self.verify(bytes.into(), archive).await
     }
 
-    async fn read_piece(
+    pub(super) async fn read_piece(
         &self,
         peer: &NodeId,
-        space: &Space,
-        archive: Archive,
+        item: Item<'_>,
         offset: u64,
         len: u64,
     ) -> Result<Bytes, Error> {
-        let query = Query::ReadArchive {
-            space: space.clone(),
-            archive,
-            offset,
-            len,
+        let query = match item {
+            Item::Archive(space, archive) => Query::ReadArchive {
+                space: space.clone(),
+                archive,
+                offset,
+                len,
+            },
+            Item::Blob(space, blob) => Query::ReadBlob {
+                space: space.cloned(),
+                blob,
+                offset,
+                len,
+            },
         };
         match self.ask(peer, &query, PIECE_TIMEOUT).await? {
             piece if piece.is_empty() => Err(Error::Unavailable(format!(
@@ -149,7 +227,12 @@ impl Packages {
         }
     }
 
-    async fn ask(&self, peer: &NodeId, query: &Query, timeout: Duration) -> Result<Bytes, Error> {
+    pub(super) async fn ask(
+        &self,
+        peer: &NodeId,
+        query: &Query,
+        timeout: Duration,
+    ) -> Result<Bytes, Error> {
         let query = serde_json::to_vec(query).expect("a query has string keys only");
         self.0.args.peers.ask(peer, query.into(), timeout).await
     }

@@ -11,6 +11,7 @@ use support::clock::now_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
+use super::images::ImageSweep;
 use super::trees::trees_of;
 use super::{Packages, file_name};
 use crate::record::decode;
@@ -40,15 +41,17 @@ impl Packages {
         let (mut unused, mut failing) = (UnusedSince::default(), FailureLog::default());
         let mut uses = KnownUses::default();
         let mut keeping = FailureLog::every(KEPT_LOG_INTERVAL);
+        let mut images = ImageSweep::default();
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             self.log_keeping(&mut keeping);
-            let Err(error) = self.sweep(&mut unused, &mut uses).await else {
+            let swept = self.sweep(&mut unused, &mut uses).await;
+            let Err(error) = swept.and(Box::pin(self.sweep_images(&mut images)).await) else {
                 failing.reset(Instant::now());
                 continue;
             };
             if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
-                tracing::warn!(%error, times, seconds, "sweep of archives failed, retrying");
+                tracing::warn!(%error, times, seconds, "sweep of archives and images failed, retrying");
             }
         }
     }
@@ -108,7 +111,7 @@ impl Packages {
     }
 
     /// How much longer no archive is removed, because the store's history changed. Trees are, since archives restore them.
-    fn keeps_all_for(&self) -> Option<Duration> {
+    pub(super) fn keeps_all_for(&self) -> Option<Duration> {
         let changed_at_ms = self.0.args.store.history().epoch().began_at_ms?;
         let passed = Duration::from_millis(now_ms().saturating_sub(changed_at_ms));
         let left = self.settings().keep_after_restore.saturating_sub(passed);

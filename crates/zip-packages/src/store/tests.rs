@@ -17,6 +17,8 @@ use super::*;
 use crate::archive::tests::zip;
 use crate::unused::UnusedSince;
 
+mod stored_images;
+
 /// What one node reaches. A peer that is `None` counts as alive, but does not answer.
 #[derive(Debug, Default)]
 struct Network {

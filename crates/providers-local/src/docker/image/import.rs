@@ -53,7 +53,7 @@ pub(crate) async fn import(
 }
 
 /// Returns the engine's output.
-async fn load(
+pub(super) async fn load(
     docker: &Docker,
     mut archive: BoxStream<'static, io::Result<Bytes>>,
 ) -> Result<String, Failure> {

@@ -10,7 +10,7 @@ use crate::containers::reference::Reference;
 /// The engine's images as last listed, and those found since.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// Image id by digest, which is a registry's or the id itself.
+    /// Image id by digest, which is a registry's or the id itself, and by private name.
     ids: HashMap<String, String>,
     images: HashMap<String, Image>,
     present: Arc<Vec<String>>,

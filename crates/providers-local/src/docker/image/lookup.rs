@@ -1,5 +1,7 @@
 //! Asks an engine about images, for both runtimes.
 
+use std::time::{Duration, SystemTime};
+
 use bollard::auth::DockerCredentials;
 use bollard::models::{ImageInspect, ImageSummary};
 use bollard::query_parameters::ListImagesOptionsBuilder;
@@ -116,5 +118,45 @@ pub(crate) async fn resolve_remote(
         // A timeout may be due to the engine or the registry. Unless the engine is down, assume the registry.
         Err(CallError::Unavailable(why)) if engine.is_available() => Err(unavailable(why)),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// When an image was built or last tagged.
+pub(crate) fn tagged_at(inspected: &ImageInspect) -> SystemTime {
+    let metadata = inspected.metadata.as_ref();
+    let tagged = metadata.and_then(|metadata| metadata.last_tag_time.as_deref());
+    let times = [inspected.created.as_deref(), tagged].into_iter().flatten();
+    let latest = times.filter_map(parse_time).max();
+    latest.unwrap_or(SystemTime::UNIX_EPOCH)
+}
+
+/// Parses an RFC 3339 time. Engines use the zone of their machine, and `humantime` reads only UTC.
+fn parse_time(text: &str) -> Option<SystemTime> {
+    if text.ends_with('Z') {
+        return humantime::parse_rfc3339(text).ok();
+    }
+    let (local, offset) = text.split_at(text.rfind(['+', '-'])?);
+    let local = humantime::parse_rfc3339_weak(local).ok()?;
+    let (hours, minutes) = offset[1..].split_once(':')?;
+    let number = |text: &str| text.parse::<u8>().ok().map(u64::from);
+    let shift = Duration::from_mins(number(hours)? * 60 + number(minutes)?);
+    match offset.starts_with('+') {
+        true => local.checked_sub(shift),
+        false => local.checked_add(shift),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn engine_times_are_read_in_any_zone() {
+        let noon = Some(SystemTime::UNIX_EPOCH + Duration::from_millis(43_200_500));
+        assert_eq!(parse_time("1970-01-01T12:00:00.5Z"), noon);
+        assert_eq!(parse_time("1970-01-01T17:30:00.5+05:30"), noon);
+        assert_eq!(parse_time("1970-01-01T04:00:00.5-08:00"), noon);
+        assert_eq!(parse_time("0001-01-01T00:00:00Z"), None);
+        assert_eq!(parse_time(""), None);
     }
 }

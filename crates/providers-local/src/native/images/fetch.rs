@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use images::{Credentials, Image, Registry};
+use protocol::Space;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -11,6 +12,7 @@ use crate::Error;
 use crate::containers::credentials::credentials;
 use crate::containers::reference::Reference;
 use crate::containers::registry::count_pull;
+use crate::containers::stored::unavailable;
 
 type Fetched = Result<Arc<Image>, Error>;
 
@@ -19,15 +21,16 @@ pub(super) type Outcome = watch::Receiver<Option<Fetched>>;
 
 impl Images {
     /// Waits for the fetch of an image. The fetch goes on if this future is dropped.
-    pub(super) async fn fetch(&self, image: &str, digest: &str) -> Fetched {
-        let mut outcome = self.join_or_start(image, digest);
+    pub(super) async fn fetch(&self, space: &Space, image: &str, digest: &str) -> Fetched {
+        let mut outcome = self.join_or_start(space, image, digest);
         let ended = outcome.wait_for(Option::is_some).await;
         let fetched = ended.ok().and_then(|fetched| fetched.clone());
-        fetched.unwrap_or_else(|| Err(unavailable(image, "the fetch was interrupted".into())))
+        fetched.unwrap_or_else(|| Err(unavailable(image, "the fetch was interrupted")))
     }
 
-    fn join_or_start(&self, image: &str, digest: &str) -> Outcome {
-        let key = format!("{}@{digest}", Reference::parse(image).full_repository());
+    fn join_or_start(&self, space: &Space, image: &str, digest: &str) -> Outcome {
+        let repository = Reference::parse(image).full_repository();
+        let key = format!("{space} {repository}@{digest}");
         let mut fetches = self.0.fetches.lock();
         // A task that panicked leaves a closed channel.
         if let Some(running) = fetches
@@ -41,7 +44,8 @@ impl Images {
         let (images, image, digest) = (self.clone(), image.to_owned(), digest.to_owned());
         let task = async move {
             let limit = images.0.settings.pull_timeout;
-            let fetched = timeout(limit, Box::pin(images.try_sources(&image, &digest))).await;
+            let fetch = Box::pin(images.try_sources(&image, &digest));
+            let fetched = timeout(limit, fetch).await;
             let fetched = fetched.unwrap_or_else(|_| {
                 let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
                 Err(unavailable(&image, why))
@@ -107,7 +111,7 @@ impl Images {
         credentials: Credentials,
     ) -> Result<Registry, images::Error> {
         if image.starts_with("sha256:") {
-            let why = "an image id cannot be pulled; import the image on this node";
+            let why = "an image id cannot be pulled; import the image";
             return Err(images::Error::NotFound(why.into()));
         }
         Box::pin(Registry::connect(
@@ -151,9 +155,4 @@ fn classify(image: &str, error: &images::Error) -> Error {
             why: format!("image {image}: {error}"),
         },
     }
-}
-
-fn unavailable(image: &str, why: String) -> Error {
-    let image = image.to_owned();
-    Error::ImageUnavailable { image, why }
 }

@@ -1,0 +1,35 @@
+//! Writes an image of the engine to the node's blobs.
+
+use std::io;
+
+use futures_util::{StreamExt, TryStreamExt};
+use images::Archive;
+use protocol::image::StoredImage;
+
+use crate::Error;
+use crate::containers::stored::{self, unavailable};
+use crate::docker::Docker;
+
+/// See [`crate::Launch::export_image`].
+pub(crate) async fn export(docker: &Docker, digest: &str) -> Result<StoredImage, Error> {
+    let limit = docker.shared.setup.settings.pull_timeout;
+    let exported = tokio::time::timeout(limit, Box::pin(save(docker, digest))).await;
+    exported.unwrap_or_else(|_| {
+        let why = format!("its export took longer than {limit:?} (docker.pull_timeout)");
+        Err(unavailable(digest, why))
+    })
+}
+
+async fn save(docker: &Docker, digest: &str) -> Result<StoredImage, Error> {
+    let setup = &docker.shared.setup;
+    let known = docker.shared.images.index.lock().use_digest(digest);
+    let id = known.unwrap_or_else(|| digest.to_owned());
+    let client = docker.shared.engine.stream_client().await?;
+    let archive = client.export_image(&id).map_err(io::Error::other).boxed();
+    let bytes_max = setup.settings.image_disk_max.as_u64();
+    let archive = Archive::receive(archive, setup.data_dir.clone(), bytes_max).await;
+    let parts = archive.and_then(|archive| archive.parts());
+    let parts = parts.map_err(|error| unavailable(digest, error))?.pop();
+    let parts = parts.ok_or_else(|| unavailable(digest, "the engine saved no image"))?;
+    stored::write(setup.packages.as_ref(), digest, parts).await
+}

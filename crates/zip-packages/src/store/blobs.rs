@@ -1,0 +1,181 @@
+//! The configurations and layers of images, as files by owner and digest. Unlike an archive, a blob is never in memory whole.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use protocol::image::{Blob, owner};
+use protocol::package::Digest;
+use protocol::{NodeId, Space};
+use sha2::{Digest as _, Sha256};
+
+use super::peers::{Item, PIECE_BYTES_MAX};
+use super::{Packages, Shared};
+use crate::Error;
+use crate::directory::{Scratch, entry_name};
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Writes a blob, which is removed unless it is finished. All functions but [`BlobWriter::blob`] block.
+#[derive(Debug)]
+pub(super) struct BlobWriter {
+    pub(super) file: File,
+    scratch: Scratch,
+    hasher: Sha256,
+    size: u64,
+    size_max: u64,
+}
+
+impl BlobWriter {
+    pub(super) fn new(shared: &Shared, size_max: u64) -> Result<Self, Error> {
+        let scratch = shared.blobs.scratch()?;
+        Ok(Self {
+            file: File::create_new(&scratch.path)?,
+            scratch,
+            hasher: Sha256::new(),
+            size: 0,
+            size_max,
+        })
+    }
+
+    /// What was written so far.
+    pub(super) fn blob(&self) -> Blob {
+        Blob {
+            sha256: Digest(self.hasher.clone().finalize().into()),
+            size: self.size,
+        }
+    }
+
+    /// Appends all of a reader. `unreadable` classifies its errors.
+    pub(super) fn copy(
+        &mut self,
+        mut from: impl Read,
+        unreadable: fn(io::Error) -> Error,
+    ) -> Result<(), Error> {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        loop {
+            match from.read(&mut buffer).map_err(unreadable)? {
+                0 => return Ok(()),
+                len => self.append(&buffer[..len])?,
+            }
+        }
+    }
+
+    /// Flushes the blob to the disk, under its digest.
+    pub(super) fn finish(self, shared: &Shared, space: Option<&Space>) -> Result<Blob, Error> {
+        let blob = self.blob();
+        self.file.sync_all()?;
+        let lease = shared.blobs.lease(&blob_name(space, blob.sha256));
+        support::files::rename(&self.scratch.path, &lease.path)?;
+        // The first blob also creates the directory.
+        support::files::sync_parent(shared.blobs.path())?;
+        Ok(blob)
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        self.size += bytes.len() as u64;
+        if self.size > self.size_max {
+            return Err(Error::Invalid(format!(
+                "the blob has more than the {} bytes that are left of packages.space_max: delete old images and versions",
+                self.size_max
+            )));
+        }
+        self.hasher.update(bytes);
+        Ok(self.file.write_all(bytes)?)
+    }
+}
+
+impl Packages {
+    pub(super) async fn write_blob(
+        &self,
+        space: Option<&Space>,
+        content: impl Read + Send + 'static,
+    ) -> Result<Blob, Error> {
+        let space = space.cloned();
+        self.blocking(move |shared| {
+            let mut writer = BlobWriter::new(shared, u64::MAX)?;
+            writer.copy(content, Error::Disk)?;
+            writer.finish(shared, space.as_ref())
+        })
+        .await
+    }
+
+    pub(super) async fn append_piece(
+        &self,
+        mut writer: BlobWriter,
+        piece: Bytes,
+    ) -> Result<BlobWriter, Error> {
+        self.blocking(move |_| {
+            writer.append(&piece)?;
+            Ok(writer)
+        })
+        .await
+    }
+
+    /// Whether this node has a blob. Asking postpones its removal.
+    pub(super) async fn has_blob(&self, space: Option<&Space>, blob: Blob) -> bool {
+        let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));
+        tokio::fs::try_exists(&lease.path).await.unwrap_or(false)
+    }
+
+    /// Fetches a blob from a peer, unless this node has it.
+    pub(super) async fn fetch_blob(&self, space: Option<&Space>, blob: Blob) -> Result<(), Error> {
+        let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));
+        self.within_timeout(Box::pin(async {
+            let _creation = lease.creation.acquire().await;
+            if self.has_blob(space, blob).await {
+                return Ok(());
+            }
+            // A peer's empty answer means that it has no copy.
+            if blob.size == 0 {
+                return self.write_blob(space, io::empty()).await.map(drop);
+            }
+            let _permit = self.0.blob_fetches.acquire().await;
+            let mut probes = self.probe_peers(Item::Blob(space, blob));
+            let mut why = "no live peer has it".to_owned();
+            while let Some(probed) = probes.next().await {
+                let Ok(peer) = probed else { continue };
+                match self.download_blob(&peer, space, blob).await {
+                    Ok(()) => return Ok(()),
+                    Err(error) => why = error.to_string(),
+                }
+            }
+            Err(Error::Unavailable(format!(
+                "blob {} of an image cannot be fetched: {why}",
+                blob.sha256
+            )))
+        }))
+        .await
+    }
+
+    async fn download_blob(
+        &self,
+        peer: &NodeId,
+        space: Option<&Space>,
+        blob: Blob,
+    ) -> Result<(), Error> {
+        let new = self.blocking(|shared| BlobWriter::new(shared, u64::MAX));
+        let mut writer = new.await?;
+        while writer.size < blob.size {
+            let item = Item::Blob(space, blob);
+            let piece = self.read_piece(peer, item, writer.size, PIECE_BYTES_MAX);
+            let piece = piece.await?;
+            writer = self.append_piece(writer, piece).await?;
+        }
+        let space = space.cloned();
+        self.blocking(move |shared| match writer.blob() {
+            found if found == blob => writer.finish(shared, space.as_ref()).map(drop),
+            found => Err(Error::Unavailable(format!(
+                "a damaged copy has the digest {}",
+                found.sha256
+            ))),
+        })
+        .await
+    }
+}
+
+/// The name of a blob's file, or of that of an image's record.
+pub(super) fn blob_name(space: Option<&Space>, sha256: Digest) -> String {
+    entry_name(owner(space), [sha256])
+}

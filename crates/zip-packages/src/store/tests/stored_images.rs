@@ -1,0 +1,64 @@
+use std::io::{self, Cursor};
+
+use config::settings::PackagesSettings;
+use protocol::image::{Reference, StoredImage};
+use protocol::package::Digest;
+
+use super::{Node, nodes};
+use crate::Error;
+
+fn digest(content: &str) -> Digest {
+    crate::archive::digest(content.as_bytes()).unwrap()
+}
+
+async fn write(packages: &crate::Packages, config: &'static str) -> Result<StoredImage, Error> {
+    let layers = vec![Cursor::new("layer"), Cursor::new("")];
+    let writing = packages.write_image(digest(config), Vec::new(), Cursor::new(config), layers);
+    writing.await
+}
+
+/// Connects each node to all others.
+fn connect_all(nodes: &[&Node]) {
+    for node in nodes {
+        node.network.peers.lock().clear();
+        for peer in nodes {
+            if !std::ptr::eq(*node, *peer) {
+                node.connect(Some(*peer));
+            }
+        }
+    }
+}
+
+impl Node {
+    async fn import(&self, config: &'static str) -> Result<StoredImage, Error> {
+        let image = write(&self.packages, config).await?;
+        let names = ["app".to_owned()];
+        self.packages.publish_import(image.sha256, &names).await?;
+        Ok(image)
+    }
+
+    async fn imported(&self) -> Option<Digest> {
+        let name = Reference::Name("app:latest".into());
+        let found = self.packages.find_image(None, &name).await.unwrap();
+        found.map(|found| found.sha256)
+    }
+
+    fn blob_count(&self) -> usize {
+        self.packages.0.blobs.names().unwrap().len()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_gets_its_name_once_a_second_node_has_it() {
+    let [first, second, third] = nodes(&PackagesSettings::default());
+    first.connect(None);
+    let error = first.import("1").await.unwrap_err().to_string();
+    assert!(error.contains("reached 1 of 2 nodes"), "{error}");
+    assert_eq!(first.imported().await, None);
+
+    connect_all(&[&first, &second, &third]);
+    first.connect(None);
+    first.import("1").await.unwrap();
+    assert_eq!(third.imported().await, Some(digest("1")));
+    assert_eq!(second.blob_count() + third.blob_count(), 3);
+}

@@ -1,0 +1,204 @@
+//! Container images that the cluster stores as blobs, and their names. Each belongs to a space, or, without one, to the cluster.
+
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::Space;
+use crate::function::Invalid;
+use crate::package::Digest;
+
+/// Docker builds no image with more layers.
+pub const LAYERS_MAX: usize = 128;
+/// Room for a repository of 255 characters and a tag of 128.
+const NAME_LEN_MAX: usize = 384;
+
+/// The configuration of an image, or one of its layers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Blob {
+    /// Its SHA-256, in hexadecimal digits.
+    #[schema(value_type = String)]
+    pub sha256: Digest,
+    /// Its size in bytes.
+    pub size: u64,
+}
+
+/// The blobs of an image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredImage {
+    /// The only space that may use it; `None` for an image of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<Space>,
+    /// What functions have as `provider.digest`. Usually that of the configuration.
+    pub sha256: Digest,
+    /// Its configuration.
+    pub config: Blob,
+    /// Its layers, lowest first. Those of the cluster may be compressed.
+    pub layers: Vec<Blob>,
+    /// Other digests that resolve to it, such as that of its manifest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<Digest>,
+}
+
+/// A name of a stored image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ImageName {
+    /// The space of the image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<Space>,
+    /// The text of a [`Reference::Name`], or the digest of an image that was imported without a tag.
+    pub name: String,
+    /// The image.
+    pub sha256: Digest,
+    /// When the image got the name, in milliseconds since 1970.
+    pub set_at_ms: u64,
+    /// Whether it keeps the image while no function uses it.
+    pub keep: bool,
+    /// Whether an admin set it.
+    pub by_admin: bool,
+}
+
+/// What an image reference selects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reference {
+    /// A repository and a tag, in the shortest of the spellings that Docker treats as equal, but with `latest`.
+    Name(String),
+    /// A digest, whatever name stands before it.
+    Digest(Digest),
+}
+
+impl StoredImage {
+    /// The prefix of the keys of all images.
+    pub const PREFIX: &'static str = "images/stored/";
+
+    /// The key of an image.
+    pub fn key_for(space: Option<&Space>, sha256: Digest) -> String {
+        format!("{}{}/{sha256}", Self::PREFIX, owner(space))
+    }
+
+    /// Its key.
+    pub fn key(&self) -> String {
+        Self::key_for(self.space.as_ref(), self.sha256)
+    }
+
+    /// The configuration, then the layers.
+    pub fn blobs(&self) -> Vec<Blob> {
+        [&[self.config][..], &self.layers[..]].concat()
+    }
+}
+
+impl ImageName {
+    /// The prefix of the keys of all names.
+    pub const PREFIX: &'static str = "images/names/";
+
+    /// The key of a name.
+    pub fn key_for(space: Option<&Space>, name: &str) -> String {
+        format!("{}{}/{name}", Self::PREFIX, owner(space))
+    }
+
+    /// Its key.
+    pub fn key(&self) -> String {
+        Self::key_for(self.space.as_ref(), &self.name)
+    }
+}
+
+impl FromStr for Reference {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        let last = text.split_once('@').map_or(text, |(_, digest)| digest);
+        let digest = parse_digest(last).map(Self::Digest);
+        let parsed = digest.or_else(|| short_name(text).map(Self::Name));
+        parsed.ok_or_else(|| {
+            Invalid(format!(
+                "name is {text:?}, expected [REGISTRY/]NAME[:TAG] with a name in lower case"
+            ))
+        })
+    }
+}
+
+/// The owner of an image in keys and in names of files. No space is named `*`.
+pub fn owner(space: Option<&Space>) -> &str {
+    space.map_or("*", Space::as_str)
+}
+
+/// Parses `sha256:` and 64 hexadecimal digits.
+pub fn parse_digest(text: &str) -> Option<Digest> {
+    text.strip_prefix("sha256:")?.parse().ok()
+}
+
+/// The inverse of [`parse_digest`].
+pub fn format_digest(sha256: Digest) -> String {
+    format!("sha256:{sha256}")
+}
+
+fn short_name(text: &str) -> Option<String> {
+    let (repository, tag) = match text.rsplit_once(':') {
+        Some((repository, tag)) if !tag.contains('/') => (repository, tag),
+        _ => (text, "latest"),
+    };
+    let (host, path) = match repository.split_once('/') {
+        Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
+        _ => ("docker.io", repository),
+    };
+    let is_part = |part: &str| {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        !part.is_empty() && !part.starts_with(['.', '-']) && part.chars().all(is_allowed)
+    };
+    let mut parts = host.split(':').chain(path.split('/')).chain([tag]);
+    if text.len() > NAME_LEN_MAX
+        || !parts.all(is_part)
+        || path.contains(char::is_uppercase)
+        || repository == "sha256"
+    {
+        return None;
+    }
+    // Without its host, a path whose first part looks like a host would name another registry.
+    let first = path.split_once('/').map_or("", |(first, _)| first);
+    let is_docker_hub = matches!(host, "docker.io" | "index.docker.io");
+    if !is_docker_hub || first.contains('.') || first == "localhost" {
+        return Some(format!("{host}/{path}:{tag}"));
+    }
+    let official = path.strip_prefix("library/");
+    let path = official.filter(|name| !name.contains('/')).unwrap_or(path);
+    Some(format!("{path}:{tag}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_a_name_are_equal() {
+        for (text, expected) in [
+            ("app", "app:latest"),
+            ("docker.io/library/app:V1", "app:V1"),
+            ("index.docker.io/team/app", "team/app:latest"),
+            ("docker.io/a.test/app", "docker.io/a.test/app:latest"),
+            ("localhost:5000/app", "localhost:5000/app:latest"),
+            ("localhost/library/app:1", "localhost/library/app:1"),
+        ] {
+            let expected = Reference::Name(expected.to_owned());
+            assert_eq!(text.parse::<Reference>(), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn digest_counts_instead_of_the_name() {
+        let sha256 = Digest([7; 32]);
+        let digest = format_digest(sha256);
+        for text in [format!("app:1@{digest}"), digest] {
+            assert_eq!(text.parse::<Reference>(), Ok(Reference::Digest(sha256)));
+        }
+    }
+
+    #[test]
+    fn malformed_names_are_refused() {
+        let malformed = ["", "A", "a:", "a b", "a//b", "../a", "a:1:2", "a@b"];
+        for text in malformed.into_iter().chain(["sha256:12"]) {
+            assert!(text.parse::<Reference>().is_err(), "{text}");
+        }
+    }
+}

@@ -225,6 +225,12 @@ impl Capabilities for Images {
             .await
     }
 
+    async fn release_tags(&self, names: Vec<String>) {
+        if let Some(launch) = self.launchers.get(Kind::Container) {
+            launch.release_tags(names).await;
+        }
+    }
+
     fn nodes_without(&self, feature: protocol::Feature) -> Vec<String> {
         self.routes.load().nodes_without(feature)
     }

@@ -70,6 +70,9 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Tells this node's runtime that the cluster now has the tags of an import.
+    async fn release_tags(&self, _names: Vec<String>) {}
+
     /// Names the nodes that do not support a feature.
     fn nodes_without(&self, _feature: protocol::Feature) -> Vec<String> {
         Vec::new()

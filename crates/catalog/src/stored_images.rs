@@ -34,6 +34,7 @@ impl Catalog {
                 ),
                 ..Failure::from(&error)
             })?;
+            self.cluster.release_tags(names).await;
         }
         Ok(())
     }

@@ -18,4 +18,4 @@ pub use archive::{Archive, Part, Parts};
 pub use error::Error;
 pub use oci_spec::image::Config;
 pub use registry::{Credentials, Registry, RegistryOptions};
-pub use store::{Image, Imported, Origin, Store, Tag};
+pub use store::{Image, Imported, Origin, Store, Tag, private_id};

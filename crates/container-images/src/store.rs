@@ -4,9 +4,10 @@ mod add;
 mod collect;
 mod import;
 mod index;
+mod load;
 mod pull;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -20,6 +21,8 @@ use self::add::LayerLease;
 pub use self::import::{Imported, Origin};
 use self::index::Index;
 pub use self::index::Tag;
+use self::load::is_private;
+pub use self::load::private_id;
 use crate::digest::Digest;
 use crate::{Config, manifest};
 
@@ -57,6 +60,8 @@ struct State {
     leases: BTreeMap<String, Weak<Image>>,
     /// A pull or import holds a clone for each layer that it needs, which keeps the layer.
     layers: BTreeMap<Digest, LayerSlot>,
+    /// The layers that came with the image of a space.
+    private_layers: BTreeSet<Digest>,
     /// The finished layers of unfinished pulls, with the time at which they were last needed; oldest first.
     finished: Vec<(Instant, LayerLease)>,
     uses: u64,
@@ -114,6 +119,9 @@ impl Store {
             }
             state.uses = state.uses.max(record.last_use);
             for (diff_id, bytes) in record.layers {
+                if is_private(&id) {
+                    state.private_layers.insert(diff_id.clone());
+                }
                 state.layers.insert(diff_id, Arc::new(Some(bytes).into()));
             }
         }

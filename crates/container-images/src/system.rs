@@ -4,5 +4,6 @@ mod archives;
 mod faults;
 mod layers;
 mod limits;
+mod load;
 mod registry;
 mod support;

@@ -2,17 +2,13 @@
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use bytes::BytesMut;
 use http::header;
 use packages::Packages;
 use protocol::Space;
 use protocol::package::Archive;
-use tokio::io::AsyncReadExt;
 
 use crate::error::Error;
 use crate::shared::Shared;
-
-const PIECE_BYTES: usize = 256 << 10;
 
 impl Shared {
     /// The store of zip archives, unless the node was built without one.
@@ -23,12 +19,7 @@ impl Shared {
 
     /// Answers with the bytes of an archive.
     pub async fn send_archive(&self, space: &Space, archive: Archive) -> Result<Response, Error> {
-        let file = tokio::fs::File::from(self.packages()?.open(space, archive).await?);
-        let pieces = futures_util::stream::try_unfold(file, |mut file| async move {
-            let mut piece = BytesMut::with_capacity(PIECE_BYTES);
-            let len = file.read_buf(&mut piece).await?;
-            Ok::<_, std::io::Error>((len > 0).then_some((piece.freeze(), file)))
-        });
+        let pieces = packages::stream_file(self.packages()?.open(space, archive).await?);
         let headers = [
             (header::CONTENT_TYPE, "application/zip".to_owned()),
             (header::CONTENT_LENGTH, archive.size.to_string()),

@@ -243,6 +243,10 @@ impl Launch for Native {
         self.0.spares.request(Network::Open);
         self.0.images.resolve_tag(image).await.ok().flatten()
     }
+
+    async fn release_tags(&self, names: Vec<String>) {
+        self.0.images.untag(names).await;
+    }
 }
 
 fn start_error(why: impl ToString) -> Error {

@@ -216,6 +216,9 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
             why: "this provider has no images".into(),
         })
     }
+
+    /// Drops the tags of an import once the cluster has them, so that they no longer keep images. An engine keeps its tags.
+    async fn release_tags(&self, _names: Vec<String>) {}
 }
 
 /// The failure of [`Launch::import_image`].

@@ -17,4 +17,4 @@ pub use error::Error;
 pub use record::{ArchiveRecord, archives_of};
 pub use remote::{ImageRuntime, ObjectStore, Peers};
 pub use runtimes::{base_image, base_images};
-pub use store::{Args, Compiler, FoundImage, Packages, Tree, Unpacked};
+pub use store::{Args, Compiler, FoundImage, Packages, Tree, Unpacked, stream_file};

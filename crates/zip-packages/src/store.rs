@@ -27,6 +27,7 @@ mod tests;
 mod trees;
 mod upload;
 
+pub use blobs::stream_file;
 pub use bytecode::{Compiler, Tree};
 pub use images::FoundImage;
 pub use trees::Unpacked;

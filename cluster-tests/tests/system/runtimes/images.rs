@@ -1,5 +1,6 @@
 //! Where images come from: archives, engines and registries. Every name points to a port of the test on loopback.
 
+mod copies;
 mod private;
 
 use std::process::Command;

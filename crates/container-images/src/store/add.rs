@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::index::{Index, Record, Tag};
-use super::{Image, LayerSlot, Store};
+use super::{Image, LayerSlot, Store, private_id};
 use crate::blob::blocking;
 use crate::budget::Budget;
 use crate::digest::Digest;
@@ -28,10 +28,15 @@ pub(super) struct NewImage {
     pub(super) digests: Vec<String>,
     /// Full names.
     pub(super) tags: Vec<String>,
+    /// The only space that may use it.
+    pub(super) space: Option<String>,
 }
 
 impl NewImage {
     fn id(&self) -> String {
+        if let Some(space) = &self.space {
+            return private_id(space, self.configuration.id.as_str());
+        }
         self.configuration.id.to_string()
     }
 }

@@ -115,6 +115,10 @@ impl State {
         let unused = self.layers.extract_if(.., |diff_id, slot| {
             !used.contains(diff_id) && Arc::strong_count(slot) == 1
         });
-        unused.map(|(diff_id, _)| diff_id).collect()
+        let unused: Vec<Digest> = unused.map(|(diff_id, _)| diff_id).collect();
+        let present = &self.layers;
+        self.private_layers
+            .retain(|diff_id| present.contains_key(diff_id));
+        unused
     }
 }

@@ -93,6 +93,7 @@ impl Store {
                 layers,
                 digests: image.digests,
                 tags,
+                space: None,
             });
         }
         // Frees the archive's space before the commit would write it to the disk.
@@ -105,6 +106,25 @@ impl Store {
         Ok(leases
             .map(|(image, tags)| Imported { image, tags })
             .collect())
+    }
+
+    /// Takes names away from imported images, which may then be removed.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn untag(&self, names: Vec<String>) -> Result<(), Error> {
+        let store = self.clone();
+        blocking(move || {
+            let names = names
+                .iter()
+                .filter_map(|name| manifest::full_tag(name).ok());
+            let mut writer = store.0.writer.lock();
+            for name in names {
+                writer.is_index_stale |= store.0.state.lock().index.tags.remove(&name).is_some();
+            }
+            Ok(store.save_stale_index(&mut writer)?)
+        })
+        .await
     }
 }
 

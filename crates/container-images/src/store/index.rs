@@ -1,10 +1,9 @@
 //! The list of the store's images, and its file. An image exists once this file names it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::SystemTime;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
@@ -84,6 +83,10 @@ impl Index {
         let mut all: Vec<_> = self.digests.iter().chain(ids).collect();
         let last_use = |id: &str| self.images.get(id).map(|record| record.last_use);
         all.sort_by_cached_key(|(_, id)| std::cmp::Reverse(last_use(id)));
-        all.into_iter().map(|(digest, _)| digest.clone()).collect()
+        // A private id ends with the digest.
+        let digests = all
+            .into_iter()
+            .filter_map(|(key, _)| key.rsplit('/').next());
+        digests.map(str::to_owned).collect()
     }
 }

@@ -52,6 +52,11 @@ impl Store {
             fetches.push(async move {
                 let download = Box::pin(self.download(registry, &layer.digest, downloaded));
                 let lease = self.add_layer(diff_id, download, unpacked).await?;
+                if self.needs_proof(&lease.diff_id) {
+                    let download = Box::pin(self.download(registry, &layer.digest, downloaded));
+                    let file = download.await?;
+                    super::load::verify(file, lease.diff_id.clone(), unpacked.clone()).await?;
+                }
                 self.record_finished_layer(&lease);
                 Ok::<_, Error>(lease)
             });
@@ -64,6 +69,7 @@ impl Store {
             configuration,
             digests: vec![digest.to_string()],
             tags: Vec::new(),
+            space: None,
         };
         Ok(self.commit(vec![image]).await?.remove(0))
     }

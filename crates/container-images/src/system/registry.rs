@@ -25,7 +25,7 @@ pub(super) async fn enable_loopback() {
     assert!(status.unwrap().success());
 }
 
-async fn start(dir: &Path, mut settings: Value) -> Child {
+pub(super) async fn start(dir: &Path, mut settings: Value) -> Child {
     enable_loopback().await;
     settings["version"] = json!("0.1");
     settings["storage"] = json!({"filesystem": {"rootdirectory": dir}});
@@ -75,7 +75,7 @@ async fn push(tag: &str, media_type: &str, manifest: &[u8], blobs: &[&[u8]]) {
     assert_eq!(request.send().await.unwrap().status(), 201);
 }
 
-async fn push_image(tag: &str, config: &[u8], blobs: &[&[u8]]) -> Vec<u8> {
+pub(super) async fn push_image(tag: &str, config: &[u8], blobs: &[&[u8]]) -> Vec<u8> {
     let manifest = manifest(config, blobs);
     push(tag, MANIFEST, &manifest, &[blobs, &[config]].concat()).await;
     manifest

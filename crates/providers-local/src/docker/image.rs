@@ -4,7 +4,9 @@ mod collect;
 mod export;
 mod import;
 mod index;
+mod load;
 pub(crate) mod lookup;
+mod private;
 mod pull;
 pub(crate) mod unrestricted;
 
@@ -39,6 +41,8 @@ pub(super) struct Images {
     changed: Notify,
     /// Held during a pull: simultaneous starts of one function pull once, and different images are pulled one after the other.
     pulling: tokio::sync::Mutex<()>,
+    /// The same for loads from the cluster's blobs, which outlast their starts.
+    loading: tokio::sync::Mutex<()>,
 }
 
 /// How often the engine's images are listed even without an event.
@@ -54,6 +58,7 @@ impl Images {
             disk_bytes_max: settings.image_disk_max.as_u64(),
             changed: Notify::new(),
             pulling: tokio::sync::Mutex::default(),
+            loading: tokio::sync::Mutex::default(),
         }
     }
 
@@ -104,12 +109,26 @@ pub(super) async fn ensure(
     if let Some(id) = images.index.lock().use_digest(reference) {
         return Ok((id, None));
     }
+    for owner in [Some(&function.space), None] {
+        let name = private::name(owner, reference);
+        if let Some(id) = images.index.lock().use_digest(&name) {
+            return Ok((id, None));
+        }
+    }
     let began = Instant::now();
     let _pull_lock = images.pulling.lock().await;
     if let Some(id) = find(docker, &container.image, container.digest.as_deref()).await? {
         return Ok((id, None));
     }
-    let id = pull_missing(docker, container).await?;
+    let id = match load::load(docker, &function.space, reference).await {
+        Ok(Some(id)) => id,
+        Ok(None) => pull_missing(docker, container).await?,
+        // That a registry lacks an image of the cluster is no reason to give up.
+        Err(error @ Error::ImageUnavailable { .. }) => {
+            pull_missing(docker, container).await.map_err(|_| error)?
+        }
+        Err(error) => return Err(error),
+    };
     Ok((id, Some(micros(began))))
 }
 
@@ -146,7 +165,7 @@ pub(super) async fn find_again(
 
 /// The variables that an image sets, as `NAME=VALUE`.
 pub(super) async fn variables(docker: &Docker, id: &str) -> Result<Vec<String>, Error> {
-    let inspected = lookup::inspect(&docker.shared.engine, id).await?;
+    let inspected = lookup::inspect_any(&docker.shared.engine, id).await?;
     let env = inspected.and_then(|image| image.config?.env);
     Ok(env.unwrap_or_default())
 }

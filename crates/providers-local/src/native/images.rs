@@ -104,6 +104,9 @@ impl Images {
         if let Some(image) = self.lease(digest) {
             return Ok((image, None));
         }
+        if let Some(image) = self.lease(&images::private_id(space.as_str(), digest)) {
+            return Ok((image, None));
+        }
         let image = self.fetch(space, &provider.image, digest).await?;
         Ok((image, Some(micros(began))))
     }
@@ -220,6 +223,13 @@ impl Images {
             digests.extend(tags.into_iter().map(|tag| (tag, image.id.clone())));
         }
         Ok(digests)
+    }
+
+    /// See [`crate::Launch::release_tags`].
+    pub(super) async fn untag(&self, names: Vec<String>) {
+        if let Err(error) = self.0.store.untag(names).await {
+            tracing::warn!(%error, "tags of imported images could not be removed");
+        }
     }
 
     /// Also writes the blobs, since the store keeps no layer as it came.

@@ -3,12 +3,14 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
 use protocol::image::{Blob, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
 use sha2::{Digest as _, Sha256};
+use tokio::io::AsyncReadExt;
 
 use super::peers::{Item, PIECE_BYTES_MAX};
 use super::{Packages, Shared};
@@ -87,6 +89,19 @@ impl BlobWriter {
 }
 
 impl Packages {
+    /// Opens a blob. If this node's copy is missing or damaged, it is fetched first.
+    ///
+    /// # Errors
+    /// When no live node has it.
+    pub async fn open_blob(&self, space: Option<&Space>, blob: Blob) -> Result<File, Error> {
+        let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));
+        if let Some(file) = self.open_file(&lease, blob.sha256).await? {
+            return Ok(file);
+        }
+        self.fetch_blob(space, blob).await?;
+        Ok(tokio::fs::File::open(&lease.path).await?.into_std().await)
+    }
+
     pub(super) async fn write_blob(
         &self,
         space: Option<&Space>,
@@ -173,6 +188,16 @@ impl Packages {
         })
         .await
     }
+}
+
+/// Reads a file in pieces.
+pub fn stream_file(file: File) -> BoxStream<'static, io::Result<Bytes>> {
+    let pieces = stream::try_unfold(tokio::fs::File::from(file), |mut file| async move {
+        let mut piece = BytesMut::with_capacity(BUFFER_BYTES);
+        let len = file.read_buf(&mut piece).await?;
+        Ok::<_, io::Error>((len > 0).then_some((piece.freeze(), file)))
+    });
+    pieces.boxed()
 }
 
 /// The name of a blob's file, or of that of an image's record.

@@ -9,11 +9,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use protocol::image::{Blob, StoredImage};
-use protocol::package::Archive;
+use protocol::package::{Archive, Digest};
 use protocol::{NodeId, Space};
 use serde::{Deserialize, Serialize};
 
 use super::blobs::blob_name;
+use super::images::encode;
 use super::{Packages, file_name};
 use crate::Error;
 
@@ -40,6 +41,8 @@ pub(super) enum Query {
     },
     /// Like `CopyArchive`, for all blobs of an image.
     CopyImage { image: StoredImage },
+    /// The answer is the record of an image that the peer has for a space; empty if it has none.
+    ReadManifest { space: Space, sha256: Digest },
 }
 
 /// A file that peers may have.
@@ -85,6 +88,10 @@ impl Packages {
                 self.detached(copy)
                     .await
                     .map_or_else(|error| error.to_string().into(), |()| Bytes::new())
+            }
+            Query::ReadManifest { space, sha256 } => {
+                let image = self.find_manifest(&space, sha256).await;
+                image.map(|image| encode(&image)).unwrap_or_default()
             }
         })
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bollard::models::ImageSummary;
 
+use super::private;
 use crate::containers::reference::Reference;
 
 /// The engine's images as last listed, and those found since.
@@ -45,6 +46,14 @@ impl Index {
                     used_at,
                 },
             );
+            for name in &summary.repo_tags {
+                if private::digest_of(name).is_some() {
+                    self.ids.insert(name.clone(), summary.id.clone());
+                }
+            }
+            if private::is_hidden(&summary.repo_tags, &summary.repo_digests) {
+                continue;
+            }
             let digests = summary
                 .repo_digests
                 .iter()
@@ -68,6 +77,13 @@ impl Index {
         self.images.entry(id.to_owned()).or_default().used_at = used_at;
         self.ids.insert(digest.to_owned(), id.to_owned());
         self.ids.insert(id.to_owned(), id.to_owned());
+        self.publish();
+    }
+
+    /// Adds an image under its private name, and marks it as used.
+    pub(crate) fn add_private(&mut self, name: &str, id: &str) {
+        self.ids.insert(name.to_owned(), id.to_owned());
+        self.use_digest(name);
         self.publish();
     }
 
@@ -110,7 +126,7 @@ impl Index {
         self.present = Arc::new(
             digests
                 .into_iter()
-                .map(|(digest, _)| digest.clone())
+                .map(|(key, _)| private::digest_of(key).unwrap_or_else(|| key.clone()))
                 .collect(),
         );
     }
@@ -151,5 +167,20 @@ mod tests {
         );
         index.remove("sha256:old");
         assert_eq!(index.use_digest("sha256:d"), None);
+    }
+
+    #[test]
+    fn loaded_image_is_found_only_by_its_private_name() {
+        let name = private::name(Some(&"team".parse().unwrap()), "sha256:d");
+        let mut index = Index::default();
+        index.replace(vec![ImageSummary {
+            repo_tags: vec![name.clone()],
+            ..summary("id", 1, &[])
+        }]);
+        assert_eq!(*index.present(), ["sha256:d"]);
+        assert_eq!(index.use_digest(&name).as_deref(), Some("sha256:id"));
+        for other in ["sha256:d", "sha256:id", &private::name(None, "sha256:d")] {
+            assert_eq!(index.use_digest(other), None, "{other}");
+        }
     }
 }

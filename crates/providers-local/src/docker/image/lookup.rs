@@ -7,6 +7,7 @@ use bollard::models::{ImageInspect, ImageSummary};
 use bollard::query_parameters::ListImagesOptionsBuilder;
 use config::settings::DockerSettings;
 
+use super::private;
 use super::pull::is_permanent;
 use crate::Error;
 use crate::containers::credentials::{Login, credentials};
@@ -54,7 +55,19 @@ pub(crate) async fn find(
     Ok(None)
 }
 
+/// Finds no image that the engine has only under [`private`] names.
 pub(crate) async fn inspect(engine: &Engine, name: &str) -> Result<Option<ImageInspect>, Error> {
+    let inspected = inspect_any(engine, name).await?;
+    Ok(inspected.filter(|image| {
+        let tags = image.repo_tags.as_deref().unwrap_or_default();
+        !private::is_hidden(tags, image.repo_digests.as_deref().unwrap_or_default())
+    }))
+}
+
+pub(crate) async fn inspect_any(
+    engine: &Engine,
+    name: &str,
+) -> Result<Option<ImageInspect>, Error> {
     let inspected = engine
         .call("inspecting an image", |client| async move {
             client.inspect_image(name).await

@@ -73,6 +73,11 @@ impl LocalEngine {
         Ok(Some((digest, lookup::tagged_at(&inspected))))
     }
 
+    /// Whether the engine has an image with this id.
+    pub(super) async fn has(&self, id: &str) -> bool {
+        self.answers().await && matches!(lookup::inspect(&self.engine, id).await, Ok(Some(_)))
+    }
+
     pub(super) async fn resolve_remote(
         &self,
         settings: &DockerSettings,

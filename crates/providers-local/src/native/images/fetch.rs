@@ -12,6 +12,7 @@ use crate::Error;
 use crate::containers::credentials::credentials;
 use crate::containers::reference::Reference;
 use crate::containers::registry::count_pull;
+use crate::containers::stored;
 use crate::containers::stored::unavailable;
 
 type Fetched = Result<Arc<Image>, Error>;
@@ -42,9 +43,10 @@ impl Images {
         let (sender, outcome) = watch::channel(None);
         fetches.insert(key.clone(), outcome.clone());
         let (images, image, digest) = (self.clone(), image.to_owned(), digest.to_owned());
+        let space = space.clone();
         let task = async move {
             let limit = images.0.settings.pull_timeout;
-            let fetch = Box::pin(images.try_sources(&image, &digest));
+            let fetch = Box::pin(images.try_cluster_first(&space, &image, &digest));
             let fetched = timeout(limit, fetch).await;
             let fetched = fetched.unwrap_or_else(|_| {
                 let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
@@ -58,6 +60,41 @@ impl Images {
             .tasks
             .spawn(self.0.stop.clone().run_until_cancelled_owned(task));
         outcome
+    }
+
+    async fn try_cluster_first(&self, space: &Space, image: &str, digest: &str) -> Fetched {
+        let of_cluster = match self.load_stored(space, image, digest).await {
+            Ok(Some(loaded)) => return Ok(loaded),
+            Ok(None) => None,
+            Err(error @ Error::ImageUnavailable { .. }) => Some(error),
+            Err(error) => return Err(error),
+        };
+        // That a registry lacks an image of the cluster is no reason to give up.
+        let fetched = Box::pin(self.try_sources(image, digest)).await;
+        fetched.map_err(|error| of_cluster.unwrap_or(error))
+    }
+
+    async fn load_stored(
+        &self,
+        space: &Space,
+        image: &str,
+        digest: &str,
+    ) -> Result<Option<Arc<Image>>, Error> {
+        let Some(packages) = &self.0.packages else {
+            return Ok(None);
+        };
+        // The engine of this machine is nearer than any peer.
+        if self.0.engine.has(digest).await {
+            return Ok(None);
+        }
+        let Some(located) = stored::locate(packages, space, digest).await? else {
+            return Ok(None);
+        };
+        let (config, layers) = stored::open(packages, digest, &located).await?;
+        let _permit = self.0.transfers.acquire().await;
+        let owner = located.space.as_ref().map(Space::as_str);
+        let loaded = self.0.store.load(owner, digest, config, layers).await;
+        loaded.map(Some).map_err(|error| classify(image, &error))
     }
 
     async fn try_sources(&self, image: &str, digest: &str) -> Fetched {

@@ -34,6 +34,10 @@ impl LocalEngine {
         Ok(None)
     }
 
+    pub(super) async fn has(&self, _: &str) -> bool {
+        false
+    }
+
     pub(super) async fn resolve_remote(
         &self,
         _: &DockerSettings,

@@ -1,11 +1,13 @@
+use std::fs;
 use std::io::{self, Cursor};
 
 use config::settings::PackagesSettings;
 use protocol::image::{Reference, StoredImage};
 use protocol::package::Digest;
 
-use super::{Node, nodes};
+use super::{Node, nodes, space};
 use crate::Error;
+use crate::store::blobs::blob_name;
 
 fn digest(content: &str) -> Digest {
     crate::archive::digest(content.as_bytes()).unwrap()
@@ -46,6 +48,12 @@ impl Node {
     fn blob_count(&self) -> usize {
         self.packages.0.blobs.names().unwrap().len()
     }
+
+    async fn first_layer(&self, sha256: Digest) -> Result<String, Error> {
+        let image = self.packages.locate_image(&space(), sha256).await?.unwrap();
+        let (_, mut layers) = self.packages.open_image(&image).await?;
+        Ok(io::read_to_string(layers.remove(0)).unwrap())
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -61,4 +69,20 @@ async fn import_gets_its_name_once_a_second_node_has_it() {
     first.import("1").await.unwrap();
     assert_eq!(third.imported().await, Some(digest("1")));
     assert_eq!(second.blob_count() + third.blob_count(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_fetches_missing_and_damaged_layers_from_a_peer() {
+    let [first, late] = nodes(&PackagesSettings::default());
+    let image = first.import("1").await.unwrap();
+    let lost = late.first_layer(image.sha256).await.unwrap_err();
+    assert!(matches!(lost, Error::Unavailable(_)), "{lost}");
+
+    connect_all(&[&first, &late]);
+    assert_eq!(late.first_layer(image.sha256).await.unwrap(), "layer");
+    let name = blob_name(None, digest("layer"));
+    fs::write(first.packages.0.blobs.path().join(name), "damaged").unwrap();
+    assert_eq!(first.first_layer(image.sha256).await.unwrap(), "layer");
+    let unknown = late.packages.locate_image(&space(), digest("2")).await;
+    assert_eq!(unknown.unwrap(), None);
 }

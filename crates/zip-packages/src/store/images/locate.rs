@@ -1,0 +1,100 @@
+//! Finds the stored image that a function runs, for a node whose runtime lacks it.
+
+use std::fs::File;
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::store::Error as StoreError;
+use config::store::retry::STORE_TIMEOUT;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use protocol::image::StoredImage;
+use protocol::package::Digest;
+use protocol::{NodeId, Space};
+
+use crate::record::decode;
+use crate::store::peers::Query;
+use crate::{Error, Packages};
+
+/// How long a peer that does not answer delays the pull of an image from its registry.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Packages {
+    /// Finds the image with a digest: that of the space, or else that of the cluster. `None` if only a registry can have it.
+    ///
+    /// # Errors
+    /// When that is not known now.
+    pub async fn locate_image(
+        &self,
+        space: &Space,
+        sha256: Digest,
+    ) -> Result<Option<StoredImage>, Error> {
+        let error = match self.find_record(space, sha256).await {
+            Ok(found) => return Ok(found),
+            Err(error) => error,
+        };
+        if let Some(image) = self.find_manifest(space, sha256).await {
+            return Ok(Some(image));
+        }
+        let query = Query::ReadManifest {
+            space: space.clone(),
+            sha256,
+        };
+        let answer = self.first_answer(&query).await;
+        let image = answer.and_then(|(_, json)| serde_json::from_slice::<StoredImage>(&json).ok());
+        image.map(Some).ok_or(Error::Store(error))
+    }
+
+    /// Opens the configuration and the layers of an image, after fetching those that this node lacks.
+    ///
+    /// # Errors
+    /// When no live node has one of them.
+    pub async fn open_image(&self, image: &StoredImage) -> Result<(File, Vec<File>), Error> {
+        let (space, mut layers) = (image.space.as_ref(), Vec::new());
+        for layer in &image.layers {
+            layers.push(self.open_blob(space, *layer).await?);
+        }
+        let config = self.open_blob(space, image.config).await?;
+        self.write_manifest(image).await?;
+        Ok((config, layers))
+    }
+
+    /// Like [`Packages::locate_image`], with this node's disk alone.
+    pub(crate) async fn find_manifest(&self, space: &Space, sha256: Digest) -> Option<StoredImage> {
+        match self.read_manifest(Some(space), sha256).await {
+            Some(image) => Some(image),
+            None => self.read_manifest(None, sha256).await,
+        }
+    }
+
+    async fn find_record(
+        &self,
+        space: &Space,
+        sha256: Digest,
+    ) -> Result<Option<StoredImage>, StoreError> {
+        for owner in [Some(space), None] {
+            let key = StoredImage::key_for(owner, sha256);
+            if let Some(entry) = self.0.args.store.get_within(&key, STORE_TIMEOUT).await? {
+                return decode(&entry).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    /// The first answer of a live peer that is not empty.
+    async fn first_answer(&self, query: &Query) -> Option<(NodeId, Bytes)> {
+        let mut answers = FuturesUnordered::<BoxFuture<'_, (NodeId, Bytes)>>::new();
+        for peer in self.0.args.peers.live() {
+            answers.push(Box::pin(async move {
+                let answer = self.ask(&peer, query, LOOKUP_TIMEOUT).await;
+                (peer, answer.unwrap_or_default())
+            }));
+        }
+        while let Some((peer, answer)) = answers.next().await {
+            if !answer.is_empty() {
+                return Some((peer, answer));
+            }
+        }
+        None
+    }
+}

@@ -1,8 +1,11 @@
 //! What the store of blobs asks of this node: the images of its runtime, and those that functions use.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use catalog::{Reader, Registry};
-use packages::{Error, ImageRuntime};
+use packages::{Error, ImageRuntime, ImageUse};
+use protocol::Feature;
 use protocol::image::{StoredImage, format_digest};
 use protocol::package::Digest;
 
@@ -23,5 +26,22 @@ impl ImageRuntime for Runtime {
         let launch = self.launchers.get(Kind::Container).ok_or_else(missing)?;
         let exported = launch.export_image(&format_digest(sha256)).await;
         exported.map_err(|error| Error::Unavailable(error.to_string()))
+    }
+
+    async fn can_export(&self, sha256: Digest) -> bool {
+        let Some(launch) = self.launchers.get(Kind::Container) else {
+            return false;
+        };
+        let digest = format_digest(sha256);
+        let earlier_nodes = self.routes.get().nodes_without(Feature::StoredImages);
+        let is_present = launch.images().contains(&digest);
+        earlier_nodes.is_empty() && is_present && launch.can_export_image(&digest).await
+    }
+
+    fn uses(&self) -> BTreeSet<ImageUse> {
+        let registry = self.registry.get();
+        let all = registry.iter().chain(registry.published());
+        all.filter_map(|found| ImageUse::of(&found.function))
+            .collect()
     }
 }

@@ -2,6 +2,7 @@
 
 mod attributes;
 pub(crate) mod implied;
+pub(crate) mod pack;
 mod path;
 mod pax;
 

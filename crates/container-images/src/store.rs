@@ -6,6 +6,7 @@ mod import;
 mod index;
 mod load;
 mod pull;
+mod repack;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};

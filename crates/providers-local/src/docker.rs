@@ -296,6 +296,10 @@ impl Launch for Docker {
         image::export(self, digest).await
     }
 
+    async fn can_export_image(&self, digest: &str) -> bool {
+        image::lookup::is_only_here(&self.shared.engine, digest).await
+    }
+
     async fn resolve_remote(&self, image: &str) -> Result<String, Error> {
         image::resolve_remote(self, image).await
     }

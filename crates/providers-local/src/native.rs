@@ -23,6 +23,7 @@ use bytes::Bytes;
 use container::Runtime;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
+use protocol::image::StoredImage;
 use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
 use tokio::sync::mpsc;
 
@@ -242,6 +243,14 @@ impl Launch for Native {
     async fn resolve_tag(&self, image: &str) -> Option<(String, SystemTime)> {
         self.0.spares.request(Network::Open);
         self.0.images.resolve_tag(image).await.ok().flatten()
+    }
+
+    async fn export_image(&self, digest: &str) -> Result<StoredImage, Error> {
+        self.0.images.export(digest).await
+    }
+
+    async fn can_export_image(&self, digest: &str) -> bool {
+        self.0.images.can_export(digest).await
     }
 
     async fn release_tags(&self, names: Vec<String>) {

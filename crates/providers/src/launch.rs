@@ -217,6 +217,11 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         })
     }
 
+    /// Whether an image is present that no registry is known to serve under this digest.
+    async fn can_export_image(&self, _digest: &str) -> bool {
+        false
+    }
+
     /// Drops the tags of an import once the cluster has them, so that they no longer keep images. An engine keeps its tags.
     async fn release_tags(&self, _names: Vec<String>) {}
 }

@@ -15,6 +15,6 @@ mod unused;
 pub use archive::CheckedArchive;
 pub use error::Error;
 pub use record::{ArchiveRecord, archives_of};
-pub use remote::{ImageRuntime, ObjectStore, Peers};
+pub use remote::{ImageRuntime, ImageUse, ObjectStore, Peers};
 pub use runtimes::{base_image, base_images};
 pub use store::{Args, Compiler, FoundImage, Packages, Tree, Unpacked, stream_file};

@@ -1,5 +1,6 @@
 //! The other places that have archives: peers, and S3. Images also come from the runtime of containers.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -61,4 +62,32 @@ pub trait ImageRuntime: Debug + Send + Sync {
     /// # Errors
     /// When the runtime does not have it, or fails.
     async fn export(&self, sha256: Digest) -> Result<StoredImage, Error>;
+
+    /// Whether the runtime has an image that no registry is known to serve, and all nodes support stored images.
+    async fn can_export(&self, sha256: Digest) -> bool;
+
+    /// The images of all functions and versions that the node knows.
+    fn uses(&self) -> BTreeSet<ImageUse>;
+}
+
+/// A function or a version runs an image.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ImageUse {
+    /// The function's `provider.digest`.
+    pub sha256: Digest,
+    /// The function's space.
+    pub space: Space,
+    /// Whether it is the base image of a zip package.
+    pub is_base: bool,
+}
+
+impl ImageUse {
+    /// `None` if the function has no image.
+    pub fn of(function: &protocol::Function) -> Option<Self> {
+        Some(Self {
+            sha256: protocol::image::parse_digest(function.image_digest()?)?,
+            space: function.space.clone(),
+            is_base: function.package().is_some(),
+        })
+    }
 }

@@ -109,7 +109,7 @@ fn has_free_space(file: &Path) -> bool {
 }
 
 /// Other attributes would give instructions to overlayfs or to the machine's security modules.
-fn is_kept(name: &str) -> bool {
+pub(super) fn is_kept(name: &str) -> bool {
     name == CAPABILITY || (name.starts_with("user.") && !name.starts_with("user.overlay."))
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use serde_json::json;
 
@@ -39,5 +40,45 @@ fn digests_do_not_lead_to_the_image_of_a_space() {
         check_error(store.pull(&claimed.unwrap()).await, "is broken");
         let real = connect(dir, "real", Credentials::Anonymous).await;
         store.pull(&real.unwrap()).await.unwrap();
+    });
+}
+
+#[test]
+fn repacked_image_has_the_same_files_under_the_old_digest() {
+    isolated(async |dir| {
+        let layer = Tar::new()
+            .dir("etc")
+            .file("etc/.wh..wh..opq", "")
+            .file("etc/.wh.gone", "")
+            .file("etc/run", "program")
+            .hard_link("same", "etc/run")
+            .symlink("link", "/etc/run")
+            .bytes();
+        let old = open(&dir.join("old"));
+        let image = import_layers(&old, &[&layer], &["app:1"]).await.unwrap();
+        assert!(old.has_id(&image.id));
+        let parts = old.repack(&image.id).await.unwrap();
+
+        let new = open(&dir.join("new"));
+        let layers = parts.layers.into_iter().map(file).collect();
+        let loading = new.load(None, &image.id, file(parts.config), layers);
+        loading.await.unwrap();
+        let copy = new.lease(&image.id).unwrap();
+        assert_eq!(copy.config.entrypoint().as_deref().unwrap(), ["/run"]);
+        let path = |name: &str| copy.layers[0].join(name);
+        let stat = |name: &str| path(name).symlink_metadata().unwrap();
+        let xattr = |name: &str, key: &str| {
+            let mut value = [0; 64];
+            let len = rustix::fs::lgetxattr(path(name), key, &mut value).unwrap();
+            value[..len].to_vec()
+        };
+        assert_eq!(std::fs::read(path("etc/run")).unwrap(), b"program");
+        let run = stat("etc/run");
+        assert_eq!((run.uid(), run.mode() & 0o7777), (12, 0o4751));
+        assert_eq!(run.ino(), stat("same").ino());
+        assert_eq!(xattr("etc", "trusted.overlay.opaque"), b"y");
+        assert!(stat("etc/gone").file_type().is_char_device());
+        let target = std::fs::read_link(path("link")).unwrap();
+        assert_eq!(target.to_str(), Some("/etc/run"));
     });
 }

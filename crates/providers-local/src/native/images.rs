@@ -2,6 +2,7 @@
 
 #[cfg_attr(not(feature = "docker"), path = "images/no_engine.rs")]
 mod engine;
+mod export;
 mod fetch;
 
 use std::collections::{BTreeMap, HashMap, HashSet};

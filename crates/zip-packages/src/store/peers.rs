@@ -43,6 +43,10 @@ pub(super) enum Query {
     CopyImage { image: StoredImage },
     /// The answer is the record of an image that the peer has for a space; empty if it has none.
     ReadManifest { space: Space, sha256: Digest },
+    /// The answer is empty unless the peer's runtime can export the image.
+    CanExportImage { sha256: Digest },
+    /// The answer is the record of the exported image, or else the text of the peer's error.
+    ExportImage { sha256: Digest },
 }
 
 /// A file that peers may have.
@@ -92,6 +96,19 @@ impl Packages {
             Query::ReadManifest { space, sha256 } => {
                 let image = self.find_manifest(&space, sha256).await;
                 image.map(|image| encode(&image)).unwrap_or_default()
+            }
+            Query::CanExportImage { sha256 } => {
+                if self.can_export(sha256).await {
+                    Bytes::from_static(b"true")
+                } else {
+                    Bytes::new()
+                }
+            }
+            Query::ExportImage { sha256 } => {
+                let export = Box::pin(async move { packages.adopt_image(sha256).await });
+                self.detached(export)
+                    .await
+                    .map_or_else(|error| error.to_string().into(), |image| encode(&image))
             }
         })
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use bollard::query_parameters::RemoveImageOptions;
 use config::settings::DockerSettings;
 use futures_util::{StreamExt, TryStreamExt};
-use images::{Image, Origin, RegistryOptions, Store};
+use images::{Image, Origin, Parts, RegistryOptions, Store};
 use parking_lot::Mutex;
 
 use crate::Error;
@@ -76,6 +76,28 @@ impl LocalEngine {
     /// Whether the engine has an image with this id.
     pub(super) async fn has(&self, id: &str) -> bool {
         self.answers().await && matches!(lookup::inspect(&self.engine, id).await, Ok(Some(_)))
+    }
+
+    pub(super) async fn can_export(&self, digest: &str) -> bool {
+        self.answers().await && lookup::is_only_here(&self.engine, digest).await
+    }
+
+    /// The files of an image; `None` if the engine does not have it.
+    pub(super) async fn save(
+        &self,
+        store: &Store,
+        id: &str,
+    ) -> Option<Result<Parts, images::Error>> {
+        if !self.has(id).await {
+            return None;
+        }
+        let client = self.engine.stream_client().await.ok()?;
+        let archive = client.export_image(id).map_err(io::Error::other).boxed();
+        let parts = store
+            .receive(archive)
+            .await
+            .and_then(|archive| archive.parts());
+        parts.map(|mut parts| parts.pop()).transpose()
     }
 
     pub(super) async fn resolve_remote(

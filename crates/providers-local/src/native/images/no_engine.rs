@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use config::settings::DockerSettings;
-use images::{Image, RegistryOptions, Store};
+use images::{Image, Parts, RegistryOptions, Store};
 
 use crate::Error;
 use crate::containers::registry;
@@ -36,6 +36,14 @@ impl LocalEngine {
 
     pub(super) async fn has(&self, _: &str) -> bool {
         false
+    }
+
+    pub(super) async fn can_export(&self, _: &str) -> bool {
+        false
+    }
+
+    pub(super) async fn save(&self, _: &Store, _: &str) -> Option<Result<Parts, images::Error>> {
+        None
     }
 
     pub(super) async fn resolve_remote(

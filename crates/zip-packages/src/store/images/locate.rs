@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::store::Error as StoreError;
+use config::store::Precondition;
 use config::store::retry::STORE_TIMEOUT;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -12,6 +13,7 @@ use protocol::image::StoredImage;
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
 
+use super::encode;
 use crate::record::decode;
 use crate::store::peers::Query;
 use crate::{Error, Packages};
@@ -30,6 +32,7 @@ impl Packages {
         sha256: Digest,
     ) -> Result<Option<StoredImage>, Error> {
         let error = match self.find_record(space, sha256).await {
+            Ok(None) => return self.export_at_peer(sha256).await,
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
@@ -96,5 +99,49 @@ impl Packages {
             }
         }
         None
+    }
+
+    /// Has a peer store an image that only its runtime has.
+    async fn export_at_peer(&self, sha256: Digest) -> Result<Option<StoredImage>, Error> {
+        let query = Query::CanExportImage { sha256 };
+        let Some((peer, _)) = self.first_answer(&query).await else {
+            return Ok(None);
+        };
+        let (query, timeout) = (
+            Query::ExportImage { sha256 },
+            self.settings().transfer_timeout,
+        );
+        let answer = self.ask(&peer, &query, timeout).await?;
+        let image = serde_json::from_slice::<StoredImage>(&answer).map_err(|_| {
+            let why = String::from_utf8_lossy(&answer);
+            Error::Unavailable(format!("peer {peer} cannot export it: {why}"))
+        })?;
+        Ok(Some(image))
+    }
+
+    pub(crate) async fn can_export(&self, sha256: Digest) -> bool {
+        let Some(runtime) = self.runtime() else {
+            return false;
+        };
+        runtime.can_export(sha256).await
+    }
+
+    /// Makes an image of this node's runtime one of the cluster, without a name.
+    pub(crate) async fn adopt_image(&self, sha256: Digest) -> Result<StoredImage, Error> {
+        let (store, key) = (&self.0.args.store, StoredImage::key_for(None, sha256));
+        let lease = self.0.manifests.lease(&format!("export-{sha256}"));
+        let _creation = lease.creation.acquire().await;
+        if let Some(entry) = store.get(&key).await? {
+            return Ok(decode(&entry)?);
+        }
+        let image = self.export_image(sha256).await?;
+        let absent = Some(Precondition::Absent);
+        match store.put(&key, encode(&image), absent).await {
+            Ok(_) => tracing::info!(%sha256, "image of this node stored for the cluster"),
+            // Another node came first. These blobs stay long enough for the start that waits.
+            Err(StoreError::Precondition { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(image)
     }
 }

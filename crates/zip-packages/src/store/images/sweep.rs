@@ -1,15 +1,27 @@
 //! Keeps enough copies of each image, and removes unused images and blobs. Every node sweeps by itself.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Duration;
 
+use protocol::NodeId;
 use protocol::image::StoredImage;
+use protocol::package::Digest;
+use tokio::time::Instant;
 
 use crate::store::blobs::blob_name;
-use crate::{Error, Packages};
+use crate::{Error, ImageUse, Packages};
+
+/// How long a live peer's copy counts without asking it again, and the pause between two exports of an image.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What a node remembers between two sweeps.
 #[derive(Debug, Default)]
-pub(crate) struct ImageSweep {}
+pub(crate) struct ImageSweep {
+    /// By the key of an image: the peers that confirmed their copy, and when.
+    copies: HashMap<String, (Vec<NodeId>, Instant)>,
+    /// When the runtime was last asked to export an image.
+    exports: HashMap<Digest, Instant>,
+}
 
 impl Packages {
     /// Removes nothing unless it has read all records. After that, one image's failure does not hold up the others.
@@ -24,6 +36,8 @@ impl Packages {
                 blobs.insert(blob_name(space, blob.sha256));
             }
         }
+        let uses = self.runtime().map(|runtime| runtime.uses());
+        let uses = uses.unwrap_or_default();
         let store = &*self.0.args.store;
         store.history().verify(store).await?;
         let mut outcome = Ok(());
@@ -35,6 +49,63 @@ impl Packages {
                 Ok(manifests.and(blobs)?)
             });
             outcome = removal.await;
+        }
+        state
+            .copies
+            .retain(|_, (_, at)| at.elapsed() < RECHECK_INTERVAL);
+        state
+            .exports
+            .retain(|_, at| at.elapsed() < RECHECK_INTERVAL);
+        // Only a node that has the configuration takes care of an image.
+        let present = self.blocking(|shared| Ok(shared.blobs.names()?)).await?;
+        for (image, _) in &images {
+            if present.contains(&blob_name(image.space.as_ref(), image.config.sha256)) {
+                outcome = outcome.and(self.restore_copies(image, state).await);
+            }
+        }
+        let keys: HashSet<String> = images.iter().map(|(image, _)| image.key()).collect();
+        outcome = outcome.and(self.adopt_images(&keys, uses, state).await);
+        outcome
+    }
+
+    async fn restore_copies(
+        &self,
+        image: &StoredImage,
+        state: &mut ImageSweep,
+    ) -> Result<(), Error> {
+        let (live, key) = (self.0.args.peers.live(), image.key());
+        let needed = self.settings().copies_min.min(live.len() + 1);
+        let has_enough = state.copies.get(&key).is_some_and(|(holders, _)| {
+            holders.iter().filter(|peer| live.contains(peer)).count() + 1 >= needed
+        });
+        if !has_enough {
+            let holders = self.replicate_image(image).await?;
+            state.copies.insert(key, (holders, Instant::now()));
+        }
+        Ok(())
+    }
+
+    /// Stores the images that functions use and only runtimes have: built there, or imported by an earlier version.
+    async fn adopt_images(
+        &self,
+        stored_keys: &HashSet<String>,
+        uses: BTreeSet<ImageUse>,
+        state: &mut ImageSweep,
+    ) -> Result<(), Error> {
+        let mut outcome = Ok(());
+        if self.0.args.peers.live().is_empty() {
+            return outcome;
+        }
+        for used in uses {
+            let sha256 = used.sha256;
+            let is_stored = stored_keys.contains(&StoredImage::key_for(None, sha256))
+                || stored_keys.contains(&StoredImage::key_for(Some(&used.space), sha256));
+            // A base image is large, and has a registry. It is stored when a peer asks for it.
+            let is_due = !is_stored && !used.is_base && !state.exports.contains_key(&sha256);
+            if is_due && self.can_export(sha256).await {
+                state.exports.insert(sha256, Instant::now());
+                outcome = outcome.and(self.adopt_image(sha256).await.map(drop));
+            }
         }
         outcome
     }

@@ -1,13 +1,17 @@
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Cursor};
+use std::sync::Arc;
 
+use async_trait::async_trait;
 use config::settings::PackagesSettings;
 use protocol::image::{Reference, StoredImage};
 use protocol::package::Digest;
 
 use super::{Node, nodes, space};
-use crate::Error;
 use crate::store::blobs::blob_name;
+use crate::store::images::ImageSweep;
+use crate::{Error, ImageRuntime, ImageUse, Packages};
 
 fn digest(content: &str) -> Digest {
     crate::archive::digest(content.as_bytes()).unwrap()
@@ -54,6 +58,15 @@ impl Node {
         let (_, mut layers) = self.packages.open_image(&image).await?;
         Ok(io::read_to_string(layers.remove(0)).unwrap())
     }
+
+    /// Sweeps, with more than `keep_unused` before each time.
+    async fn sweep_images(&self, times: usize) {
+        let mut state = ImageSweep::default();
+        for _ in 0..times {
+            tokio::time::advance(self.packages.settings().keep_unused * 2).await;
+            self.packages.sweep_images(&mut state).await.unwrap();
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -85,4 +98,58 @@ async fn start_fetches_missing_and_damaged_layers_from_a_peer() {
     assert_eq!(first.first_layer(image.sha256).await.unwrap(), "layer");
     let unknown = late.packages.locate_image(&space(), digest("2")).await;
     assert_eq!(unknown.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn copies_are_restored_after_a_node_is_lost() {
+    let [first, second, late] = nodes(&PackagesSettings::default());
+    connect_all(&[&first, &second]);
+    first.import("1").await.unwrap();
+    let mut state = ImageSweep::default();
+    second.packages.sweep_images(&mut state).await.unwrap();
+
+    connect_all(&[&second, &late]);
+    second.packages.sweep_images(&mut state).await.unwrap();
+    assert_eq!(late.blob_count(), 3);
+    late.sweep_images(3).await;
+    assert_eq!(late.blob_count(), 3);
+}
+
+/// Has the images `used` and `other`. A function uses the first.
+#[derive(Debug)]
+struct Engine(Packages);
+
+#[async_trait]
+impl ImageRuntime for Engine {
+    async fn export(&self, sha256: Digest) -> Result<StoredImage, Error> {
+        let config = if sha256 == digest("used") {
+            "used"
+        } else {
+            "other"
+        };
+        write(&self.0, config).await
+    }
+
+    async fn can_export(&self, sha256: Digest) -> bool {
+        [digest("used"), digest("other")].contains(&sha256)
+    }
+
+    fn uses(&self) -> BTreeSet<ImageUse> {
+        BTreeSet::from([ImageUse {
+            sha256: digest("used"),
+            space: space(),
+            is_base: false,
+        }])
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn image_that_only_a_runtime_has_reaches_its_peers() {
+    let [first, second] = nodes(&PackagesSettings::default());
+    connect_all(&[&first, &second]);
+    let engine: Arc<dyn ImageRuntime> = Arc::new(Engine(first.packages.clone()));
+    first.packages.set_runtime(Arc::downgrade(&engine));
+    first.sweep_images(2).await;
+    assert_eq!(second.blob_count(), 3);
+    assert_eq!(second.first_layer(digest("other")).await.unwrap(), "layer");
 }

@@ -175,6 +175,11 @@ impl Catalog {
         }))
     }
 
+    /// Whether the caller may store what only admins may.
+    pub(crate) fn has_admin_rights(&self) -> bool {
+        self.is_admin || self.access.is_open
+    }
+
     fn require_admin_for(&self, privilege: Option<Privilege>) -> Result<(), Error> {
         match privilege {
             Some(privilege) if !self.is_admin && !self.access.is_open => Err(privilege.into()),

@@ -29,8 +29,9 @@ impl Rules for Function {
     }
 
     async fn prepare(&mut self, catalog: &Catalog) -> Result<(), Error> {
+        let is_privileged = self.grants(None, &catalog.access).is_some();
         if let Provider::Container(container) = &mut self.provider {
-            let digest = catalog.resolve_image(&self.space, &container.image);
+            let digest = catalog.resolve_image(&self.space, &container.image, is_privileged);
             container.digest = Some(digest.await?);
         }
         Ok(())
@@ -46,6 +47,13 @@ impl Rules for Function {
             Provider::Container(container)
                 if previous.is_none_or(|previous| previous.provider != self.provider) =>
             {
+                let sent = catalog.sent_digests(&self.space).await?;
+                if self
+                    .image_digest()
+                    .is_some_and(|digest| sent.contains(digest))
+                {
+                    return Ok(());
+                }
                 catalog.check_image(&self.space, &container.image).await
             }
             _ => Ok(()),

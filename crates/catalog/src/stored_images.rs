@@ -1,15 +1,48 @@
 //! The images that the cluster stores: those that an admin imported, and those that a space sent. See docs/adr/0064.
 
-use std::collections::BTreeMap;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use packages::FoundImage;
-use protocol::image::{Reference, format_digest, parse_digest};
-use protocol::{Failure, Feature, Space};
+use packages::{FoundImage, Packages};
+use protocol::image::{ImageName, Reference, format_digest, parse_digest};
+use protocol::package::Digest;
+use protocol::{Component, Effect, ErrorCode, Failure, Feature, Space};
 
 use crate::{Catalog, Error};
 
 impl Catalog {
+    /// Makes an image of the blobs that a space has uploaded. `sha256` is that of its configuration. Unless `keep` is set, the image
+    /// is removed once no function uses it.
+    ///
+    /// # Errors
+    /// When the name is invalid, a blob is missing, or the image is not stored durably.
+    pub async fn put_image(
+        &self,
+        space: &Space,
+        name: &str,
+        sha256: Digest,
+        keep: bool,
+    ) -> Result<String, Failure> {
+        let Reference::Name(short) = parse_reference(name)? else {
+            let why = format!("name is {name:?}, expected [REGISTRY/]NAME[:TAG] without a digest");
+            return Err(refused(ErrorCode::InvalidRequest, why));
+        };
+        let name = ImageName {
+            space: Some(space.clone()),
+            name: short,
+            sha256,
+            set_at_ms: support::clock::now_ms(),
+            keep,
+            by_admin: self.has_admin_rights(),
+        };
+        let published = Box::pin(self.blobs()?.publish_upload(&name)).await;
+        published.map_err(failure)?;
+        Ok(name.name)
+    }
+
     /// Gives the cluster the images that this node has imported, by name. While a node of an earlier version is there, they stay here.
     pub(crate) async fn publish_imports(
         &self,
@@ -53,6 +86,28 @@ impl Catalog {
         Ok(Some(format_digest(found.sha256)))
     }
 
+    /// Resolves a reference with the images of a space. A member must not choose, by a name, what a privileged function runs.
+    pub(crate) async fn resolve_sent(
+        &self,
+        space: &Space,
+        image: &str,
+        is_privileged: bool,
+    ) -> Result<Option<String>, Error> {
+        let found = self.find_stored(Some(space), image).await?;
+        let found = found
+            .filter(|found| !is_privileged || found.name.as_ref().is_none_or(|name| name.by_admin));
+        Ok(found.map(|found| format_digest(found.sha256)))
+    }
+
+    /// The digests of the images of a space.
+    pub(crate) async fn sent_digests(&self, space: &Space) -> Result<BTreeSet<String>, Error> {
+        let Some(packages) = self.packages() else {
+            return Ok(BTreeSet::new());
+        };
+        let images = packages.images(Some(space)).await?.into_iter();
+        Ok(images.map(|image| format_digest(image.sha256)).collect())
+    }
+
     async fn find_stored(
         &self,
         space: Option<&Space>,
@@ -63,4 +118,22 @@ impl Catalog {
         };
         Ok(Box::pin(packages.find_image(space, &reference)).await?)
     }
+
+    fn blobs(&self) -> Result<&Packages, Failure> {
+        let missing = || refused(ErrorCode::InvalidRequest, "this node stores no images");
+        self.packages().ok_or_else(missing)
+    }
+}
+
+fn parse_reference(text: &str) -> Result<Reference, Failure> {
+    let parsed = text.parse::<Reference>();
+    parsed.map_err(|why| refused(ErrorCode::InvalidRequest, why.0))
+}
+
+fn refused(code: ErrorCode, why: impl Into<String>) -> Failure {
+    Failure::new(code, Component::Gateway, Effect::Refused, why)
+}
+
+fn failure(error: packages::Error) -> Failure {
+    Failure::from(&error)
 }

@@ -402,7 +402,7 @@ fn cause(error: &reqwest::Error) -> String {
 }
 
 /// Whether the host is a loopback name or address, for which no proxy is used.
-fn is_loopback(url: &Url) -> bool {
+pub(crate) fn is_loopback(url: &Url) -> bool {
     match url.host() {
         Some(url::Host::Domain(name)) => name == "localhost" || name.ends_with(".localhost"),
         Some(url::Host::Ipv4(address)) => address.is_loopback(),

@@ -59,11 +59,11 @@ pub(crate) struct ImageOptions {
         env = "HEARTH_ENGINE",
         hide_env_values = true
     )]
-    engine: Option<OsString>,
+    pub(crate) engine: Option<OsString>,
 
     /// Push the image to a registry under this name, so that every node can pull it
     #[arg(long, value_name = "REGISTRY/NAME")]
-    push: Option<String>,
+    pub(crate) push: Option<String>,
 }
 
 /// Builds the image and prints its name.

@@ -110,6 +110,21 @@ impl Engine {
         program::run(tag, ANSWER_TIMEOUT).await
     }
 
+    /// Writes an image to a new file, as an archive in Docker's format.
+    ///
+    /// # Errors
+    /// When the engine fails, or does not finish within `limit`.
+    pub(crate) async fn save(
+        &self,
+        image: &str,
+        file: &Path,
+        limit: Duration,
+    ) -> Result<(), Failure> {
+        let mut save = Command::new(&self.program);
+        save.args(["save", "--output"]).arg(file).arg(image);
+        program::run(save, limit).await
+    }
+
     /// Pushes an image to the registry in its name.
     ///
     /// # Errors

@@ -1,5 +1,8 @@
 //! `hearth image`: imports container images, and shares them with all spaces.
 
+pub(crate) mod archive;
+pub(crate) mod send;
+
 use std::fs::File;
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};

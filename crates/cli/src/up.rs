@@ -12,11 +12,13 @@ use serde_json::value::RawValue;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, Call, is_loopback};
 use crate::build::{self, ImageOptions, Source};
 use crate::console::Console;
+use crate::engine::Engine;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke;
+use crate::image::send;
 use crate::manifest::{Manifest, Runs, is_ours};
 use crate::options::Options;
 use crate::program;
@@ -33,7 +35,9 @@ Examples:
   # Without a container engine, on a local node that allows local commands.
   hearth up --process
   hearth up --payload '{\"name\": \"Ada\"}'
-  # For a cluster, whose nodes pull the image from the registry.
+  # For a remote cluster, which is sent the layers that it lacks.
+  hearth up --api https://node1.example.com:4001 --functions-api https://node1.example.com:3000
+  # The nodes pull the image from a registry instead.
   hearth up --push registry.example.com/team/hello --api https://node1.example.com:4001 --no-invoke
 
 If the function exists, the new version replaces it after it has answered an invocation. If it fails, the old one stays in service.
@@ -91,26 +95,93 @@ pub(crate) async fn run(
     };
     // If the node does not respond or refuses access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
-    let record = if args.process {
+    let (record, mut unsent) = if args.process {
         compile(&manifest, args.source.build_timeout, console).await?;
         let build = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
-        manifest.record(&options.space, Runs::Process(&build))?
+        (
+            manifest.record(&options.space, Runs::Process(&build))?,
+            None,
+        )
     } else {
         let image = build::image(&manifest, &args.source, &args.how, console).await?;
-        manifest.record(&options.space, Runs::Image(&image))?
+        let record = manifest.record(&options.space, Runs::Image(&image))?;
+        (record, args.how.push.is_none().then_some(image))
     };
+    // A node of this machine usually has the image in its engine, but loopback may also be a tunnel to a cluster.
+    if let Some(image) = unsent.take_if(|_| !is_loopback(&options.api)) {
+        send_image(options, args, &image, console).await?;
+    }
+    let deployment = Deployment {
+        manifest: &manifest,
+        before: before.as_ref(),
+        record: &record,
+        payload: &payload,
+    };
+    let outcome = Box::pin(deploy(options, args, deployment, console)).await;
+    let lacks_image =
+        matches!(&outcome, Err(failure) if failure.message.contains("provider.image: "));
+    if let Some(image) = unsent
+        && lacks_image
+        && send_image(options, args, &image, console).await?
+    {
+        return Box::pin(deploy(options, args, deployment, console)).await;
+    }
+    outcome
+}
+
+/// A function that is built.
+#[derive(Clone, Copy)]
+struct Deployment<'a> {
+    manifest: &'a Manifest,
+    before: Option<&'a Existing>,
+    record: &'a [u8],
+    payload: &'a RawValue,
+}
+
+/// Sends an image to the space. Returns false if the cluster is of a version that takes none.
+async fn send_image(
+    options: &Options,
+    args: &UpArgs,
+    image: &str,
+    console: &mut Console<'_>,
+) -> Result<bool, Failure> {
+    let dir = tempfile::tempdir().map_err(|error| {
+        Failure::new(
+            Exit::Failed,
+            format!("cannot use a temporary file: {error}"),
+        )
+    })?;
+    let archive = dir.path().join("image.tar");
+    let engine = Engine::find(args.how.engine.as_deref()).await?;
+    engine
+        .save(image, &archive, args.source.build_timeout)
+        .await?;
+    Box::pin(send::send(options, image, &archive, console)).await
+}
+
+/// Registers and invokes the function.
+async fn deploy(
+    options: &Options,
+    args: &UpArgs,
+    deployment: Deployment<'_>,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let Deployment {
+        manifest,
+        before,
+        record,
+        payload,
+    } = deployment;
     let (id, space) = (manifest.id(), &options.space);
-    let revision = before.as_ref().map(|before| &before.revision);
-    let is_update = before
-        .as_ref()
-        .is_some_and(|before| !before.is_same(space, &record));
+    let revision = before.map(|before| &before.revision);
+    let is_update = before.is_some_and(|before| !before.is_same(space, record));
     if is_update && !args.no_invoke {
-        let invocation = candidate::invoke(options, id, &record, &payload, console).await?;
-        register(options, id, revision, record).await?;
+        let invocation = candidate::invoke(options, id, record, payload, console).await?;
+        register(options, id, revision, record.to_vec()).await?;
         writeln!(console.err, "updated {id} in space {space}")?;
         return invocation.print(options, console);
     }
-    register(options, id, revision, record).await?;
+    register(options, id, revision, record.to_vec()).await?;
     let verb = if before.is_none() {
         "registered"
     } else {
@@ -120,7 +191,7 @@ pub(crate) async fn run(
     if args.no_invoke {
         return Ok(());
     }
-    let invocation = invoke_when_known(options, id, &payload).await?;
+    let invocation = invoke_when_known(options, id, payload).await?;
     if !invocation.answer.status.is_success() {
         let failure = invoke::failure(options, id, &invocation.answer);
         output::print(options, id, id, &failure, console).await;

@@ -24,6 +24,7 @@ mod aliases;
 mod archives;
 mod attention;
 mod backup;
+mod blobs;
 mod cors;
 mod dead_letter_search;
 mod dead_letters;
@@ -44,6 +45,7 @@ mod selectors;
 mod shared_images;
 mod spaceless;
 mod spaces;
+mod stored_images;
 mod subscriptions;
 mod tags;
 mod users;
@@ -63,6 +65,8 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(backup::export))
         .routes(routes!(backup::import))
         .routes(routes!(images::import))
+        .merge(stored_images::routes())
+        .merge(blobs::routes())
         .merge(shared_images::routes())
         .routes(routes!(attention::list))
         .routes(routes!(archives::download, archives::upload))

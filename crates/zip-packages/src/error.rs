@@ -15,12 +15,12 @@ pub enum Error {
     TooLarge(u64),
     /// The space has no room for the archive.
     #[error(
-        "the archives of space {space} would have {bytes} bytes, expected at most {max} (packages.space_max): delete old versions"
+        "the archives and images of space {space} would have {bytes} bytes, expected at most {max} (packages.space_max): delete old versions"
     )]
     SpaceFull {
         /// The space.
         space: Space,
-        /// The size of its archives with the new one.
+        /// The size of its archives and images with the new archive.
         bytes: u64,
         /// The limit.
         max: u64,

@@ -83,6 +83,7 @@ impl Catalog {
         audit: &mut Audit,
     ) -> Result<(), Error> {
         let mut is_trusted = BTreeMap::new();
+        let mut sent: BTreeMap<Space, BTreeSet<String>> = BTreeMap::new();
         let mut users: BTreeMap<String, Vec<Arc<Function>>> = BTreeMap::new();
         for function in functions {
             let (Provider::Container(container), space) = (&function.provider, &function.space)
@@ -93,6 +94,14 @@ impl Catalog {
                 is_trusted.insert(space.clone(), self.uses_private_images(space).await?);
             }
             if !is_trusted[space] {
+                if !sent.contains_key(space) {
+                    let digests = self.sent_digests(space).await?;
+                    sent.insert(space.clone(), digests);
+                }
+                let digest = container.digest.as_ref();
+                if digest.is_some_and(|digest| sent[space].contains(digest)) {
+                    continue;
+                }
                 let image = container.image.clone();
                 users.entry(image).or_default().push(function);
             }

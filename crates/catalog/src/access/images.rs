@@ -89,8 +89,16 @@ impl Catalog {
     }
 
     /// Resolves an image reference to the digest that a function of a space runs.
-    pub(crate) async fn resolve_image(&self, space: &Space, image: &str) -> Result<String, Error> {
+    pub(crate) async fn resolve_image(
+        &self,
+        space: &Space,
+        image: &str,
+        is_privileged: bool,
+    ) -> Result<String, Error> {
         let is_base = self.access.base_images.contains(image);
+        if !is_base && let Some(digest) = self.resolve_sent(space, image, is_privileged).await? {
+            return Ok(digest);
+        }
         let name = if is_base || self.uses_private_images(space).await? {
             image.to_owned()
         } else if let Some(name) = self.name_for_all(image).await? {

@@ -195,6 +195,44 @@ fn unknown_image_hints_at_the_push_option() {
 }
 
 #[test]
+fn node_without_the_image_is_sent_the_missing_layers() {
+    let work = Work::new(SHORT);
+    let (archive, digests) = crate::image::archive::tests::saved(&["base", "code"]);
+    fs::write(work.path("saved"), archive).unwrap();
+    let script = fs::read_to_string(work.path("engine")).unwrap();
+    let save = format!(
+        "[ \"$1\" != save ] || exec cp '{}' \"$3\"",
+        work.path("saved").display()
+    );
+    work.program("engine", &format!("{save}\n{script}"));
+    let unknown = r#"{"errors":[{"message":"provider.image: image hearth/greet was not found"}]}"#;
+    let missing = format!(r#"{{"blobs":["{}"]}}"#, digests[2]);
+    let server = Server::new(&[
+        ("404 Not Found", &[], MISSING),
+        ("404 Not Found", &[], unknown),
+        ("200 OK", &[], missing.as_str()),
+        ("200 OK", &[], "{}"),
+        ("200 OK", &[], "{}"),
+        ("201 Created", &[], OURS),
+    ]);
+    let outcome = work.with_engine(&server, "up", "--no-invoke");
+    assert_eq!(outcome.code, 0, "{}", outcome.err);
+    assert!(outcome.err.contains("1 of 2 layers"), "{}", outcome.err);
+    let requests = server.requests();
+    let asked = [
+        "POST /v1/spaces/default/missing-blobs",
+        &format!("PUT /v1/spaces/default/blobs/{}", digests[2]),
+        "PUT /v1/spaces/default/images?name=hearth%2Fgreet%3A0123456789ab",
+        "POST /v1/spaces/default/functions",
+    ];
+    assert_eq!(lines(&requests[2..]), asked);
+    assert_eq!(requests[3].body, "code");
+    let digest = format!("sha256:{}", digests[0]);
+    let image = serde_json::json!({"digest": digest, "keep": false});
+    assert_eq!(body(&requests[4]), image);
+}
+
+#[test]
 fn invocation_is_retried_until_the_function_is_known() {
     let work = Work::new(SHORT);
     let unknown = r#"{"error":"no such function","code":"function_not_found","component":"gateway","node":"n2","invocation":"i"}"#;

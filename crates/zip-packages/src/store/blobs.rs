@@ -134,6 +134,20 @@ impl Packages {
         tokio::fs::try_exists(&lease.path).await.unwrap_or(false)
     }
 
+    /// Whether some live node has a blob.
+    pub async fn is_blob_available(&self, space: Option<&Space>, blob: Blob) -> bool {
+        if blob.size == 0 || self.has_blob(space, blob).await {
+            return true;
+        }
+        let mut probes = self.probe_peers(Item::Blob(space, blob));
+        while let Some(probed) = probes.next().await {
+            if probed.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Fetches a blob from a peer, unless this node has it.
     pub(super) async fn fetch_blob(&self, space: Option<&Space>, blob: Blob) -> Result<(), Error> {
         let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));

@@ -1,6 +1,7 @@
 //! The images that the cluster stores: their records and names, and their copies. See docs/adr/0064.
 
 mod locate;
+mod send;
 mod sweep;
 
 use std::io::Read;
@@ -142,6 +143,14 @@ impl Packages {
     /// When the config store fails.
     pub async fn images(&self, space: Option<&Space>) -> Result<Vec<StoredImage>, Error> {
         self.read_owned(StoredImage::PREFIX, space).await
+    }
+
+    /// The names of the images of a space or of the cluster.
+    ///
+    /// # Errors
+    /// When the config store fails.
+    pub async fn image_names(&self, space: Option<&Space>) -> Result<Vec<ImageName>, Error> {
+        self.read_owned(ImageName::PREFIX, space).await
     }
 
     /// Fetches the blobs of an image that this node lacks.

@@ -125,6 +125,7 @@ impl Packages {
 
     async fn new_record(&self, space: &Space, archive: Archive) -> Result<ArchiveRecord, Error> {
         let bytes = self.stored_bytes(space).await? + archive.size;
+        let bytes = bytes + self.blob_sizes(Some(space)).await?.values().sum::<u64>();
         let (space, max) = (space.clone(), self.settings().space_max.as_u64());
         if bytes > max {
             return Err(Error::SpaceFull { space, bytes, max });

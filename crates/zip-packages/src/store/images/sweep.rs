@@ -3,12 +3,16 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
+use config::Revision;
+use config::store::{Error as StoreError, Precondition};
 use protocol::NodeId;
 use protocol::image::StoredImage;
 use protocol::package::Digest;
 use tokio::time::Instant;
 
+use super::send::Upload;
 use crate::store::blobs::blob_name;
+use crate::unused::UnusedSince;
 use crate::{Error, ImageUse, Packages};
 
 /// How long a live peer's copy counts without asking it again, and the pause between two exports of an image.
@@ -21,11 +25,13 @@ pub(crate) struct ImageSweep {
     copies: HashMap<String, (Vec<NodeId>, Instant)>,
     /// When the runtime was last asked to export an image.
     exports: HashMap<Digest, Instant>,
+    unused_uploads: UnusedSince,
 }
 
 impl Packages {
     /// Removes nothing unless it has read all records. After that, one image's failure does not hold up the others.
     pub(crate) async fn sweep_images(&self, state: &mut ImageSweep) -> Result<(), Error> {
+        let uploads = self.read_all::<Upload>(Upload::PREFIX).await?;
         // Read before their names and uses, so one that is not seen has moved the revision.
         let images = self.read_all::<StoredImage>(StoredImage::PREFIX).await?;
         let (mut blobs, mut manifests) = (HashSet::new(), HashSet::new());
@@ -35,6 +41,9 @@ impl Packages {
             for blob in image.blobs() {
                 blobs.insert(blob_name(space, blob.sha256));
             }
+        }
+        for (upload, _) in &uploads {
+            blobs.insert(blob_name(upload.space.as_ref(), upload.blob.sha256));
         }
         let uses = self.runtime().map(|runtime| runtime.uses());
         let uses = uses.unwrap_or_default();
@@ -49,6 +58,7 @@ impl Packages {
                 Ok(manifests.and(blobs)?)
             });
             outcome = removal.await;
+            outcome = outcome.and(self.expire_uploads(uploads, state).await);
         }
         state
             .copies
@@ -108,5 +118,34 @@ impl Packages {
             }
         }
         outcome
+    }
+
+    async fn expire_uploads(
+        &self,
+        uploads: Vec<(Upload, Revision)>,
+        state: &mut ImageSweep,
+    ) -> Result<(), Error> {
+        let mut unused = HashMap::new();
+        for (upload, revision) in uploads {
+            let key = upload.key();
+            unused.insert(format!("{key}@{}", revision.0), (key, revision));
+        }
+        let keep = self.settings().keep_unused;
+        let expired = state.unused_uploads.update(unused.keys().cloned(), keep);
+        for name in expired {
+            let (key, revision) = &unused[&name];
+            self.delete_unchanged(key, *revision).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns false if the record was written again, or another node came first.
+    async fn delete_unchanged(&self, key: &str, revision: Revision) -> Result<bool, Error> {
+        let unchanged = Some(Precondition::At(revision));
+        match self.0.args.store.delete(key, unchanged).await {
+            Ok(_) => Ok(true),
+            Err(StoreError::Precondition { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 }

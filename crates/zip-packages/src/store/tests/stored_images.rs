@@ -1,12 +1,16 @@
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Cursor};
+use std::io::{self, Cursor, Write};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use bytesize::ByteSize;
 use config::settings::PackagesSettings;
-use protocol::image::{Reference, StoredImage};
+use futures_util::stream::{self, StreamExt};
+use protocol::image::{ImageName, Reference, StoredImage, format_digest};
 use protocol::package::Digest;
+use serde_json::json;
 
 use super::{Node, nodes, space};
 use crate::store::blobs::blob_name;
@@ -66,6 +70,31 @@ impl Node {
             tokio::time::advance(self.packages.settings().keep_unused * 2).await;
             self.packages.sweep_images(&mut state).await.unwrap();
         }
+    }
+
+    async fn send_blob(&self, content: &str, body: Vec<u8>) -> Result<(), Error> {
+        let body = stream::iter([Ok(Bytes::from(body))]).boxed();
+        let space = space();
+        let uploading = self
+            .packages
+            .upload_blob(Some(&space), digest(content), body);
+        uploading.await.map(drop)
+    }
+
+    /// Sends the configuration of an image with one layer, and names the image.
+    async fn send_image(&self, layer: &str) -> Result<Digest, Error> {
+        let config = json!({"rootfs": {"diff_ids": [format_digest(digest(layer))]}}).to_string();
+        self.send_blob(&config, config.clone().into()).await?;
+        let name = ImageName {
+            space: Some(space()),
+            name: format!("{layer}:1"),
+            sha256: digest(&config),
+            set_at_ms: 0,
+            keep: false,
+            by_admin: false,
+        };
+        self.packages.publish_upload(&name).await?;
+        Ok(name.sha256)
     }
 }
 
@@ -152,4 +181,49 @@ async fn image_that_only_a_runtime_has_reaches_its_peers() {
     first.sweep_images(2).await;
     assert_eq!(second.blob_count(), 3);
     assert_eq!(second.first_layer(digest("other")).await.unwrap(), "layer");
+}
+
+#[tokio::test(start_paused = true)]
+async fn space_has_only_the_blobs_that_it_sent() {
+    let [node] = nodes(&PackagesSettings::default());
+    node.import("1").await.unwrap();
+    let (own, other) = (space(), "other".parse::<protocol::Space>().unwrap());
+    let layer = vec![digest("layer")];
+    let refused = node.send_image("layer").await.unwrap_err().to_string();
+    assert!(refused.contains("has no blob"), "{refused}");
+    let refused = node.send_blob("layer", b"other".to_vec()).await;
+    assert!(refused.unwrap_err().to_string().contains("has the SHA-256"));
+
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(b"layer").unwrap();
+    node.send_blob("layer", gzip.finish().unwrap())
+        .await
+        .unwrap();
+    let sha256 = node.send_image("layer").await.unwrap();
+    assert_eq!(node.first_layer(sha256).await.unwrap(), "layer");
+    let packages = &node.packages;
+    let missing = packages.missing_blobs(&own, layer.clone()).await;
+    assert!(missing.unwrap().is_empty());
+    let missing = packages.missing_blobs(&other, layer.clone()).await;
+    assert_eq!(missing.unwrap(), layer);
+    assert_eq!(packages.locate_image(&other, sha256).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn blobs_and_archives_share_the_quota_until_they_expire() {
+    let [node] = nodes(&PackagesSettings {
+        space_max: ByteSize::b(150),
+        ..PackagesSettings::default()
+    });
+    let (first, second) = ("1".repeat(100), "2".repeat(100));
+    for _ in 0..2 {
+        node.send_blob(&first, first.clone().into()).await.unwrap();
+    }
+    let refused = node.send_blob(&second, second.clone().into()).await;
+    assert!(refused.unwrap_err().to_string().contains("space_max"));
+    let refused = node.upload("1").await;
+    assert!(matches!(refused, Err(Error::SpaceFull { .. })));
+    node.sweep_images(4).await;
+    assert_eq!(node.blob_count(), 0);
+    node.upload("1").await.unwrap();
 }

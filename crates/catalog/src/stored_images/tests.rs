@@ -1,0 +1,172 @@
+use std::sync::Arc;
+
+use accounts::Caller;
+use async_trait::async_trait;
+use bytes::Bytes;
+use config::settings::{AuthMode, PackagesSettings};
+use config::store::MemoryStore;
+use config::{Settings, Store};
+use futures_util::stream::{self, StreamExt};
+use packages::{Args, ObjectStore, Peers};
+use protocol::{Function, NodeId};
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::*;
+use crate::Capabilities;
+use crate::access::AccessRules;
+use crate::testing::TestCatalog;
+
+/// A cluster of one node, without a registry and without S3.
+#[derive(Debug)]
+struct Alone;
+
+#[async_trait]
+impl Capabilities for Alone {
+    async fn resolve_image(&self, _: &str) -> Result<String, Failure> {
+        Err(refused(ErrorCode::ImageNotFound, "no registry has it"))
+    }
+
+    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
+        self.resolve_image(image).await
+    }
+
+    fn allows_processes(&self) -> bool {
+        false
+    }
+}
+
+fn absent<T>() -> Result<T, packages::Error> {
+    Err(packages::Error::Unavailable("there is none".into()))
+}
+
+#[async_trait]
+impl Peers for Alone {
+    fn live(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    async fn ask(&self, _: &NodeId, _: Bytes, _: Duration) -> Result<Bytes, packages::Error> {
+        absent()
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Alone {
+    async fn get(
+        &self,
+        _: Option<&Space>,
+        _: &str,
+        _: &str,
+        _: Option<&str>,
+        _: u64,
+    ) -> Result<Bytes, packages::Error> {
+        absent()
+    }
+
+    async fn put(&self, _: &str, _: &str, _: Bytes) -> Result<(), packages::Error> {
+        absent()
+    }
+
+    async fn delete(&self, _: &str, _: &str) -> Result<(), packages::Error> {
+        absent()
+    }
+}
+
+struct Scene {
+    admin: Catalog,
+    member: Catalog,
+    _node: TestCatalog,
+}
+
+impl Scene {
+    /// Only the space `trusted` may use imported images.
+    fn start() -> Self {
+        let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+        let node = TestCatalog::start_with(Arc::clone(&store), Arc::new(Alone));
+        let packages = Packages::new(Args {
+            settings: PackagesSettings::default(),
+            dir: node.dir.path().join("packages"),
+            cluster: "test".into(),
+            store,
+            peers: Arc::new(Alone),
+            objects: Arc::new(Alone),
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+        });
+        let mut settings = Settings::default();
+        settings.auth.mode = AuthMode::Required;
+        settings.docker.spaces = vec!["trusted".into()];
+        let admin = node.catalog.clone().with_packages(Some(packages));
+        let admin = admin.with_access(AccessRules::new(&settings));
+        Self {
+            member: admin.on_behalf_of(&Caller::instance(team())),
+            admin,
+            _node: node,
+        }
+    }
+}
+
+fn team() -> Space {
+    "team".parse().unwrap()
+}
+
+async fn upload(catalog: &Catalog, content: String) -> Digest {
+    let (sha256, space) = (Digest(Sha256::digest(&content).into()), team());
+    let body = stream::iter([Ok(Bytes::from(content))]).boxed();
+    let uploading = catalog
+        .blobs()
+        .unwrap()
+        .upload_blob(Some(&space), sha256, body);
+    uploading.await.unwrap().sha256
+}
+
+/// Sends an image to the space `team`, and returns its digest.
+async fn send(catalog: &Catalog, name: &str) -> String {
+    let layer = format_digest(upload(catalog, "layer".into()).await);
+    let config = json!({"rootfs": {"diff_ids": [layer]}}).to_string();
+    let sha256 = upload(catalog, config).await;
+    catalog
+        .put_image(&team(), name, sha256, true)
+        .await
+        .unwrap();
+    format_digest(sha256)
+}
+
+fn function(space: &str, image: &str, capabilities: &[&str]) -> Function {
+    let (provider, sandbox) = (
+        json!({"image": image}),
+        json!({"capabilities": capabilities}),
+    );
+    let record = json!({"type": "container", "provider": provider, "sandbox": sandbox});
+    Function::parse(space, Some("f"), record.to_string().as_bytes()).unwrap()
+}
+
+#[tokio::test]
+async fn sent_image_serves_only_its_space() {
+    let Scene { admin, member, .. } = &Scene::start();
+    let digest = send(member, "docker.io/library/app:1").await;
+    for space in ["other", "trusted"] {
+        for image in ["app:1", &digest, &format!("app@{digest}")] {
+            let refused = admin.create(function(space, image, &[])).await.unwrap_err();
+            assert_eq!(refused.code(), ErrorCode::ImageNotFound, "{space} {image}");
+        }
+    }
+    let stored = member.create(function("team", "app:1", &[])).await.unwrap();
+    assert_eq!(stored.record.image_digest(), Some(digest.as_str()));
+    let audit = admin.audit(&BTreeSet::from([team()])).await.unwrap();
+    assert!(audit.findings.is_empty(), "{audit:?}");
+}
+
+#[tokio::test]
+async fn privileged_function_ignores_a_name_that_a_member_set() {
+    let Scene { admin, member, .. } = &Scene::start();
+    let privileged = || function("team", "app:1", &["SYS_ADMIN"]);
+    send(member, "app:1").await;
+    let refused = admin.create(privileged()).await.unwrap_err();
+    assert_eq!(refused.code(), ErrorCode::ImageNotFound);
+    send(admin, "app:1").await;
+    admin.create(privileged()).await.unwrap();
+}

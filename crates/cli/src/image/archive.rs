@@ -1,0 +1,162 @@
+//! Finds the configuration and the layers in an archive of one image, as `docker save` and `podman save` write it.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use protocol::image::parse_digest;
+use protocol::package::Digest;
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+
+/// Nodes read no larger configuration.
+const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
+/// Compressing a smaller blob saves less than a packet.
+const COMPRESSED_BYTES_MIN: u64 = 1024;
+
+/// The configuration or a layer.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Part {
+    /// The digest of its uncompressed content.
+    pub(super) sha256: Digest,
+    place: Place,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Place {
+    offset: u64,
+    size: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listed {
+    config: String,
+    layers: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Configuration {
+    rootfs: RootFs,
+}
+
+#[derive(Deserialize)]
+struct RootFs {
+    diff_ids: Vec<String>,
+}
+
+/// The configuration, then each layer once.
+pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
+    let mut places = HashMap::new();
+    let mut tar = tar::Archive::new(archive);
+    for entry in tar.entries_with_seek()? {
+        let entry = entry?;
+        if entry.header().entry_type().is_file() {
+            let name = entry.path()?.to_string_lossy().into_owned();
+            let (offset, size) = (entry.raw_file_position(), entry.size());
+            places.insert(name, Place { offset, size });
+        }
+    }
+    let find = |name: &str| {
+        let missing = || io::Error::other(format!("it has no file {name:?}"));
+        places.get(name).copied().ok_or_else(missing)
+    };
+    let listed: Vec<Listed> = serde_json::from_slice(&find("manifest.json")?.document(archive)?)?;
+    let listed = listed.first();
+    let listed = listed.ok_or_else(|| io::Error::other("it has no image"))?;
+    let place = find(&listed.config)?;
+    let config = place.document(archive)?;
+    let sha256 = Digest(Sha256::digest(&config).into());
+    let mut parts = vec![Part { sha256, place }];
+    let Configuration { rootfs } = serde_json::from_slice(&config)?;
+    for (diff_id, name) in rootfs.diff_ids.iter().zip(&listed.layers) {
+        let invalid = || io::Error::other(format!("a diff ID is {diff_id:?}, expected a SHA-256"));
+        let sha256 = parse_digest(diff_id).ok_or_else(invalid)?;
+        // The file of a repeated layer is a link to the first.
+        if parts.iter().all(|part| part.sha256 != sha256) {
+            let place = find(name)?;
+            parts.push(Part { sha256, place });
+        }
+    }
+    Ok(parts)
+}
+
+impl Part {
+    /// Copies it to a temporary file, compressed unless it is small or compressed already.
+    pub(super) fn extract(&self, archive: &File) -> io::Result<File> {
+        let mut content = BufReader::new(self.place.open(archive)?);
+        let is_gzip = content.fill_buf()?.starts_with(&[0x1f, 0x8b]);
+        let mut file = tempfile::tempfile()?;
+        if is_gzip || self.place.size < COMPRESSED_BYTES_MIN {
+            io::copy(&mut content, &mut file)?;
+        } else {
+            let mut encoder = GzEncoder::new(&file, Compression::fast());
+            io::copy(&mut content, &mut encoder)?;
+            encoder.finish()?;
+        }
+        file.rewind()?;
+        Ok(file)
+    }
+}
+
+impl Place {
+    fn open(self, mut archive: &File) -> io::Result<io::Take<&File>> {
+        archive.seek(SeekFrom::Start(self.offset))?;
+        Ok(archive.take(self.size))
+    }
+
+    fn document(self, archive: &File) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let content = self.open(archive)?;
+        content.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use flate2::read::GzDecoder;
+    use serde_json::json;
+
+    use super::*;
+
+    /// An archive with these layers, and the digests of its configuration and of the layers.
+    pub(crate) fn saved(layers: &[&str]) -> (Vec<u8>, Vec<Digest>) {
+        let digest = |content: &str| Digest(Sha256::digest(content).into());
+        let mut digests: Vec<_> = layers.iter().map(|layer| digest(layer)).collect();
+        let diff_ids: Vec<_> = digests.iter().map(|id| format!("sha256:{id}")).collect();
+        let config = json!({"rootfs": {"diff_ids": diff_ids}}).to_string();
+        digests.insert(0, digest(&config));
+        let names: Vec<_> = (0..layers.len()).map(|at| format!("{at}.tar")).collect();
+        let manifest = json!([{"Config": "config.json", "Layers": names}]).to_string();
+        let mut archive = tar::Builder::new(Vec::new());
+        let files = names.iter().map(String::as_str).zip(layers.iter().copied());
+        let documents = [("config.json", &*config), ("manifest.json", &*manifest)];
+        for (name, content) in files.chain(documents) {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            archive
+                .append_data(&mut header, name, content.as_bytes())
+                .unwrap();
+        }
+        (archive.into_inner().unwrap(), digests)
+    }
+
+    #[test]
+    fn each_layer_is_found_once_and_large_ones_are_compressed() {
+        let large = "large".repeat(1000);
+        let (bytes, digests) = saved(&[&large, "small", "small"]);
+        let mut archive = tempfile::tempfile().unwrap();
+        io::copy(&mut &bytes[..], &mut archive).unwrap();
+        archive.rewind().unwrap();
+        let parts = read(&archive).unwrap();
+        let found: Vec<_> = parts.iter().map(|part| part.sha256).collect();
+        assert_eq!(found, digests[..3]);
+        let compressed = GzDecoder::new(parts[1].extract(&archive).unwrap());
+        assert_eq!(io::read_to_string(compressed).unwrap(), large);
+        let plain = parts[2].extract(&archive).unwrap();
+        assert_eq!(io::read_to_string(plain).unwrap(), "small");
+    }
+}

@@ -1,0 +1,147 @@
+//! Sends an image to a space: only the blobs that the space lacks.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use bytesize::ByteSize;
+use futures_util::stream;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use protocol::Space;
+use protocol::image::format_digest;
+use protocol::package::Digest;
+use reqwest::header::HeaderValue;
+use reqwest::{Body, Method, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::io::AsyncReadExt;
+
+use super::{archive, name_query};
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+/// The node's limit for one blob.
+pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_secs(3600);
+const PIECE_BYTES: usize = 64 << 10;
+
+#[derive(Deserialize)]
+struct Missing {
+    blobs: Vec<Digest>,
+}
+
+/// Sends the image of an archive, which the cluster keeps while a function or version uses it. Returns false if the cluster is of
+/// a version that takes no images.
+///
+/// # Errors
+/// When the archive cannot be read, or the node refuses the image.
+pub(crate) async fn send(
+    options: &Options,
+    image: &str,
+    file: &Path,
+    console: &mut Console<'_>,
+) -> Result<bool, Failure> {
+    let unreadable = |error: io::Error| {
+        let message = format!("cannot read the archive that the engine saved of {image}: {error}");
+        Failure::new(Exit::Failed, message)
+    };
+    let archive = File::open(file).map_err(unreadable)?;
+    let parts = archive::read(&archive).map_err(unreadable)?;
+    let (api, space) = (Api::config(options)?, &options.space);
+
+    let digests: Vec<Digest> = parts.iter().map(|part| part.sha256).collect();
+    let body = json!({ "blobs": digests }).to_string().into_bytes();
+    let path = ["v1", "spaces", space.as_str(), "missing-blobs"];
+    let answer = api.call(Call::new(Method::POST, &path, Some(body))).await?;
+    if [StatusCode::NOT_FOUND, StatusCode::CONFLICT].contains(&answer.status) {
+        writeln!(
+            console.err,
+            "{image} is not sent: a node is of an earlier version"
+        )?;
+        return Ok(false);
+    }
+    let Missing { blobs } = answer.accept()?.json()?;
+
+    let (mut missing, mut bytes) = (Vec::new(), 0);
+    for part in parts.iter().filter(|part| blobs.contains(&part.sha256)) {
+        let content = part.extract(&archive).map_err(unreadable)?;
+        bytes += content.metadata().map_err(unreadable)?.len();
+        missing.push((part.sha256, content));
+    }
+    let layers = missing.iter().filter(|(sha256, _)| *sha256 != digests[0]);
+    let (sent, all) = (layers.count(), parts.len() - 1);
+    let bar = progress_bar(bytes, console.is_watched);
+    for (sha256, content) in missing {
+        upload_blob(&api, Some(space), sha256, content, &bar).await?;
+    }
+    bar.finish_and_clear();
+
+    let body = json!({"digest": format_digest(digests[0]), "keep": false});
+    let (path, query) = (
+        ["v1", "spaces", space.as_str(), "images"],
+        name_query(image),
+    );
+    let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
+    let call = call.query(&query).timeout(BLOB_TIMEOUT);
+    api.call(call).await?.accept()?;
+    let size = ByteSize(bytes);
+    writeln!(
+        console.err,
+        "sent {image} to space {space}: {sent} of {all} layers, {size}"
+    )?;
+    Ok(true)
+}
+
+/// Uploads a blob of a space, or of an imported image.
+///
+/// # Errors
+/// When the file cannot be read, or the node refuses it.
+pub(crate) async fn upload_blob(
+    api: &Api,
+    space: Option<&Space>,
+    sha256: Digest,
+    content: File,
+    bar: &ProgressBar,
+) -> Result<(), Failure> {
+    let metadata = content.metadata().map_err(|error| {
+        Failure::new(Exit::Failed, format!("cannot read blob {sha256}: {error}"))
+    })?;
+    let length = HeaderValue::from(metadata.len());
+    let state = (tokio::fs::File::from_std(content), bar.clone());
+    let pieces = stream::try_unfold(state, |(mut file, bar)| async move {
+        let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+        let len = file.read_buf(&mut piece).await?;
+        bar.inc(len as u64);
+        Ok::<_, io::Error>((len > 0).then_some((piece.freeze(), (file, bar))))
+    });
+    let sha256 = sha256.to_string();
+    let path = blob_path(space, &sha256);
+    let call = Call::new(Method::PUT, &path, None)
+        .body("application/octet-stream", Body::wrap_stream(pieces))
+        .header("content-length", &length)
+        .timeout(BLOB_TIMEOUT);
+    api.call(call).await?.accept().map(drop)
+}
+
+/// The path of a blob of a space, or of an imported image.
+pub(crate) fn blob_path<'a>(space: Option<&'a Space>, sha256: &'a str) -> Vec<&'a str> {
+    match space {
+        Some(space) => vec!["v1", "spaces", space.as_str(), "blobs", sha256],
+        None => vec!["v1", "images", "blobs", sha256],
+    }
+}
+
+/// A progress bar, if standard error is a terminal.
+fn progress_bar(bytes: u64, is_watched: bool) -> ProgressBar {
+    if !is_watched {
+        return ProgressBar::hidden();
+    }
+    let template = "sending the image: {bytes} of {total_bytes} [{bar:40}] {eta} left";
+    let style = ProgressStyle::with_template(template).expect("the template has only known keys");
+    ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr())
+        .with_style(style.progress_chars("=> "))
+        .with_finish(ProgressFinish::AndClear)
+}

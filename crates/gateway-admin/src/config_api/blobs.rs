@@ -1,0 +1,104 @@
+//! The configurations and layers of images by their digest, for sending an image and for backups.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use futures_util::future::{FutureExt, TryFutureExt};
+use gateway_core::{Error, Segments, Shared};
+use protocol::api::Errors;
+use protocol::image::Blob;
+use protocol::package::Digest;
+use protocol::{Feature, Space};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::images::{body_channel, feed};
+use super::stored_images::parse_space;
+use super::{JsonLine, read_json};
+
+/// Some configurations and layers.
+#[derive(Serialize, Deserialize, ToSchema)]
+struct BlobDigests {
+    /// The SHA-256 of each, in hexadecimal digits. That of a layer is its diff ID.
+    #[schema(value_type = Vec<String>)]
+    blobs: Vec<Digest>,
+}
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(find_missing))
+        .routes(routes!(upload))
+}
+
+/// Find the blobs of an image that a space has to upload.
+///
+/// The blobs of other spaces do not count.
+#[utoipa::path(
+    post,
+    operation_id = "find_missing_blobs",
+    path = "/v1/spaces/{space}/missing-blobs",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    request_body = BlobDigests,
+    responses(
+        (status = 200, description = "Those that are missing", body = BlobDigests),
+        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+    ),
+)]
+async fn find_missing(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+    request: Request,
+) -> Result<JsonLine<BlobDigests>, Error> {
+    let space = parse_space(&space)?;
+    let wanted: BlobDigests = read_json(&shared, request, r#"{"blobs": ["SHA256"]}"#).await?;
+    shared.catalog().require_features([Feature::StoredImages])?;
+    let packages = shared.packages()?;
+    let blobs = packages.missing_blobs(&space, wanted.blobs).await?;
+    Ok(JsonLine(BlobDigests { blobs }))
+}
+
+/// Upload the configuration or a layer of an image.
+///
+/// It counts against `packages.space_max`, and is removed unless an image has it within `packages.keep_unused`.
+#[utoipa::path(
+    put,
+    operation_id = "upload_blob",
+    path = "/v1/spaces/{space}/blobs/{sha256}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("sha256" = String, Path, description = "The SHA-256 of the blob, in hexadecimal digits")),
+    request_body(description = "The blob, which may be compressed with gzip for the transfer", content(("application/octet-stream"))),
+    responses(
+        (status = 200, description = "The blob is stored on this node", body = Blob),
+        (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
+        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+    ),
+)]
+async fn upload(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, sha256)): Segments<(String, String)>,
+    request: Request,
+) -> Result<JsonLine<Blob>, Error> {
+    receive(&shared, Some(parse_space(&space)?), &sha256, request).await
+}
+
+async fn receive(
+    shared: &Shared,
+    space: Option<Space>,
+    sha256: &str,
+    request: Request,
+) -> Result<JsonLine<Blob>, Error> {
+    let (packages, sha256) = (shared.packages()?, parse_sha256(sha256)?);
+    shared.catalog().require_features([Feature::StoredImages])?;
+    let (sender, body) = body_channel();
+    let upload = packages.upload_blob(space.as_ref(), sha256, body);
+    let blob = feed(shared, request, sender, upload.err_into::<Error>().boxed()).await?;
+    Ok(JsonLine(blob))
+}
+
+fn parse_sha256(text: &str) -> Result<Digest, Error> {
+    text.parse::<Digest>()
+        .map_err(|error| Error::invalid(error.0))
+}

@@ -50,5 +50,6 @@ pub use quotas::Quotas;
 pub use registry::Registry;
 pub use rules::{Guarded, Index, Previous, Rules};
 pub use snapshot::Reader;
+pub use stored_images::ListedImage;
 pub use versioned::{Versioned, Written};
 pub use versions::VersionError;

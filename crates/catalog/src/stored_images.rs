@@ -6,12 +6,23 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use packages::{FoundImage, Packages};
-use protocol::image::{ImageName, Reference, format_digest, parse_digest};
+use packages::{FoundImage, ImageUse, Packages};
+use protocol::image::{ImageName, Reference, StoredImage, format_digest, parse_digest};
 use protocol::package::Digest;
 use protocol::{Component, Effect, ErrorCode, Failure, Feature, Space};
 
 use crate::{Catalog, Error};
+
+/// A stored image, with what keeps it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListedImage {
+    /// Its blobs.
+    pub image: StoredImage,
+    /// Its names.
+    pub names: Vec<String>,
+    /// The functions and versions that run it, as `SPACE/FUNCTION[:VERSION]`.
+    pub users: Vec<String>,
+}
 
 impl Catalog {
     /// Makes an image of the blobs that a space has uploaded. `sha256` is that of its configuration. Unless `keep` is set, the image
@@ -41,6 +52,69 @@ impl Catalog {
         let published = Box::pin(self.blobs()?.publish_upload(&name)).await;
         published.map_err(failure)?;
         Ok(name.name)
+    }
+
+    /// The images of a space, and the imported ones if it may use them. Without a space, the imported ones.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn list_images(&self, space: Option<&Space>) -> Result<Vec<ListedImage>, Failure> {
+        let mut listed = self.list_owned(space, space).await?;
+        if let Some(own) = space {
+            let is_trusted = self.uses_private_images(own).await;
+            if is_trusted.map_err(|error| refused(error.code(), error.to_string()))? {
+                listed.extend(self.list_owned(None, space).await?);
+            }
+        }
+        Ok(listed)
+    }
+
+    /// Deletes a name of an image of a space or of the cluster, or all its names by its digest. The image is removed after
+    /// `packages.keep_unused` without a name that keeps it and without a use.
+    ///
+    /// # Errors
+    /// When there is no such image, or it would be left in use without a name.
+    pub async fn delete_image(&self, space: Option<&Space>, image: &str) -> Result<(), Failure> {
+        let reference = parse_reference(image)?;
+        let is_selected = |name: &str| match &reference {
+            Reference::Name(selected) => name == selected,
+            Reference::Digest(_) => true,
+        };
+        let mut all = self.list_owned(space, space).await?.into_iter();
+        let found = all.find(|listed| match &reference {
+            Reference::Name(name) => listed.names.contains(name),
+            Reference::Digest(sha256) => listed.image.sha256 == *sha256,
+        });
+        let not_found = || refused(ErrorCode::NotFound, format!("Image \"{image}\" not found."));
+        let found = found.ok_or_else(not_found)?;
+        if let Some(user) = found.users.first()
+            && found.names.iter().all(|name| is_selected(name))
+        {
+            let why = format!("Image \"{image}\" cannot be deleted because {user} runs it.");
+            return Err(refused(ErrorCode::Conflict, why));
+        }
+        let packages = self.blobs()?;
+        let names = packages.image_names(space).await.map_err(failure)?;
+        for name in names {
+            if name.sha256 == found.image.sha256 && is_selected(&name.name) {
+                packages.delete_image_name(&name).await.map_err(failure)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the names of all images of a space.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn delete_image_names(&self, space: &str) -> Result<(), Error> {
+        let (Some(packages), Ok(space)) = (self.packages(), space.parse::<Space>()) else {
+            return Ok(());
+        };
+        for name in packages.image_names(Some(&space)).await? {
+            packages.delete_image_name(&name).await?;
+        }
+        Ok(())
     }
 
     /// Gives the cluster the images that this node has imported, by name. While a node of an earlier version is there, they stay here.
@@ -117,6 +191,52 @@ impl Catalog {
             return Ok(None);
         };
         Ok(Box::pin(packages.find_image(space, &reference)).await?)
+    }
+
+    /// The images of an owner, with their users in one space or in all.
+    async fn list_owned(
+        &self,
+        owner: Option<&Space>,
+        users_of: Option<&Space>,
+    ) -> Result<Vec<ListedImage>, Failure> {
+        let packages = self.blobs()?;
+        let images = packages.images(owner).await.map_err(failure)?;
+        let names = packages.image_names(owner).await.map_err(failure)?;
+        let mut listed = BTreeMap::<Digest, ListedImage>::new();
+        for image in images {
+            let (sha256, names, users) = (image.sha256, Vec::new(), Vec::new());
+            listed.insert(
+                sha256,
+                ListedImage {
+                    image,
+                    names,
+                    users,
+                },
+            );
+        }
+        for name in names {
+            if let Some(image) = listed.get_mut(&name.sha256) {
+                image.names.push(name.name);
+            }
+        }
+        let registry = self.registry.get();
+        for found in registry.iter().chain(registry.published()) {
+            let function = &*found.function;
+            if users_of.is_none_or(|space| *space == function.space)
+                && let Some(used) = ImageUse::of(function)
+                && let Some(image) = listed.get_mut(&used.sha256)
+            {
+                let version = function.version.map(|version| format!(":{version}"));
+                let (id, version) = (&function.function_id, version.unwrap_or_default());
+                image.users.push(format!("{}/{id}{version}", used.space));
+            }
+        }
+        let mut listed: Vec<ListedImage> = listed.into_values().collect();
+        for image in &mut listed {
+            image.users.sort();
+        }
+        listed.sort_by(|left, right| left.names.cmp(&right.names));
+        Ok(listed)
     }
 
     fn blobs(&self) -> Result<&Packages, Failure> {

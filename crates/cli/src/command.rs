@@ -51,7 +51,7 @@ pub enum Command {
     /// Build the container image of the function in a directory
     Build(BuildArgs),
 
-    /// Import container images, and share them with all spaces
+    /// Import, list, delete and share container images
     #[command(subcommand)]
     Image(ImageCommand),
 

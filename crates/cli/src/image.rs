@@ -1,7 +1,8 @@
-//! `hearth image`: imports container images, and shares them with all spaces.
+//! `hearth image`: imports, lists, deletes and shares container images.
 
 pub(crate) mod archive;
 pub(crate) mod send;
+mod stored;
 
 use std::fs::File;
 use std::io::{self, Seek};
@@ -28,6 +29,12 @@ const SHARED_PATH: &[&str] = &["v1", "images", "shared"];
 pub enum ImageCommand {
     /// Import an archive of images into the cluster
     Import(ImportArgs),
+
+    /// List the images of the space, and the imported ones that it may use
+    List(stored::ListArgs),
+
+    /// Delete a name of an image; the image is removed once nothing keeps it
+    Delete(stored::DeleteArgs),
 
     /// Let all spaces use an imported or private image
     Share(ShareArgs),
@@ -92,6 +99,8 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     match command {
         ImageCommand::Import(args) => import(options, args, console).await,
+        ImageCommand::List(args) => stored::list(options, args, console).await,
+        ImageCommand::Delete(args) => stored::delete(options, args, console).await,
         ImageCommand::Share(args) => share(options, &args.image, console).await,
         ImageCommand::Unshare(args) => unshare(options, &args.image, console).await,
         ImageCommand::Shared => list_shared(options, console).await,

@@ -35,6 +35,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "event-type create", "event-type list", "event-type get", "event-type delete",
         "execution list", "execution get", "execution wait", "execution cancel", "execution retry",
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
+        "image list", "image delete",
         "secret set", "secret list", "secret delete", "key create", "admin join", "admin leave", "space get", "space set",
     ]),
     (SpaceUse::Narrows, &[

@@ -64,7 +64,11 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(view::spaces))
         .routes(routes!(backup::export))
         .routes(routes!(backup::import))
-        .routes(routes!(images::import))
+        .routes(routes!(
+            images::import,
+            stored_images::list_imported,
+            stored_images::delete_imported
+        ))
         .merge(stored_images::routes())
         .merge(blobs::routes())
         .merge(shared_images::routes())

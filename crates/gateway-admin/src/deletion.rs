@@ -102,6 +102,7 @@ async fn empty(node: &dyn Node, space: &str) -> Result<(), catalog::Error> {
     delete_all::<CorsRecord>(catalog, space).await?;
     delete_all::<Function>(catalog, space).await?;
     catalog.delete_layers(space).await?;
+    catalog.delete_image_names(space).await?;
     delete_all::<SecretRecord>(catalog, space).await
 }
 

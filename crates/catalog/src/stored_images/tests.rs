@@ -170,3 +170,30 @@ async fn privileged_function_ignores_a_name_that_a_member_set() {
     send(admin, "app:1").await;
     admin.create(privileged()).await.unwrap();
 }
+
+#[tokio::test]
+async fn last_name_of_an_image_in_use_is_not_deleted() {
+    let Scene { member, .. } = &Scene::start();
+    let space = team();
+    send(member, "app:1").await;
+    let digest = send(member, "app:2").await;
+    member.create(function("team", "app:1", &[])).await.unwrap();
+    member.delete_image(Some(&space), "app:2").await.unwrap();
+    for (image, code) in [
+        ("app:2", ErrorCode::NotFound),
+        ("app:1", ErrorCode::Conflict),
+        (digest.as_str(), ErrorCode::Conflict),
+        ("App", ErrorCode::InvalidRequest),
+    ] {
+        let refused = member.delete_image(Some(&space), image).await.unwrap_err();
+        assert_eq!(refused.code, code, "{image}");
+    }
+    let listed = member.list_images(Some(&space)).await.unwrap();
+    assert_eq!(listed[0].names, ["app:1"]);
+    assert_eq!(listed[0].users, ["team/f"]);
+
+    member.delete::<Function>("team", "f", None).await.unwrap();
+    member.delete_image(Some(&space), &digest).await.unwrap();
+    let listed = member.list_images(Some(&space)).await.unwrap();
+    assert!(listed[0].names.is_empty());
+}

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
+use axum::response::Response;
+use catalog::ListedImage;
 use gateway_core::{Error, Query, Segments, Shared};
 use protocol::api::Errors;
 use protocol::image::{format_digest, parse_digest};
@@ -14,7 +16,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{JsonLine, read_json};
+use super::{JsonLine, gone, read_json};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -41,8 +43,32 @@ struct SentImage {
     digest: String,
 }
 
+/// Images that the cluster stores.
+#[derive(Serialize, ToSchema)]
+pub(super) struct StoredImages {
+    /// Those of the space, then the imported ones.
+    images: Vec<StoredImage>,
+}
+
+/// An image that the cluster stores.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct StoredImage {
+    /// What functions have as `provider.digest`.
+    digest: String,
+    /// The space that has sent it; absent for an imported image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    space: Option<Space>,
+    /// Its names. An image without a name and without a use is removed after `packages.keep_unused`.
+    names: Vec<String>,
+    /// The size of its configuration and layers in bytes, with those that other images have too.
+    size: u64,
+    /// The functions and versions that run it, as `SPACE/FUNCTION[:VERSION]`.
+    used_by: Vec<String>,
+}
+
 pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
-    OpenApiRouter::new().routes(routes!(put))
+    OpenApiRouter::new().routes(routes!(put, list, delete))
 }
 
 /// Make an image of uploaded blobs, and give it a name in a space.
@@ -82,6 +108,96 @@ async fn put(
     let digest = format_digest(sha256);
     tracing::info!(%space, image = name, digest, "image received");
     Ok(JsonLine(SentImage { name, digest }))
+}
+
+/// List the images of a space, and the imported ones if it may use them.
+#[utoipa::path(
+    get,
+    operation_id = "list_images",
+    path = "/v1/spaces/{space}/images",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    responses((status = 200, description = "The images", body = StoredImages)),
+)]
+async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+) -> Result<JsonLine<StoredImages>, Error> {
+    let space = parse_space(&space)?;
+    Ok(shown(shared.catalog().list_images(Some(&space)).await?))
+}
+
+/// Delete a name of an image of a space, or all its names by its digest.
+#[utoipa::path(
+    delete,
+    operation_id = "delete_image",
+    path = "/v1/spaces/{space}/images",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), NameQuery),
+    responses(
+        (status = 204, description = "The name is deleted"),
+        (status = 404, description = "The space has no such image", body = Errors),
+        (status = 409, description = "A function or version runs the image, which has no other name", body = Errors),
+    ),
+)]
+async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+    Query(query): Query<NameQuery>,
+) -> Result<Response, Error> {
+    let (space, catalog) = (parse_space(&space)?, shared.catalog());
+    catalog.delete_image(Some(&space), &query.name).await?;
+    tracing::info!(%space, image = query.name, "image deleted");
+    Ok(gone())
+}
+
+/// List the imported images.
+#[utoipa::path(
+    get,
+    operation_id = "list_imported_images",
+    path = "/v1/images",
+    tag = "config",
+    responses((status = 200, description = "The images", body = StoredImages)),
+)]
+pub(super) async fn list_imported(
+    State(shared): State<Arc<Shared>>,
+) -> Result<JsonLine<StoredImages>, Error> {
+    Ok(shown(shared.catalog().list_images(None).await?))
+}
+
+/// Delete a name of an imported image, or all its names by its digest.
+#[utoipa::path(
+    delete,
+    operation_id = "delete_imported_image",
+    path = "/v1/images",
+    tag = "config",
+    params(NameQuery),
+    responses(
+        (status = 204, description = "The name is deleted"),
+        (status = 404, description = "There is no such image", body = Errors),
+        (status = 409, description = "A function or version runs the image, which has no other name", body = Errors),
+    ),
+)]
+pub(super) async fn delete_imported(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<NameQuery>,
+) -> Result<Response, Error> {
+    shared.catalog().delete_image(None, &query.name).await?;
+    tracing::info!(image = query.name, "image deleted");
+    Ok(gone())
+}
+
+fn shown(listed: Vec<ListedImage>) -> JsonLine<StoredImages> {
+    let images = listed.into_iter().map(|listed| StoredImage {
+        digest: format_digest(listed.image.sha256),
+        size: listed.image.blobs().iter().map(|blob| blob.size).sum(),
+        space: listed.image.space,
+        names: listed.names,
+        used_by: listed.users,
+    });
+    JsonLine(StoredImages {
+        images: images.collect(),
+    })
 }
 
 pub(super) fn parse_space(text: &str) -> Result<Space, Error> {

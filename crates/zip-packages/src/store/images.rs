@@ -153,6 +153,15 @@ impl Packages {
         self.read_owned(ImageName::PREFIX, space).await
     }
 
+    /// Deletes a name. An image that no name keeps and nothing uses is removed after `packages.keep_unused`.
+    ///
+    /// # Errors
+    /// When the config store fails.
+    pub async fn delete_image_name(&self, name: &ImageName) -> Result<(), Error> {
+        self.0.args.store.delete(&name.key(), None).await?;
+        Ok(())
+    }
+
     /// Fetches the blobs of an image that this node lacks.
     pub(super) async fn copy_image(&self, image: &StoredImage) -> Result<(), Error> {
         // The configuration comes last: a node that has it takes part in restoring the copies.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use config::Revision;
 use config::store::{Error as StoreError, Precondition};
-use protocol::NodeId;
-use protocol::image::StoredImage;
+use protocol::image::{ImageName, StoredImage};
 use protocol::package::Digest;
+use protocol::{Function, NodeId, PublishedVersion, Record};
 use tokio::time::Instant;
 
 use super::send::Upload;
@@ -26,6 +26,7 @@ pub(crate) struct ImageSweep {
     /// When the runtime was last asked to export an image.
     exports: HashMap<Digest, Instant>,
     unused_uploads: UnusedSince,
+    unused_images: UnusedSince,
 }
 
 impl Packages {
@@ -59,6 +60,7 @@ impl Packages {
             });
             outcome = removal.await;
             outcome = outcome.and(self.expire_uploads(uploads, state).await);
+            outcome = outcome.and(self.remove_unused_images(&images, &uses, state).await);
         }
         state
             .copies
@@ -148,4 +150,75 @@ impl Packages {
             Err(error) => Err(error.into()),
         }
     }
+
+    /// Removes the images that no name has kept and nothing has used for `packages.keep_unused`.
+    async fn remove_unused_images(
+        &self,
+        images: &[(StoredImage, Revision)],
+        known_uses: &BTreeSet<ImageUse>,
+        state: &mut ImageSweep,
+    ) -> Result<(), Error> {
+        let mut names = Vec::new();
+        if !images.is_empty() {
+            names = self.read_all::<ImageName>(ImageName::PREFIX).await?;
+        }
+        let mut kept = used_keys(known_uses);
+        for (name, _) in &names {
+            if name.keep {
+                kept.insert(StoredImage::key_for(name.space.as_ref(), name.sha256));
+            }
+        }
+        let mut unused = HashMap::new();
+        for (image, revision) in images {
+            let key = image.key();
+            if !kept.contains(&key) {
+                unused.insert(format!("{key}@{}", revision.0), (image, *revision));
+            }
+        }
+        let keep = self.settings().keep_unused;
+        let expired = state.unused_images.update(unused.keys().cloned(), keep);
+        if expired.is_empty() {
+            return Ok(());
+        }
+        // What the node knows may be behind, so the store decides.
+        let used = used_keys(&self.read_image_uses().await?);
+        let store = &*self.0.args.store;
+        store.history().verify(store).await?;
+        for entry in expired {
+            let (image, revision) = unused[&entry];
+            let key = image.key();
+            if used.contains(&key)
+                || self.keeps_all_for().is_some()
+                || !self.delete_unchanged(&key, revision).await?
+            {
+                continue;
+            }
+            for (name, revision) in &names {
+                if name.sha256 == image.sha256 && name.space == image.space {
+                    self.delete_unchanged(&name.key(), *revision).await?;
+                }
+            }
+            tracing::info!(key, "unused image removed");
+        }
+        Ok(())
+    }
+
+    async fn read_image_uses(&self) -> Result<BTreeSet<ImageUse>, Error> {
+        // Functions before versions: publishing passes an image that way without writing its record.
+        let functions = self.read_all::<Function>(Function::PREFIX).await?;
+        let versions = self
+            .read_all::<PublishedVersion>(PublishedVersion::PREFIX)
+            .await?;
+        let functions = functions.iter().map(|(function, _)| function);
+        let all = functions.chain(versions.iter().map(|(version, _)| &version.function));
+        Ok(all.filter_map(ImageUse::of).collect())
+    }
+}
+
+/// The keys of the images that these uses may need.
+fn used_keys(uses: &BTreeSet<ImageUse>) -> HashSet<String> {
+    let keys = uses.iter().flat_map(|used| {
+        [Some(&used.space), None].map(|space| StoredImage::key_for(space, used.sha256))
+    });
+    keys.collect()
 }

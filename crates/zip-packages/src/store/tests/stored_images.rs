@@ -227,3 +227,34 @@ async fn blobs_and_archives_share_the_quota_until_they_expire() {
     assert_eq!(node.blob_count(), 0);
     node.upload("1").await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn sweep_keeps_only_named_images_and_those_of_versions() {
+    let [node] = nodes(&PackagesSettings::default());
+    node.import("replaced").await.unwrap();
+    node.import("named").await.unwrap();
+    for layer in ["kept", "unused"] {
+        node.send_blob(layer, layer.into()).await.unwrap();
+    }
+    node.send_image("unused").await.unwrap();
+    let kept = node.send_image("kept").await.unwrap();
+    let provider = json!({"image": "kept:1", "digest": format_digest(kept)});
+    let function =
+        json!({"space": space(), "functionId": "f", "type": "container", "provider": provider});
+    let version = json!({"version": 1, "function": function, "publishedAtMs": 0, "digest": ""});
+    let (key, version) = ("versions/default/f/1", version.to_string());
+    node.store.put(key, version.into(), None).await.unwrap();
+
+    node.sweep_images(5).await;
+    let (packages, own) = (&node.packages, space());
+    assert_eq!(packages.images(None).await.unwrap().len(), 1);
+    assert_eq!(node.imported().await, Some(digest("named")));
+    assert_eq!(packages.image_names(Some(&own)).await.unwrap().len(), 1);
+    assert_eq!(node.first_layer(kept).await.unwrap(), "kept");
+    assert_eq!(node.blob_count(), 5);
+
+    node.store.delete(key, None).await.unwrap();
+    node.sweep_images(5).await;
+    assert!(packages.images(Some(&own)).await.unwrap().is_empty());
+    assert_eq!(node.blob_count(), 3);
+}

@@ -1,0 +1,138 @@
+//! `hearth image list` and `delete`.
+
+use bytesize::ByteSize;
+use clap::Args;
+use reqwest::StatusCode;
+use serde::Deserialize;
+
+use super::name_query;
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::Options;
+use crate::table::table;
+
+/// The most functions that a row names.
+const USERS_SHOWN_MAX: usize = 3;
+
+/// Arguments of `hearth image list`.
+#[derive(Debug, Clone, Args)]
+pub struct ListArgs {
+    /// List only the imported images, with their functions in all spaces
+    #[arg(long)]
+    imported: bool,
+}
+
+/// Arguments of `hearth image delete`.
+#[derive(Debug, Clone, Args)]
+pub struct DeleteArgs {
+    /// Name of the image, or its digest for all its names
+    #[arg(value_name = "IMAGE")]
+    image: String,
+
+    /// Delete an imported image, and not one of the space
+    #[arg(long)]
+    imported: bool,
+}
+
+#[derive(Deserialize)]
+struct Images {
+    images: Vec<Image>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Image {
+    digest: String,
+    space: Option<String>,
+    names: Vec<String>,
+    size: u64,
+    used_by: Vec<String>,
+}
+
+pub(super) async fn list(
+    options: &Options,
+    args: &ListArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let path = path(options, args.imported)?;
+    let answer = Api::config(options)?.get(&path).await?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let Images { images } = answer.json()?;
+    let heading = ["NAMES", "DIGEST", "SIZE", "OWNER", "USED BY"];
+    Ok(console.text(&table(heading, images.into_iter().map(row)))?)
+}
+
+pub(super) async fn delete(
+    options: &Options,
+    args: &DeleteArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let (path, query) = (path(options, args.imported)?, name_query(&args.image));
+    let call = Call::delete(&path).query(&query);
+    let answer = Api::config(options)?.call(call).await?;
+    if answer.status == StatusCode::NOT_FOUND && !args.imported {
+        let hint = "an admin deletes an imported image with --imported";
+        return Err(answer.failure().hint(hint));
+    }
+    answer.accept()?;
+    if !options.json {
+        console.text(&format!("deleted {}", args.image))?;
+    }
+    Ok(())
+}
+
+fn path(options: &Options, is_imported: bool) -> Result<Vec<&str>, Failure> {
+    if !is_imported {
+        return Ok(vec!["v1", "spaces", options.space.as_str(), "images"]);
+    }
+    if options.explicit_space().is_some() {
+        let why = "imported images belong to no space: remove --space or --imported";
+        return Err(Failure::usage(why));
+    }
+    Ok(vec!["v1", "images"])
+}
+
+fn row(mut image: Image) -> [String; 5] {
+    let more = image.used_by.len().saturating_sub(USERS_SHOWN_MAX);
+    image.used_by.truncate(USERS_SHOWN_MAX);
+    image.used_by.extend((more > 0).then(|| format!("+{more}")));
+    [
+        image.names.join(","),
+        image.digest,
+        ByteSize(image.size).to_string().replace(' ', ""),
+        image.space.unwrap_or_else(|| "(imported)".to_owned()),
+        image.used_by.join(","),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Server, check_ok};
+
+    #[test]
+    fn images_are_listed_and_deleted() {
+        let images =
+            r#"{"images":[{"digest":"sha256:12","names":["a:1"],"size":5,"usedBy":["team/f:2"]}]}"#;
+        let server = Server::new(&[("200 OK", &[], images), ("204 No Content", &[], "")]);
+        check_ok(
+            &server.run("--space team image list"),
+            "NAMES  DIGEST     SIZE  OWNER       USED BY\na:1    sha256:12  5B    (imported)  team/f:2\n",
+        );
+        check_ok(&server.run("image delete a:1"), "deleted a:1\n");
+        check_ok(&server.run("image delete a:1 --imported"), "deleted a:1\n");
+        assert_eq!(
+            server.run("--space team image delete a:1 --imported").code,
+            64
+        );
+        let lines: Vec<_> = server.requests().into_iter().map(|it| it.line).collect();
+        let expected = [
+            "GET /v1/spaces/team/images",
+            "DELETE /v1/spaces/default/images?name=a%3A1",
+            "DELETE /v1/images?name=a%3A1",
+        ];
+        assert_eq!(lines, expected);
+    }
+}

@@ -30,8 +30,7 @@ pub(crate) const BACKUP_KINDS: [Kind; 18] = [
     Kind::account(user::EMAILS_PREFIX, |_, _| Ok(())),
     Kind::account(key::PREFIX, check_key),
     Kind::plain(space::PREFIX, check_space),
-    // Only their keys are read.
-    Kind::plain(crate::access::IMAGES_PREFIX, |_, _| Ok(())),
+    Kind::plain(crate::access::IMAGES_PREFIX, crate::stored_images::check),
     Kind::record::<SecretRecord>(),
     Kind::plain(crate::layers::NUMBERS_PREFIX, check_numbers),
     Kind::record::<LayerVersion>(),

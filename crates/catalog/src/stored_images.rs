@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use packages::{FoundImage, ImageUse, Packages};
 use protocol::image::{ImageName, Reference, StoredImage, format_digest, parse_digest};
+use protocol::json::read_exported;
 use protocol::package::Digest;
 use protocol::{Component, Effect, ErrorCode, Failure, Feature, Space};
 
@@ -243,6 +244,21 @@ impl Catalog {
         let missing = || refused(ErrorCode::InvalidRequest, "this node stores no images");
         self.packages().ok_or_else(missing)
     }
+}
+
+/// Checks an entry about images in an export. Of the other kinds, only the keys are read.
+pub(crate) fn check(key: &str, value: &mut serde_json::Value) -> Result<(), String> {
+    let expected = if key.starts_with(StoredImage::PREFIX) {
+        read_exported::<StoredImage>(value)?.key()
+    } else if key.starts_with(ImageName::PREFIX) {
+        read_exported::<ImageName>(value)?.key()
+    } else {
+        return Ok(());
+    };
+    if expected != key {
+        return Err(format!("its fields belong to the key {expected:?}"));
+    }
+    Ok(())
 }
 
 fn parse_reference(text: &str) -> Result<Reference, Failure> {

@@ -19,7 +19,7 @@ use code::Code;
 /// Arguments of `hearth export`.
 #[derive(Debug, Clone, Args)]
 pub struct ExportArgs {
-    /// New file to write to, which only its owner can read; zip archives of functions and layers go to the directory FILE.code [default: standard output]
+    /// New file to write to, which only its owner can read; zip archives and stored images go to the directory FILE.code [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
 
@@ -53,7 +53,7 @@ pub(crate) async fn export(
         if !code.is_empty() {
             writeln!(
                 console.err,
-                "warning: this export lacks the zip archives of functions and layers: use --out FILE"
+                "warning: this export lacks the zip archives of functions and layers, and the files of images: use --out FILE"
             )?;
         }
         return Ok(console.json(&answer.text())?);
@@ -64,7 +64,10 @@ pub(crate) async fn export(
     if !code.is_empty() {
         let dir = code::directory(file);
         code.download(&api, &dir).await?;
-        console.text(&format!("exported the zip archives to {}", dir.display()))?;
+        console.text(&format!(
+            "exported the zip archives and images to {}",
+            dir.display()
+        ))?;
     }
     Ok(console.text(&format!("exported the configuration to {shown}"))?)
 }

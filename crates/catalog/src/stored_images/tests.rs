@@ -197,3 +197,15 @@ async fn last_name_of_an_image_in_use_is_not_deleted() {
     let listed = member.list_images(Some(&space)).await.unwrap();
     assert!(listed[0].names.is_empty());
 }
+
+#[test]
+fn exported_image_must_be_at_its_key() {
+    let blob = json!({"sha256": Digest([1; 32]), "size": 1});
+    let mut image =
+        json!({"space": "team", "sha256": Digest([1; 32]), "config": blob, "layers": [blob]});
+    let key = StoredImage::key_for(Some(&team()), Digest([1; 32]));
+    assert_eq!(check(&key, &mut image), Ok(()));
+    assert!(check(&key.replace("team", "other"), &mut image).is_err());
+    assert!(check(&key, &mut json!({})).is_err());
+    assert_eq!(check("images/shared/app:1", &mut json!({})), Ok(()));
+}

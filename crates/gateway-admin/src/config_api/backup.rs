@@ -8,6 +8,7 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use gateway_core::{Error, Shared};
 use protocol::api::Errors;
+use protocol::image::{StoredImage, format_digest};
 use protocol::{Failure, Space};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -31,6 +32,7 @@ pub(super) struct Export {
     #[serde(default)]
     version: String,
     /// All records, by their keys: passwords and API keys as hashes, secrets sealed.
+    /// Those under `images/stored/` name blobs: download them with the export, and upload them before an import.
     records: BTreeMap<String, Value>,
     /// The zip archives that the records use. Download them with the export, and upload them before an import.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -123,8 +125,36 @@ pub(super) async fn import(
     let imported = backup.import(&document.records, source_cluster, caller_id);
     let imported = imported.await.map_err(Failure::from)?;
     tracing::info!(records = imported.written, "configuration imported");
+    let mut warnings = imported.warnings;
+    warnings.extend(Box::pin(missing_images(&shared, &document.records)).await);
     Ok(JsonLine(Imported {
         imported: imported.written,
-        warnings: imported.warnings,
+        warnings,
     }))
+}
+
+/// Warns of each image of which no live node has all blobs. That is no error: their nodes may come back.
+async fn missing_images(shared: &Shared, records: &BTreeMap<String, Value>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let Some(packages) = shared.catalog().packages() else {
+        return warnings;
+    };
+    for (key, value) in records {
+        if !key.starts_with(StoredImage::PREFIX) {
+            continue;
+        }
+        let Ok(image) = StoredImage::deserialize(value) else {
+            continue;
+        };
+        for blob in image.blobs() {
+            if !packages.is_blob_available(image.space.as_ref(), blob).await {
+                warnings.push(format!(
+                    "no live node has all of image {}: import a backup with its directory FILE.code, or import or send the image again",
+                    format_digest(image.sha256)
+                ));
+                break;
+            }
+        }
+    }
+    warnings
 }

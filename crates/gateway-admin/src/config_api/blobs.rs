@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
 use futures_util::future::{FutureExt, TryFutureExt};
 use gateway_core::{Error, Segments, Shared};
+use http::header;
 use protocol::api::Errors;
 use protocol::image::Blob;
 use protocol::package::Digest;
@@ -29,7 +32,8 @@ struct BlobDigests {
 pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
         .routes(routes!(find_missing))
-        .routes(routes!(upload))
+        .routes(routes!(upload, download))
+        .routes(routes!(upload_imported, download_imported))
 }
 
 /// Find the blobs of an image that a space has to upload.
@@ -82,6 +86,79 @@ async fn upload(
     request: Request,
 ) -> Result<JsonLine<Blob>, Error> {
     receive(&shared, Some(parse_space(&space)?), &sha256, request).await
+}
+
+/// Download the configuration or a layer of an image of a space.
+#[utoipa::path(
+    get,
+    operation_id = "download_blob",
+    path = "/v1/spaces/{space}/blobs/{sha256}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("sha256" = String, Path, description = "The SHA-256 of the blob, in hexadecimal digits")),
+    responses(
+        (status = 200, description = "The blob", content(("application/octet-stream"))),
+        (status = 404, description = "The space has no such blob", body = Errors),
+    ),
+)]
+async fn download(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, sha256)): Segments<(String, String)>,
+) -> Result<Response, Error> {
+    send(&shared, Some(parse_space(&space)?), &sha256).await
+}
+
+/// Upload the configuration or a layer of an imported image, before the import of a backup.
+#[utoipa::path(
+    put,
+    operation_id = "upload_imported_blob",
+    path = "/v1/images/blobs/{sha256}",
+    tag = "config",
+    params(("sha256" = String, Path, description = "The SHA-256 of the blob, in hexadecimal digits")),
+    request_body(description = "The blob", content(("application/octet-stream"))),
+    responses(
+        (status = 200, description = "The blob is stored on this node", body = Blob),
+        (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
+        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+    ),
+)]
+async fn upload_imported(
+    State(shared): State<Arc<Shared>>,
+    Segments(sha256): Segments<String>,
+    request: Request,
+) -> Result<JsonLine<Blob>, Error> {
+    receive(&shared, None, &sha256, request).await
+}
+
+/// Download the configuration or a layer of an imported image.
+#[utoipa::path(
+    get,
+    operation_id = "download_imported_blob",
+    path = "/v1/images/blobs/{sha256}",
+    tag = "config",
+    params(("sha256" = String, Path, description = "The SHA-256 of the blob, in hexadecimal digits")),
+    responses(
+        (status = 200, description = "The blob", content(("application/octet-stream"))),
+        (status = 404, description = "No imported image has such a blob", body = Errors),
+    ),
+)]
+async fn download_imported(
+    State(shared): State<Arc<Shared>>,
+    Segments(sha256): Segments<String>,
+) -> Result<Response, Error> {
+    send(&shared, None, &sha256).await
+}
+
+async fn send(shared: &Shared, space: Option<Space>, sha256: &str) -> Result<Response, Error> {
+    let (packages, sha256) = (shared.packages()?, parse_sha256(sha256)?);
+    let sizes = packages.blob_sizes(space.as_ref()).await?;
+    let not_found = || Error::not_found(format!("Blob \"{sha256}\" not found."));
+    let size = sizes.get(&sha256).copied().ok_or_else(not_found)?;
+    let file = Box::pin(packages.open_blob(space.as_ref(), Blob { sha256, size })).await?;
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (header::CONTENT_LENGTH, size.to_string()),
+    ];
+    Ok((headers, Body::from_stream(packages::stream_file(file))).into_response())
 }
 
 async fn receive(

@@ -44,6 +44,10 @@ pub struct Packages(Arc<Shared>);
 pub struct Args {
     /// The settings of the section `packages`.
     pub settings: PackagesSettings,
+    /// `docker.image_disk_max`, which limits each uploaded blob.
+    pub blob_bytes_max: u64,
+    /// `containers.disk_reserve`, which blobs leave free.
+    pub disk_reserve_bytes: Option<u64>,
     /// The absolute path of its directory.
     pub dir: PathBuf,
     /// The id of the cluster, with which its keys in the bucket begin.

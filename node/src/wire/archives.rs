@@ -31,8 +31,11 @@ impl Backends<'_> {
                 path: data_dir.clone(),
                 why: error.to_string(),
             })?;
+        let disk_reserve = self.settings.containers.disk_reserve;
         let packages = Packages::new(packages::Args {
             settings: self.settings.packages.clone(),
+            blob_bytes_max: self.settings.docker.image_disk_max.as_u64(),
+            disk_reserve_bytes: disk_reserve.map(|size| size.as_u64()),
             dir: dir.join("packages"),
             cluster: self.settings.cluster.id.clone(),
             store: Arc::clone(&self.store),

@@ -88,6 +88,8 @@ impl Scene {
         let node = TestCatalog::start_with(Arc::clone(&store), Arc::new(Alone));
         let packages = Packages::new(Args {
             settings: PackagesSettings::default(),
+            blob_bytes_max: u64::MAX,
+            disk_reserve_bytes: Some(0),
             dir: node.dir.path().join("packages"),
             cluster: "test".into(),
             store,

@@ -9,6 +9,7 @@ use futures_util::stream::{self, BoxStream};
 use protocol::image::{Blob, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
+use rustix::fs::fstatvfs;
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncReadExt;
 
@@ -18,6 +19,33 @@ use crate::Error;
 use crate::directory::{Scratch, entry_name};
 
 const BUFFER_BYTES: usize = 256 << 10;
+/// The default of `containers.disk_reserve` is this part of the disk, up to a maximum.
+const RESERVE_PART: u64 = 10;
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
+
+/// The largest size of a blob in bytes, by the setting that it follows from.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum SizeLimit {
+    Unlimited,
+    /// What is left of `packages.space_max`.
+    Quota(u64),
+    /// `docker.image_disk_max`.
+    Image(u64),
+}
+
+impl SizeLimit {
+    fn check(self, size: u64) -> Result<(), Error> {
+        match self {
+            Self::Quota(max) if size > max => Err(Error::Invalid(format!(
+                "the blob has more than the {max} bytes that are left of packages.space_max: delete old images and versions"
+            ))),
+            Self::Image(max) if size > max => Err(Error::Invalid(format!(
+                "the blob has more than {max} bytes (docker.image_disk_max)"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
 
 /// Writes a blob, which is removed unless it is finished. All functions but [`BlobWriter::blob`] block.
 #[derive(Debug)]
@@ -26,18 +54,20 @@ pub(super) struct BlobWriter {
     scratch: Scratch,
     hasher: Sha256,
     size: u64,
-    size_max: u64,
+    limit: SizeLimit,
+    reserve_bytes: Option<u64>,
 }
 
 impl BlobWriter {
-    pub(super) fn new(shared: &Shared, size_max: u64) -> Result<Self, Error> {
+    pub(super) fn new(shared: &Shared, limit: SizeLimit) -> Result<Self, Error> {
         let scratch = shared.blobs.scratch()?;
         Ok(Self {
             file: File::create_new(&scratch.path)?,
             scratch,
             hasher: Sha256::new(),
             size: 0,
-            size_max,
+            limit,
+            reserve_bytes: shared.args.disk_reserve_bytes,
         })
     }
 
@@ -77,14 +107,26 @@ impl BlobWriter {
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.size += bytes.len() as u64;
-        if self.size > self.size_max {
-            return Err(Error::Invalid(format!(
-                "the blob has more than the {} bytes that are left of packages.space_max: delete old images and versions",
-                self.size_max
-            )));
-        }
+        self.limit.check(self.size)?;
+        self.check_reserve()?;
         self.hasher.update(bytes);
         Ok(self.file.write_all(bytes)?)
+    }
+
+    fn check_reserve(&self) -> io::Result<()> {
+        let disk = fstatvfs(&self.file)?;
+        let size = disk.f_blocks.saturating_mul(disk.f_frsize);
+        let default = (size / RESERVE_PART).min(RESERVE_BYTES_MAX);
+        let reserve = self.reserve_bytes.unwrap_or(default);
+        // Some file systems report no size.
+        if size > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < reserve {
+            let why = format!(
+                "the node has less than {} MiB free (containers.disk_reserve)",
+                reserve >> 20
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        Ok(())
     }
 }
 
@@ -109,7 +151,7 @@ impl Packages {
     ) -> Result<Blob, Error> {
         let space = space.cloned();
         self.blocking(move |shared| {
-            let mut writer = BlobWriter::new(shared, u64::MAX)?;
+            let mut writer = BlobWriter::new(shared, SizeLimit::Unlimited)?;
             writer.copy(content, Error::Disk)?;
             writer.finish(shared, space.as_ref())
         })
@@ -184,7 +226,7 @@ impl Packages {
         space: Option<&Space>,
         blob: Blob,
     ) -> Result<(), Error> {
-        let new = self.blocking(|shared| BlobWriter::new(shared, u64::MAX));
+        let new = self.blocking(|shared| BlobWriter::new(shared, SizeLimit::Unlimited));
         let mut writer = new.await?;
         while writer.size < blob.size {
             let item = Item::Blob(space, blob);

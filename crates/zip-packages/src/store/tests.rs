@@ -80,6 +80,8 @@ fn nodes<const N: usize>(settings: &PackagesSettings) -> [Node; N] {
         let (dir, network) = (TempDir::new().unwrap(), Arc::<Network>::default());
         let packages = Packages::new(Args {
             settings: settings.clone(),
+            blob_bytes_max: u64::MAX,
+            disk_reserve_bytes: Some(0),
             dir: dir.path().to_owned(),
             cluster: "test".into(),
             store: store.clone(),

@@ -1,7 +1,7 @@
 //! Receives an image blob by blob. A space has a blob only after it has sent its bytes, so a digest alone grants nothing.
 
 use std::collections::HashMap;
-use std::io::{self, Seek};
+use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::encode;
 use crate::store::Shared;
-use crate::store::blobs::BlobWriter;
+use crate::store::blobs::{BlobWriter, SizeLimit, blob_name};
 use crate::{Error, Packages};
 
 /// How long one blob may take to arrive.
@@ -28,6 +28,7 @@ const IMAGES_MAX: usize = 1_000;
 /// The largest configuration; the runtimes read no larger one.
 const CONFIG_BYTES_MAX: u64 = 4 << 20;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+const MAGIC_BYTES_MAX: u64 = 6;
 
 /// Keeps a blob for `packages.keep_unused`, and counts it against the quota, until an image has it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -118,13 +119,20 @@ impl Packages {
             .within_timeout(async { Ok(waiting.await.ok()) })
             .await?;
         let room = self.room_for_blob(space, sha256).await?;
-        let received = tokio::time::timeout(UPLOAD_TIMEOUT, self.receive_blob(body, room)).await;
+        let limit = match self.0.args.blob_bytes_max {
+            max if max < room => SizeLimit::Image(max),
+            _ => SizeLimit::Quota(room),
+        };
+        let received = tokio::time::timeout(UPLOAD_TIMEOUT, self.receive_blob(body, limit)).await;
         let received = received.map_err(|_| {
             Error::Unavailable(format!("the blob did not arrive within {UPLOAD_TIMEOUT:?}"))
         })??;
         // The thread holds the permit, since it goes on when the client leaves.
         let checked = self.blocking(move |shared| {
-            Ok((check_blob(shared, received, sha256, room)?, (lease, permit)))
+            Ok((
+                check_blob(shared, received, sha256, limit)?,
+                (lease, permit),
+            ))
         });
         let (writer, _permit) = checked.await?;
         let upload = Upload {
@@ -182,16 +190,39 @@ impl Packages {
         let file = self.open_blob(space, config).await?;
         let diff_ids = self.blocking(move |_| read_diff_ids(file)).await?;
         let layers: Result<Vec<Blob>, Error> = diff_ids.into_iter().map(find).collect();
+        let layers = layers?;
+        for layer in &layers {
+            Box::pin(self.check_uncompressed(space, *layer)).await?;
+        }
         Ok(StoredImage {
             space: space.cloned(),
             sha256,
             config,
-            layers: layers?,
+            layers,
             aliases: Vec::new(),
         })
     }
 
-    /// The largest size that a blob may have. The cluster has no quota.
+    /// A runtime decompresses a layer that begins like a compressed file, so its content would not have the diff ID.
+    async fn check_uncompressed(&self, space: Option<&Space>, layer: Blob) -> Result<(), Error> {
+        let lease = self.0.blobs.lease(&blob_name(space, layer.sha256));
+        self.fetch_blob(space, layer).await?;
+        let head = self.blocking(move |_| {
+            let mut head = Vec::new();
+            let file = std::fs::File::open(&lease.path)?;
+            file.take(MAGIC_BYTES_MAX).read_to_end(&mut head)?;
+            Ok(head)
+        });
+        match detect_compression(&head.await?) {
+            Some(format) => Err(Error::Invalid(format!(
+                "layer {} is compressed with {format}, expected the digests of uncompressed layers in rootfs.diff_ids",
+                layer.sha256
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// What is left of the quota for a blob. The cluster has no quota.
     async fn room_for_blob(&self, space: Option<&Space>, sha256: Digest) -> Result<u64, Error> {
         let max = self.settings().space_max.as_u64();
         let Some(space) = space else {
@@ -211,9 +242,9 @@ impl Packages {
     async fn receive_blob(
         &self,
         mut body: BoxStream<'static, io::Result<Bytes>>,
-        size_max: u64,
+        limit: SizeLimit,
     ) -> Result<BlobWriter, Error> {
-        let new = self.blocking(move |shared| BlobWriter::new(shared, size_max));
+        let new = self.blocking(move |shared| BlobWriter::new(shared, limit));
         let mut writer = new.await?;
         while let Some(piece) = body.next().await {
             writer = self
@@ -229,12 +260,12 @@ fn check_blob(
     shared: &Shared,
     mut received: BlobWriter,
     sha256: Digest,
-    size_max: u64,
+    limit: SizeLimit,
 ) -> Result<BlobWriter, Error> {
     let mut magic = [0; 2];
     let is_gzip = received.file.read_exact_at(&mut magic, 0).is_ok() && magic == GZIP_MAGIC;
     if is_gzip && received.blob().sha256 != sha256 {
-        let mut decompressed = BlobWriter::new(shared, size_max)?;
+        let mut decompressed = BlobWriter::new(shared, limit)?;
         received.file.rewind()?;
         decompressed.copy(MultiGzDecoder::new(&received.file), unreadable)?;
         received = decompressed;
@@ -244,6 +275,18 @@ fn check_blob(
         found => Err(Error::Invalid(format!(
             "the body has the SHA-256 {found}, expected {sha256}"
         ))),
+    }
+}
+
+/// The formats that an engine or the native runtime detects.
+fn detect_compression(head: &[u8]) -> Option<&'static str> {
+    match head {
+        [0x1f, 0x8b, ..] => Some("gzip"),
+        // A frame, or a skippable frame.
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Some("zstd"),
+        [b'B', b'Z', b'h', ..] => Some("bzip2"),
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some("xz"),
+        _ => None,
     }
 }
 

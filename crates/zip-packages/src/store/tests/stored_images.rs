@@ -15,10 +15,16 @@ use serde_json::json;
 use super::{Node, nodes, space};
 use crate::store::blobs::blob_name;
 use crate::store::images::ImageSweep;
-use crate::{Error, ImageRuntime, ImageUse, Packages};
+use crate::{Args, Error, ImageRuntime, ImageUse, Packages};
 
 fn digest(content: &str) -> Digest {
     crate::archive::digest(content.as_bytes()).unwrap()
+}
+
+fn gzip(content: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder.write_all(content).unwrap();
+    encoder.finish().unwrap()
 }
 
 async fn write(packages: &crate::Packages, config: &'static str) -> Result<StoredImage, Error> {
@@ -40,6 +46,11 @@ fn connect_all(nodes: &[&Node]) {
 }
 
 impl Node {
+    /// Only before it is connected.
+    fn args(&mut self) -> &mut Args {
+        &mut Arc::get_mut(&mut self.packages.0).unwrap().args
+    }
+
     async fn import(&self, config: &'static str) -> Result<StoredImage, Error> {
         let image = write(&self.packages, config).await?;
         let names = ["app".to_owned()];
@@ -83,11 +94,15 @@ impl Node {
 
     /// Sends the configuration of an image with one layer, and names the image.
     async fn send_image(&self, layer: &str) -> Result<Digest, Error> {
-        let config = json!({"rootfs": {"diff_ids": [format_digest(digest(layer))]}}).to_string();
+        self.send_config(layer, digest(layer)).await
+    }
+
+    async fn send_config(&self, repository: &str, diff_id: Digest) -> Result<Digest, Error> {
+        let config = json!({"rootfs": {"diff_ids": [format_digest(diff_id)]}}).to_string();
         self.send_blob(&config, config.clone().into()).await?;
         let name = ImageName {
             space: Some(space()),
-            name: format!("{layer}:1"),
+            name: format!("{repository}:1"),
             sha256: digest(&config),
             set_at_ms: 0,
             keep: false,
@@ -194,11 +209,7 @@ async fn space_has_only_the_blobs_that_it_sent() {
     let refused = node.send_blob("layer", b"other".to_vec()).await;
     assert!(refused.unwrap_err().to_string().contains("has the SHA-256"));
 
-    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    gzip.write_all(b"layer").unwrap();
-    node.send_blob("layer", gzip.finish().unwrap())
-        .await
-        .unwrap();
+    node.send_blob("layer", gzip(b"layer")).await.unwrap();
     let sha256 = node.send_image("layer").await.unwrap();
     assert_eq!(node.first_layer(sha256).await.unwrap(), "layer");
     let packages = &node.packages;
@@ -257,4 +268,45 @@ async fn sweep_keeps_only_named_images_and_those_of_versions() {
     node.sweep_images(5).await;
     assert!(packages.images(Some(&own)).await.unwrap().is_empty());
     assert_eq!(node.blob_count(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn decompression_stops_at_the_limit_of_an_image() {
+    let [mut node] = nodes(&PackagesSettings::default());
+    node.args().blob_bytes_max = 1000;
+    let body = gzip(&[0; 10_000]);
+    assert!(body.len() < 1000);
+    let refused = node.send_blob("other", body).await.unwrap_err().to_string();
+    assert!(refused.contains("docker.image_disk_max"), "{refused}");
+    assert_eq!(node.blob_count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn blob_is_refused_below_the_disk_reserve() {
+    let [mut node] = nodes(&PackagesSettings::default());
+    node.args().disk_reserve_bytes = Some(u64::MAX);
+    let refused = node.send_blob("layer", b"layer".to_vec()).await;
+    let refused = refused.unwrap_err().to_string();
+    assert!(refused.contains("containers.disk_reserve"), "{refused}");
+    assert_eq!(node.blob_count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn compressed_blob_is_refused_as_a_layer() {
+    let ([node], own) = (nodes(&PackagesSettings::default()), space());
+    for (format, content) in [
+        ("gzip", gzip(b"layer")),
+        ("zstd", b"\x28\xb5\x2f\xfd".to_vec()),
+        ("zstd", b"\x5f\x2a\x4d\x18".to_vec()),
+        ("bzip2", b"BZh9".to_vec()),
+        ("xz", b"\xfd7zXZ\x00".to_vec()),
+    ] {
+        let sha256 = crate::archive::digest(&content[..]).unwrap();
+        let body = stream::iter([Ok(Bytes::from(content))]).boxed();
+        let uploading = node.packages.upload_blob(Some(&own), sha256, body);
+        uploading.await.unwrap();
+        let refused = node.send_config("app", sha256).await.unwrap_err();
+        let expected = format!("compressed with {format}");
+        assert!(refused.to_string().contains(&expected), "{refused}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
@@ -190,34 +191,38 @@ impl Packages {
         false
     }
 
-    /// Fetches a blob from a peer, unless this node has it.
+    /// Fetches a blob from a peer, unless this node has it. Only each piece has a time limit, and the fetch goes on if this future is
+    /// dropped, so that a large blob arrives over a slow link.
     pub(super) async fn fetch_blob(&self, space: Option<&Space>, blob: Blob) -> Result<(), Error> {
         let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));
-        self.within_timeout(Box::pin(async {
-            let _creation = lease.creation.acquire().await;
-            if self.has_blob(space, blob).await {
-                return Ok(());
-            }
-            // A peer's empty answer means that it has no copy.
-            if blob.size == 0 {
-                return self.write_blob(space, io::empty()).await.map(drop);
-            }
-            let _permit = self.0.blob_fetches.acquire().await;
-            let mut probes = self.probe_peers(Item::Blob(space, blob));
-            let mut why = "no live peer has it".to_owned();
-            while let Some(probed) = probes.next().await {
-                let Ok(peer) = probed else { continue };
-                match self.download_blob(&peer, space, blob).await {
-                    Ok(()) => return Ok(()),
-                    Err(error) => why = error.to_string(),
-                }
-            }
-            Err(Error::Unavailable(format!(
-                "blob {} of an image cannot be fetched: {why}",
-                blob.sha256
-            )))
+        let creation = Arc::clone(&lease.creation).acquire_owned().await;
+        if self.has_blob(space, blob).await {
+            return Ok(());
+        }
+        let (packages, space) = (self.clone(), space.cloned());
+        self.detached(Box::pin(async move {
+            let _guards = (lease, creation);
+            packages.download_from_peers(space.as_ref(), blob).await
         }))
         .await
+    }
+
+    async fn download_from_peers(&self, space: Option<&Space>, blob: Blob) -> Result<(), Error> {
+        // A peer's empty answer means that it has no copy.
+        if blob.size == 0 {
+            return self.write_blob(space, io::empty()).await.map(drop);
+        }
+        let _permit = self.0.blob_fetches.acquire().await;
+        let mut probes = self.probe_peers(Item::Blob(space, blob));
+        let mut why = "no live peer has it".to_owned();
+        while let Some(probed) = probes.next().await {
+            let Ok(peer) = probed else { continue };
+            match self.download_blob(&peer, space, blob).await {
+                Ok(()) => return Ok(()),
+                Err(error) => why = error.to_string(),
+            }
+        }
+        Err(unavailable(blob, &why))
     }
 
     async fn download_blob(
@@ -244,6 +249,13 @@ impl Packages {
         })
         .await
     }
+}
+
+fn unavailable(blob: Blob, why: &str) -> Error {
+    Error::Unavailable(format!(
+        "blob {} of an image cannot be fetched: {why}",
+        blob.sha256
+    ))
 }
 
 /// Reads a file in pieces.

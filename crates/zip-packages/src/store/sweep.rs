@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use config::Revision;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use futures_util::future::join;
 use protocol::package::LayerVersion;
 use protocol::{Function, PublishedVersion, Record, Space};
 use support::clock::now_ms;
@@ -36,22 +37,39 @@ struct InUse {
 }
 
 impl Packages {
-    /// Sweeps until it is dropped.
+    /// Sweeps until it is dropped. Archives do not wait for images, whose copies can take long.
     pub async fn run_maintenance(self) {
+        let archives = Box::pin(self.maintain_archives());
+        join(archives, Box::pin(self.maintain_images())).await;
+    }
+
+    async fn maintain_archives(&self) {
         let (mut unused, mut failing) = (UnusedSince::default(), FailureLog::default());
         let mut uses = KnownUses::default();
         let mut keeping = FailureLog::every(KEPT_LOG_INTERVAL);
-        let mut images = ImageSweep::default();
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             self.log_keeping(&mut keeping);
-            let swept = self.sweep(&mut unused, &mut uses).await;
-            let Err(error) = swept.and(Box::pin(self.sweep_images(&mut images)).await) else {
+            let Err(error) = self.sweep(&mut unused, &mut uses).await else {
                 failing.reset(Instant::now());
                 continue;
             };
             if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
-                tracing::warn!(%error, times, seconds, "sweep of archives and images failed, retrying");
+                tracing::warn!(%error, times, seconds, "sweep of archives failed, retrying");
+            }
+        }
+    }
+
+    async fn maintain_images(&self) {
+        let (mut state, mut failing) = (ImageSweep::default(), FailureLog::default());
+        loop {
+            tokio::time::sleep(self.settings().sweep_interval).await;
+            let Err(error) = self.sweep_images(&mut state).await else {
+                failing.reset(Instant::now());
+                continue;
+            };
+            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
+                tracing::warn!(%error, times, seconds, "sweep of images failed, retrying");
             }
         }
     }

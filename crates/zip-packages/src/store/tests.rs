@@ -24,6 +24,8 @@ mod stored_images;
 struct Network {
     peers: Mutex<BTreeMap<NodeId, Option<Packages>>>,
     objects: Mutex<BTreeMap<String, Bytes>>,
+    /// How long each answer of a peer takes.
+    delay: Mutex<Option<Duration>>,
 }
 
 #[async_trait]
@@ -33,6 +35,10 @@ impl Peers for Network {
     }
 
     async fn ask(&self, peer: &NodeId, query: Bytes, _: Duration) -> Result<Bytes, Error> {
+        let delay = *self.delay.lock();
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
         let peer = self.peers.lock()[peer].clone();
         let peer = peer.ok_or_else(|| Error::Unavailable("no answer".into()))?;
         Ok(peer.answer(&query).await.unwrap())

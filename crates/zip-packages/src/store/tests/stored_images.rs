@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Cursor, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use futures_util::stream::{self, StreamExt};
 use protocol::image::{ImageName, Reference, StoredImage, format_digest};
 use protocol::package::Digest;
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 
 use super::{Node, nodes, space};
 use crate::store::blobs::blob_name;
@@ -309,4 +311,42 @@ async fn compressed_blob_is_refused_as_a_layer() {
         let expected = format!("compressed with {format}");
         assert!(refused.to_string().contains(&expected), "{refused}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_fetch_outlasts_its_caller_and_the_transfer_timeout() {
+    let [first, late] = nodes(&PackagesSettings {
+        transfer_timeout: Duration::from_secs(1),
+        ..PackagesSettings::default()
+    });
+    let image = first.import("1").await.unwrap();
+    late.connect(Some(&first));
+    *late.network.delay.lock() = Some(Duration::from_secs(2));
+    let start = Box::pin(late.first_layer(image.sha256));
+    assert!(timeout(Duration::from_secs(3), start).await.is_err());
+    let tasks = &late.packages.0.args.tasks;
+    tasks.close();
+    tasks.wait().await;
+    assert!(late.packages.has_blob(None, image.layers[0]).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn archives_are_copied_while_the_sweep_of_images_waits() {
+    let [first, late] = nodes(&PackagesSettings::default());
+    late.connect(Some(&first));
+    let engine: Arc<dyn ImageRuntime> = Arc::new(Engine(late.packages.clone()));
+    late.packages.set_runtime(Arc::downgrade(&engine));
+    // The export of the image that is used waits for this permit.
+    let name = format!("export-{}", digest("used"));
+    let lease = late.packages.0.manifests.lease(&name);
+    let _permit = lease.creation.acquire().await.unwrap();
+    let pause = late.packages.settings().sweep_interval * 3;
+    let deploy = Box::pin(async {
+        sleep(pause).await;
+        first.deploy("1").await;
+        sleep(pause).await;
+    });
+    let maintenance = Box::pin(late.packages.clone().run_maintenance());
+    futures_util::future::select(deploy, maintenance).await;
+    assert_eq!((late.counts(), late.blob_count()), ([1, 0], 0));
 }

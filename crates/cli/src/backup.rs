@@ -40,7 +40,7 @@ pub struct ImportArgs {
 /// Writes the configuration to a file or to standard output.
 ///
 /// # Errors
-/// When the node refuses the request, or the file cannot be written.
+/// When the node refuses the request, the file cannot be written, or code that is in use is unavailable.
 pub(crate) async fn export(
     options: &Options,
     args: &ExportArgs,
@@ -61,15 +61,31 @@ pub(crate) async fn export(
     let shown = file.display();
     support::files::create(file, answer.text().as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot write {shown}: {error}")))?;
+    let mut needed = Vec::new();
     if !code.is_empty() {
         let dir = code::directory(file);
-        code.download(&api, &dir).await?;
+        for missing in code.download(&api, &dir).await? {
+            if missing.is_needed {
+                needed.push(missing.message);
+            } else {
+                options.warnings.add(&missing.message);
+            }
+        }
         console.text(&format!(
             "exported the zip archives and images to {}",
             dir.display()
         ))?;
     }
-    Ok(console.text(&format!("exported the configuration to {shown}"))?)
+    console.text(&format!("exported the configuration to {shown}"))?;
+    if needed.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "functions, versions or layers need code that was not exported:\n{}",
+        needed.join("\n")
+    );
+    Err(Failure::new(Exit::Failed, message)
+        .hint("start a node that has it, or deploy it again; then repeat the export"))
 }
 
 #[derive(Deserialize)]

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use protocol::Space;
-use protocol::image::StoredImage;
+use protocol::image::{StoredImage, format_digest, owner, parse_digest};
 use protocol::package::Digest;
+use protocol::{Function, PublishedVersion, Record, Space};
 use reqwest::Method;
 use serde::Deserialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
 use support::files::NewFile;
 
@@ -28,6 +29,17 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) struct Code {
     archives: Vec<Listed>,
     blobs: BTreeSet<(Option<Space>, Digest)>,
+    images: Vec<StoredImage>,
+    /// The spaces whose functions or versions run an image, by its digest.
+    users: BTreeMap<Digest, BTreeSet<Space>>,
+}
+
+/// An archive or an image that the cluster did not deliver.
+#[derive(Debug)]
+pub(super) struct Missing {
+    pub(super) message: String,
+    /// Whether a function, a version or a layer needs it.
+    pub(super) is_needed: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -47,7 +59,8 @@ impl Code {
     /// An invalid document lists none: the node says what is wrong with it.
     pub(super) fn of(document: &[u8]) -> Self {
         let Document { archives, records } = serde_json::from_slice(document).unwrap_or_default();
-        let mut blobs = BTreeSet::new();
+        let (mut blobs, mut images) = (BTreeSet::new(), Vec::new());
+        let mut users = BTreeMap::<Digest, BTreeSet<Space>>::new();
         for (key, value) in records {
             if key.starts_with(StoredImage::PREFIX)
                 && let Ok(image) = serde_json::from_str::<StoredImage>(value.get())
@@ -55,29 +68,68 @@ impl Code {
                 for blob in image.blobs() {
                     blobs.insert((image.space.clone(), blob.sha256));
                 }
+                images.push(image);
+            } else if let Some((sha256, space)) = image_use(&key, &value) {
+                users.entry(sha256).or_default().insert(space);
             }
         }
-        Self { archives, blobs }
+        Self {
+            archives,
+            blobs,
+            images,
+            users,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.archives.is_empty() && self.blobs.is_empty()
     }
 
-    pub(super) async fn download(&self, api: &Api, dir: &Path) -> Result<(), Failure> {
+    /// Downloads all that the cluster delivers, and returns the rest.
+    pub(super) async fn download(&self, api: &Api, dir: &Path) -> Result<Vec<Missing>, Failure> {
         let failed = |error: io::Error| unwritable(dir, &error);
         DirBuilder::new().mode(0o700).create(dir).map_err(failed)?;
+        let zip_file = |sha256: Digest| dir.join(format!("{sha256}.zip"));
+        let blob_file = |sha256: Digest| dir.join(format!("{sha256}.blob"));
+        let mut errors = BTreeMap::new();
         for Listed { space, sha256 } in &self.archives {
-            let sha256 = sha256.to_string();
+            let (file, sha256) = (zip_file(*sha256), sha256.to_string());
             let path = ["v1", "spaces", space.as_str(), "archives", &sha256];
-            download(api, &path, &dir.join(format!("{sha256}.zip"))).await?;
+            download(api, &path, file, &mut errors).await?;
         }
         for (space, sha256) in &self.blobs {
-            let sha256 = sha256.to_string();
+            let (file, sha256) = (blob_file(*sha256), sha256.to_string());
             let path = blob_path(space.as_ref(), &sha256);
-            download(api, &path, &dir.join(format!("{sha256}.blob"))).await?;
+            download(api, &path, file, &mut errors).await?;
         }
-        support::files::sync_parent(dir).map_err(failed)
+        support::files::sync_parent(dir).map_err(failed)?;
+
+        let mut missing = Vec::new();
+        for Listed { space, sha256 } in &self.archives {
+            if let Some(why) = errors.get(&zip_file(*sha256)) {
+                missing.push(Missing {
+                    message: format!("the export lacks archive {sha256} of space {space}: {why}"),
+                    is_needed: true,
+                });
+            }
+        }
+        for image in &self.images {
+            let mut blobs = image.blobs().into_iter();
+            if let Some(why) = blobs.find_map(|blob| errors.get(&blob_file(blob.sha256))) {
+                let (digest, space) = (format_digest(image.sha256), owner(image.space.as_ref()));
+                missing.push(Missing {
+                    message: format!("the export lacks image {digest} of space {space}: {why}"),
+                    is_needed: self.is_used(image),
+                });
+            }
+        }
+        Ok(missing)
+    }
+
+    fn is_used(&self, image: &StoredImage) -> bool {
+        let digests = image.aliases.iter().chain([&image.sha256]);
+        let mut users = digests.filter_map(|sha256| self.users.get(sha256));
+        users.any(|spaces| image.space.as_ref().is_none_or(|own| spaces.contains(own)))
     }
 
     pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<(), Failure> {
@@ -118,18 +170,51 @@ impl Code {
     }
 }
 
-/// Downloads a file, unless another space had the same.
-async fn download(api: &Api, path: &[&str], file: &Path) -> Result<(), Failure> {
+/// The image and the space of a function or a version. Reads no other field, since the node may be of a later version.
+fn image_use(key: &str, record: &RawValue) -> Option<(Digest, Space)> {
+    let pointer = if key.starts_with(Function::PREFIX) {
+        ""
+    } else if key.starts_with(PublishedVersion::PREFIX) {
+        "/function"
+    } else {
+        return None;
+    };
+    let record: Value = serde_json::from_str(record.get()).ok()?;
+    let function = record.pointer(pointer)?;
+    let sha256 = parse_digest(function["provider"]["digest"].as_str()?)?;
+    Some((sha256, function["space"].as_str()?.parse::<Space>().ok()?))
+}
+
+/// Downloads a file, unless another space had the same. If the node responds but does not deliver it, `errors` gets the reason.
+async fn download(
+    api: &Api,
+    path: &[&str],
+    file: PathBuf,
+    errors: &mut BTreeMap<PathBuf, String>,
+) -> Result<(), Failure> {
     if file.exists() {
         return Ok(());
     }
-    let failed = |error: io::Error| unwritable(file, &error);
-    let mut response = api.open(Call::get(path).timeout(TRANSFER_TIMEOUT)).await?;
-    let new = NewFile::begin(file).map_err(failed)?;
-    while let Some(chunk) = api.next_chunk(&mut response, api.limit()).await? {
-        new.file().write_all(&chunk).map_err(failed)?;
-    }
-    new.replace().map_err(failed)
+    let failed = |error: io::Error| unwritable(&file, &error);
+    let undelivered = match api.open(Call::get(path).timeout(TRANSFER_TIMEOUT)).await {
+        Ok(mut response) => {
+            let new = NewFile::begin(&file).map_err(failed)?;
+            loop {
+                match api.next_chunk(&mut response, api.limit()).await {
+                    Ok(Some(chunk)) => new.file().write_all(&chunk).map_err(failed)?,
+                    Ok(None) => {
+                        errors.remove(&file);
+                        return new.replace().map_err(failed);
+                    }
+                    Err(failure) => break failure,
+                }
+            }
+        }
+        Err(failure) if failure.exit == Exit::Failed => failure,
+        Err(failure) => return Err(failure),
+    };
+    errors.insert(file, undelivered.message);
+    Ok(())
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {
@@ -176,5 +261,36 @@ mod tests {
         ];
         assert_eq!(sent.collect::<Vec<_>>(), expected);
         assert_eq!(requests[5].line, "POST /v1/import");
+    }
+
+    #[test]
+    fn export_goes_on_without_a_blob_and_fails_only_if_it_is_needed() {
+        let (config, layer, alias) = ("1".repeat(64), "2".repeat(64), "3".repeat(64));
+        let blob = |sha256: &str| json!({"sha256": sha256, "size": 4});
+        let image = json!({"space": "team", "sha256": config, "config": blob(&config), "layers": [blob(&layer)], "aliases": [alias]});
+        let function = |space: &str, sha256: &str| json!({"space": space, "provider": {"digest": format!("sha256:{sha256}")}});
+        let version = json!({"function": function("team", &alias)});
+        for (key, record, code) in [
+            ("functions/other/f", function("other", &config), 0),
+            ("functions/team/f", function("team", &config), 1),
+            ("versions/team/f/1", version, 1),
+        ] {
+            let mut document = json!({"records": {"images/stored/team/1": image}});
+            document["records"][key] = record;
+            let document = document.to_string();
+            let server = Server::new(&[
+                ("200 OK", &[], document.as_str()),
+                ("503 Service Unavailable", &[], r#"{"error":"lost"}"#),
+                ("200 OK", &[], "code"),
+            ]);
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("backup.json");
+            let outcome = server.run(&format!("export --out {}", file.display()));
+            assert_eq!(outcome.code, code, "{key}: {}", outcome.err);
+            let expected = format!("lacks image sha256:{config} of space team: lost");
+            assert!(outcome.err.contains(&expected), "{}", outcome.err);
+            let saved = super::directory(&file).join(format!("{layer}.blob"));
+            assert_eq!(std::fs::read_to_string(saved).unwrap(), "code");
+        }
     }
 }

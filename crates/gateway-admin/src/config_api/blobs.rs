@@ -153,12 +153,12 @@ async fn send(shared: &Shared, space: Option<Space>, sha256: &str) -> Result<Res
     let sizes = packages.blob_sizes(space.as_ref()).await?;
     let not_found = || Error::not_found(format!("Blob \"{sha256}\" not found."));
     let size = sizes.get(&sha256).copied().ok_or_else(not_found)?;
-    let file = Box::pin(packages.open_blob(space.as_ref(), Blob { sha256, size })).await?;
+    let pieces = Box::pin(packages.stream_blob(space.as_ref(), Blob { sha256, size })).await?;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
         (header::CONTENT_LENGTH, size.to_string()),
     ];
-    Ok((headers, Body::from_stream(packages::stream_file(file))).into_response())
+    Ok((headers, Body::from_stream(pieces)).into_response())
 }
 
 async fn receive(

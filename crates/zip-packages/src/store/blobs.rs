@@ -131,12 +131,45 @@ impl BlobWriter {
     }
 }
 
+/// Reads a peer's copy of a blob.
+struct PeerReader {
+    packages: Packages,
+    peer: NodeId,
+    space: Option<Space>,
+    blob: Blob,
+    offset: u64,
+    hasher: Sha256,
+}
+
+impl PeerReader {
+    async fn next_piece(mut self) -> io::Result<Option<(Bytes, Self)>> {
+        if self.offset >= self.blob.size {
+            return Ok(None);
+        }
+        let item = Item::Blob(self.space.as_ref(), self.blob);
+        let piece = self
+            .packages
+            .read_piece(&self.peer, item, self.offset, PIECE_BYTES_MAX)
+            .await;
+        let piece = piece.map_err(|error| io::Error::other(error.to_string()))?;
+        self.hasher.update(&piece[..]);
+        self.offset += piece.len() as u64;
+        if self.offset >= self.blob.size
+            && Digest(self.hasher.clone().finalize().into()) != self.blob.sha256
+        {
+            let why = format!("peer {} has a damaged copy", self.peer);
+            return Err(io::Error::other(why));
+        }
+        Ok(Some((piece, self)))
+    }
+}
+
 impl Packages {
     /// Opens a blob. If this node's copy is missing or damaged, it is fetched first.
     ///
     /// # Errors
     /// When no live node has it.
-    pub async fn open_blob(&self, space: Option<&Space>, blob: Blob) -> Result<File, Error> {
+    pub(super) async fn open_blob(&self, space: Option<&Space>, blob: Blob) -> Result<File, Error> {
         let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));
         if let Some(file) = self.open_file(&lease, blob.sha256).await? {
             return Ok(file);
@@ -179,16 +212,49 @@ impl Packages {
 
     /// Whether some live node has a blob.
     pub async fn is_blob_available(&self, space: Option<&Space>, blob: Blob) -> bool {
-        if blob.size == 0 || self.has_blob(space, blob).await {
-            return true;
+        blob.size == 0
+            || self.has_blob(space, blob).await
+            || self.find_holder(space, blob).await.is_some()
+    }
+
+    /// Reads a blob in pieces. If this node has no intact copy, those of a peer are passed on and not stored. The stream then fails
+    /// before its last piece if the digest differs.
+    ///
+    /// # Errors
+    /// When no live node has it.
+    pub async fn stream_blob(
+        &self,
+        space: Option<&Space>,
+        blob: Blob,
+    ) -> Result<BoxStream<'static, io::Result<Bytes>>, Error> {
+        if blob.size == 0 {
+            return Ok(stream::empty().boxed());
         }
+        let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));
+        if let Some(file) = self.open_file(&lease, blob.sha256).await? {
+            return Ok(stream_file(file));
+        }
+        let holder = self.find_holder(space, blob).await;
+        let reader = PeerReader {
+            packages: self.clone(),
+            peer: holder.ok_or_else(|| unavailable(blob, "no live peer has it"))?,
+            space: space.cloned(),
+            blob,
+            offset: 0,
+            hasher: Sha256::new(),
+        };
+        Ok(stream::try_unfold(reader, PeerReader::next_piece).boxed())
+    }
+
+    /// The first live peer that answers with a part of a blob.
+    async fn find_holder(&self, space: Option<&Space>, blob: Blob) -> Option<NodeId> {
         let mut probes = self.probe_peers(Item::Blob(space, blob));
         while let Some(probed) = probes.next().await {
-            if probed.is_ok() {
-                return true;
+            if let Ok(peer) = probed {
+                return Some(peer);
             }
         }
-        false
+        None
     }
 
     /// Fetches a blob from a peer, unless this node has it. Only each piece has a time limit, and the fetch goes on if this future is

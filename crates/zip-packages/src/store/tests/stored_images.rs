@@ -350,3 +350,21 @@ async fn archives_are_copied_while_the_sweep_of_images_waits() {
     futures_util::future::select(deploy, maintenance).await;
     assert_eq!((late.counts(), late.blob_count()), ([1, 0], 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn download_passes_a_peers_blob_on_without_storing_it() {
+    let [first, late] = nodes(&PackagesSettings::default());
+    let layer = first.import("1").await.unwrap().layers[0];
+    assert!(late.packages.stream_blob(None, layer).await.is_err());
+
+    late.connect(Some(&first));
+    let mut pieces = late.packages.stream_blob(None, layer).await.unwrap();
+    assert_eq!(pieces.next().await.unwrap().unwrap(), "layer");
+    assert!(pieces.next().await.is_none());
+    assert_eq!(late.blob_count(), 0);
+
+    let name = blob_name(None, layer.sha256);
+    fs::write(first.packages.0.blobs.path().join(name), "other").unwrap();
+    let mut pieces = late.packages.stream_blob(None, layer).await.unwrap();
+    assert!(pieces.next().await.unwrap().is_err());
+}

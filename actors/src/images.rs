@@ -71,6 +71,7 @@ impl Images {
             launchers: self.launchers.clone(),
             routes: self.routes.clone(),
             registry,
+            known_uses: parking_lot::Mutex::default(),
         };
         let runtime = self.runtime.insert(Arc::new(runtime));
         if let Some(packages) = packages {

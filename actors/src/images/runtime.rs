@@ -1,10 +1,12 @@
 //! What the store of blobs asks of this node: the images of its runtime, and those that functions use.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use catalog::{Reader, Registry};
 use packages::{Error, ImageRuntime, ImageUse};
+use parking_lot::Mutex;
 use protocol::Feature;
 use protocol::image::{StoredImage, format_digest};
 use protocol::package::Digest;
@@ -17,6 +19,27 @@ pub(super) struct Runtime {
     pub(super) launchers: Launchers,
     pub(super) routes: Reader<RouteTable>,
     pub(super) registry: Reader<Registry>,
+    pub(super) known_uses: Mutex<KnownUses>,
+}
+
+/// The images that the functions and versions of one registry use.
+#[derive(Debug, Default)]
+pub(super) struct KnownUses {
+    registry: Weak<Registry>,
+    uses: Arc<BTreeSet<ImageUse>>,
+}
+
+impl KnownUses {
+    fn update(&mut self, registry: &Arc<Registry>) -> Arc<BTreeSet<ImageUse>> {
+        let current = Arc::downgrade(registry);
+        if !self.registry.ptr_eq(&current) {
+            let all = registry.iter().chain(registry.published());
+            let uses = all.filter_map(|found| ImageUse::of(&found.function));
+            self.uses = Arc::new(uses.collect());
+            self.registry = current;
+        }
+        Arc::clone(&self.uses)
+    }
 }
 
 #[async_trait]
@@ -33,15 +56,27 @@ impl ImageRuntime for Runtime {
             return false;
         };
         let digest = format_digest(sha256);
+        if !launch.images().contains(&digest) {
+            return false;
+        }
         let earlier_nodes = self.routes.get().nodes_without(Feature::StoredImages);
-        let is_present = launch.images().contains(&digest);
-        earlier_nodes.is_empty() && is_present && launch.can_export_image(&digest).await
+        earlier_nodes.is_empty() && launch.can_export_image(&digest).await
     }
 
-    fn uses(&self) -> BTreeSet<ImageUse> {
-        let registry = self.registry.get();
-        let all = registry.iter().chain(registry.published());
-        all.filter_map(|found| ImageUse::of(&found.function))
-            .collect()
+    fn uses(&self) -> Arc<BTreeSet<ImageUse>> {
+        self.known_uses.lock().update(&self.registry.get())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uses_are_collected_once_for_each_registry() {
+        let (mut known, registry) = (KnownUses::default(), Arc::<Registry>::default());
+        let first = known.update(&registry);
+        assert!(Arc::ptr_eq(&first, &known.update(&registry)));
+        assert!(!Arc::ptr_eq(&first, &known.update(&Arc::default())));
     }
 }

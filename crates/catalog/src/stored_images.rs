@@ -6,7 +6,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use packages::{FoundImage, ImageUse, Packages};
+use packages::{FoundImage, ImageUse, Packages, digests_of};
 use protocol::image::{ImageName, Reference, StoredImage, format_digest, parse_digest};
 use protocol::json::read_exported;
 use protocol::package::Digest;
@@ -84,7 +84,7 @@ impl Catalog {
         let mut all = self.list_owned(space, space).await?.into_iter();
         let found = all.find(|listed| match &reference {
             Reference::Name(name) => listed.names.contains(name),
-            Reference::Digest(sha256) => listed.image.sha256 == *sha256,
+            Reference::Digest(sha256) => digests_of(&listed.image).any(|own| own == *sha256),
         });
         let not_found = || refused(ErrorCode::NotFound, format!("Image \"{image}\" not found."));
         let found = found.ok_or_else(not_found)?;
@@ -220,21 +220,24 @@ impl Catalog {
                 image.names.push(name.name);
             }
         }
-        let registry = self.registry.get();
+        let (registry, mut users) = (self.registry.get(), BTreeMap::<Digest, Vec<String>>::new());
         for found in registry.iter().chain(registry.published()) {
             let function = &*found.function;
             if users_of.is_none_or(|space| *space == function.space)
                 && let Some(used) = ImageUse::of(function)
-                && let Some(image) = listed.get_mut(&used.sha256)
             {
                 let version = function.version.map(|version| format!(":{version}"));
                 let (id, version) = (&function.function_id, version.unwrap_or_default());
-                image.users.push(format!("{}/{id}{version}", used.space));
+                let user = format!("{}/{id}{version}", used.space);
+                users.entry(used.sha256).or_default().push(user);
             }
         }
         let mut listed: Vec<ListedImage> = listed.into_values().collect();
         for image in &mut listed {
+            let all = digests_of(&image.image).filter_map(|sha256| users.get(&sha256));
+            image.users = all.flatten().cloned().collect();
             image.users.sort();
+            image.users.dedup();
         }
         listed.sort_by(|left, right| left.names.cmp(&right.names));
         Ok(listed)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -66,8 +67,8 @@ pub trait ImageRuntime: Debug + Send + Sync {
     /// Whether the runtime has an image that no registry is known to serve, and all nodes support stored images.
     async fn can_export(&self, sha256: Digest) -> bool;
 
-    /// The images of all functions and versions that the node knows.
-    fn uses(&self) -> BTreeSet<ImageUse>;
+    /// The images of all functions and versions that the node knows. Cheap while they are unchanged.
+    fn uses(&self) -> Arc<BTreeSet<ImageUse>>;
 }
 
 /// A function or a version runs an image.

@@ -29,7 +29,7 @@ mod upload;
 
 pub use blobs::stream_file;
 pub use bytecode::{Compiler, Tree};
-pub use images::FoundImage;
+pub use images::{FoundImage, digests_of};
 pub use trees::Unpacked;
 
 /// How many archives a node receives at once from users, and how many from peers or the bucket. Each is in memory meanwhile.

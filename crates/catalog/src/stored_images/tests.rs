@@ -211,3 +211,21 @@ fn exported_image_must_be_at_its_key() {
     assert!(check(&key, &mut json!({})).is_err());
     assert_eq!(check("images/shared/app:1", &mut json!({})), Ok(()));
 }
+
+#[tokio::test]
+async fn use_of_an_alias_keeps_the_name_of_an_image() {
+    let Scene { admin, .. } = &Scene::start();
+    let (packages, own, alias) = (admin.blobs().unwrap(), Digest([1; 32]), Digest([2; 32]));
+    let import = async |sha256: Digest, aliases: Vec<Digest>, name: &str| {
+        let (config, names) = (std::io::Cursor::new("config"), [name.to_owned()]);
+        let written = packages.write_image(sha256, aliases, config, Vec::new());
+        written.await.unwrap();
+        packages.publish_import(sha256, &names).await.unwrap();
+    };
+    import(alias, Vec::new(), "built:1").await;
+    let record = function("trusted", "built:1", &[]);
+    admin.create(record).await.unwrap();
+    import(own, vec![alias], "app:1").await;
+    let refused = admin.delete_image(None, "app:1").await.unwrap_err();
+    assert_eq!(refused.code, ErrorCode::Conflict, "{}", refused.message);
+}

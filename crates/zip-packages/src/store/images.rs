@@ -121,8 +121,7 @@ impl Packages {
             }
             Reference::Digest(digest) => {
                 let mut images = self.images(space).await?.into_iter();
-                let image =
-                    images.find(|image| image.sha256 == *digest || image.aliases.contains(digest));
+                let image = images.find(|image| digests_of(image).any(|own| own == *digest));
                 image.map(|image| FoundImage {
                     sha256: image.sha256,
                     name: None,
@@ -273,6 +272,11 @@ impl Packages {
         let records = self.read_all::<R>(&prefix).await?;
         Ok(records.into_iter().map(|(record, _)| record).collect())
     }
+}
+
+/// The digests by which functions may run an image.
+pub fn digests_of(image: &StoredImage) -> impl Iterator<Item = Digest> {
+    std::iter::once(image.sha256).chain(image.aliases.iter().copied())
 }
 
 pub(super) fn encode(record: &impl Serialize) -> Bytes {

@@ -23,7 +23,7 @@ use crate::{ArchiveRecord, Error};
 const KEPT_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// What the records of a space use is read again after `packages.keep_unused` divided by this number.
-const READS_PER_KEEP: u32 = 6;
+pub(super) const READS_PER_KEEP: u32 = 6;
 
 /// For each space, what its records used when they were read last, and when that was.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use config::store::Precondition;
 use config::store::retry::STORE_TIMEOUT;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use protocol::image::StoredImage;
+use protocol::image::{StoredImage, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
 
@@ -22,7 +22,7 @@ use crate::{Error, Packages};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Packages {
-    /// Finds the image with a digest: that of the space, or else that of the cluster. `None` if only a registry can have it.
+    /// Finds the image with a digest or an alias: that of the space, or else that of the cluster. `None` if only a registry can have it.
     ///
     /// # Errors
     /// When that is not known now.
@@ -64,10 +64,20 @@ impl Packages {
 
     /// Like [`Packages::locate_image`], with this node's disk alone.
     pub(crate) async fn find_manifest(&self, space: &Space, sha256: Digest) -> Option<StoredImage> {
-        match self.read_manifest(Some(space), sha256).await {
-            Some(image) => Some(image),
-            None => self.read_manifest(None, sha256).await,
+        for space in [Some(space), None] {
+            if let Some(image) = self.read_manifest(space, sha256).await {
+                return Some(image);
+            }
         }
+        let search = self.blocking(move |shared| {
+            let mut names = shared.manifests.names()?.into_iter();
+            Ok(names.find_map(|name| {
+                let json = std::fs::read(shared.manifests.path().join(name)).ok()?;
+                let image = serde_json::from_slice::<StoredImage>(&json).ok()?;
+                (image.space.is_none() && image.aliases.contains(&sha256)).then_some(image)
+            }))
+        });
+        search.await.ok().flatten()
     }
 
     async fn find_record(
@@ -75,10 +85,19 @@ impl Packages {
         space: &Space,
         sha256: Digest,
     ) -> Result<Option<StoredImage>, StoreError> {
-        for owner in [Some(space), None] {
-            let key = StoredImage::key_for(owner, sha256);
-            if let Some(entry) = self.0.args.store.get_within(&key, STORE_TIMEOUT).await? {
+        let store = &self.0.args.store;
+        for space in [Some(space), None] {
+            let key = StoredImage::key_for(space, sha256);
+            if let Some(entry) = store.get_within(&key, STORE_TIMEOUT).await? {
                 return decode(&entry).map(Some);
+            }
+        }
+        // Only the images of the cluster have aliases.
+        let prefix = format!("{}{}/", StoredImage::PREFIX, owner(None));
+        for entry in store.list_within(&prefix, STORE_TIMEOUT).await?.entries {
+            let image = decode::<StoredImage>(&entry)?;
+            if image.aliases.contains(&sha256) {
+                return Ok(Some(image));
             }
         }
         Ok(None)

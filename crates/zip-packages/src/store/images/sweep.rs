@@ -1,17 +1,20 @@
 //! Keeps enough copies of each image, and removes unused images and blobs. Every node sweeps by itself.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::Revision;
 use config::store::{Error as StoreError, Precondition};
 use protocol::image::{ImageName, StoredImage};
 use protocol::package::Digest;
-use protocol::{Function, NodeId, PublishedVersion, Record};
+use protocol::{Function, NodeId, PublishedVersion, Record, Space};
 use tokio::time::Instant;
 
+use super::digests_of;
 use super::send::Upload;
 use crate::store::blobs::blob_name;
+use crate::store::sweep::READS_PER_KEEP;
 use crate::unused::UnusedSince;
 use crate::{Error, ImageUse, Packages};
 
@@ -27,11 +30,50 @@ pub(crate) struct ImageSweep {
     exports: HashMap<Digest, Instant>,
     unused_uploads: UnusedSince,
     unused_images: UnusedSince,
+    /// The inputs of the last pass over the records, and when it began; `None` if it failed.
+    last_pass: Option<(Inputs, Instant)>,
+    /// The images that functions used in that pass, and that had no record.
+    unstored: BTreeSet<Digest>,
+}
+
+/// What shows that something has changed, without reading a record.
+#[derive(Debug, PartialEq)]
+struct Inputs {
+    image_count: usize,
+    upload_count: usize,
+    peers: BTreeSet<NodeId>,
+    uses: Arc<BTreeSet<ImageUse>>,
 }
 
 impl Packages {
-    /// Removes nothing unless it has read all records. After that, one image's failure does not hold up the others.
+    /// Skips the records while its inputs are the same, up to a time limit. That can only delay a removal or the check of a copy.
     pub(crate) async fn sweep_images(&self, state: &mut ImageSweep) -> Result<(), Error> {
+        let store = &self.0.args.store;
+        let uses = self.runtime().map(|runtime| runtime.uses());
+        let inputs = Inputs {
+            image_count: store.count(StoredImage::PREFIX).await?,
+            upload_count: store.count(Upload::PREFIX).await?,
+            peers: self.0.args.peers.live().into_iter().collect(),
+            uses: uses.unwrap_or_default(),
+        };
+        let age_max = RECHECK_INTERVAL.min(self.settings().keep_unused / READS_PER_KEEP);
+        let last_pass = state.last_pass.as_ref();
+        let mut outcome = Ok(());
+        if last_pass.is_none_or(|(last, at)| *last != inputs || at.elapsed() >= age_max) {
+            let began = Instant::now();
+            outcome = self.sweep_records(&inputs.uses, state).await;
+            state.last_pass = outcome.is_ok().then_some((inputs, began));
+        }
+        outcome.and(self.adopt_images(state).await)
+    }
+
+    /// Removes nothing unless it has read all records. After that, one image's failure does not hold up the others.
+    async fn sweep_records(
+        &self,
+        uses: &BTreeSet<ImageUse>,
+        state: &mut ImageSweep,
+    ) -> Result<(), Error> {
+        state.unstored.clear();
         let uploads = self.read_all::<Upload>(Upload::PREFIX).await?;
         // Read before their names and uses, so one that is not seen has moved the revision.
         let images = self.read_all::<StoredImage>(StoredImage::PREFIX).await?;
@@ -46,8 +88,6 @@ impl Packages {
         for (upload, _) in &uploads {
             blobs.insert(blob_name(upload.space.as_ref(), upload.blob.sha256));
         }
-        let uses = self.runtime().map(|runtime| runtime.uses());
-        let uses = uses.unwrap_or_default();
         let store = &*self.0.args.store;
         store.history().verify(store).await?;
         let mut outcome = Ok(());
@@ -60,14 +100,11 @@ impl Packages {
             });
             outcome = removal.await;
             outcome = outcome.and(self.expire_uploads(uploads, state).await);
-            outcome = outcome.and(self.remove_unused_images(&images, &uses, state).await);
+            outcome = outcome.and(self.remove_unused_images(&images, uses, state).await);
         }
         state
             .copies
             .retain(|_, (_, at)| at.elapsed() < RECHECK_INTERVAL);
-        state
-            .exports
-            .retain(|_, at| at.elapsed() < RECHECK_INTERVAL);
         // Only a node that has the configuration takes care of an image.
         let present = self.blocking(|shared| Ok(shared.blobs.names()?)).await?;
         for (image, _) in &images {
@@ -75,8 +112,7 @@ impl Packages {
                 outcome = outcome.and(self.restore_copies(image, state).await);
             }
         }
-        let keys: HashSet<String> = images.iter().map(|(image, _)| image.key()).collect();
-        outcome = outcome.and(self.adopt_images(&keys, uses, state).await);
+        state.unstored = unstored_digests(&images, uses);
         outcome
     }
 
@@ -98,23 +134,16 @@ impl Packages {
     }
 
     /// Stores the images that functions use and only runtimes have: built there, or imported by an earlier version.
-    async fn adopt_images(
-        &self,
-        stored_keys: &HashSet<String>,
-        uses: BTreeSet<ImageUse>,
-        state: &mut ImageSweep,
-    ) -> Result<(), Error> {
+    async fn adopt_images(&self, state: &mut ImageSweep) -> Result<(), Error> {
         let mut outcome = Ok(());
         if self.0.args.peers.live().is_empty() {
             return outcome;
         }
-        for used in uses {
-            let sha256 = used.sha256;
-            let is_stored = stored_keys.contains(&StoredImage::key_for(None, sha256))
-                || stored_keys.contains(&StoredImage::key_for(Some(&used.space), sha256));
-            // A base image is large, and has a registry. It is stored when a peer asks for it.
-            let is_due = !is_stored && !used.is_base && !state.exports.contains_key(&sha256);
-            if is_due && self.can_export(sha256).await {
+        state
+            .exports
+            .retain(|_, at| at.elapsed() < RECHECK_INTERVAL);
+        for &sha256 in &state.unstored {
+            if !state.exports.contains_key(&sha256) && self.can_export(sha256).await {
                 state.exports.insert(sha256, Instant::now());
                 outcome = outcome.and(self.adopt_image(sha256).await.map(drop));
             }
@@ -162,7 +191,7 @@ impl Packages {
         if !images.is_empty() {
             names = self.read_all::<ImageName>(ImageName::PREFIX).await?;
         }
-        let mut kept = used_keys(known_uses);
+        let (used, mut kept) = (used_keys(known_uses), HashSet::new());
         for (name, _) in &names {
             if name.keep {
                 kept.insert(StoredImage::key_for(name.space.as_ref(), name.sha256));
@@ -171,7 +200,7 @@ impl Packages {
         let mut unused = HashMap::new();
         for (image, revision) in images {
             let key = image.key();
-            if !kept.contains(&key) {
+            if !kept.contains(&key) && !is_used(image, &used) {
                 unused.insert(format!("{key}@{}", revision.0), (image, *revision));
             }
         }
@@ -181,13 +210,14 @@ impl Packages {
             return Ok(());
         }
         // What the node knows may be behind, so the store decides.
-        let used = used_keys(&self.read_image_uses().await?);
+        let uses = self.read_image_uses().await?;
+        let used = used_keys(&uses);
         let store = &*self.0.args.store;
         store.history().verify(store).await?;
         for entry in expired {
             let (image, revision) = unused[&entry];
             let key = image.key();
-            if used.contains(&key)
+            if is_used(image, &used)
                 || self.keeps_all_for().is_some()
                 || !self.delete_unchanged(&key, revision).await?
             {
@@ -215,10 +245,40 @@ impl Packages {
     }
 }
 
-/// The keys of the images that these uses may need.
-fn used_keys(uses: &BTreeSet<ImageUse>) -> HashSet<String> {
-    let keys = uses.iter().flat_map(|used| {
-        [Some(&used.space), None].map(|space| StoredImage::key_for(space, used.sha256))
-    });
-    keys.collect()
+/// The owner of an image, and a digest of it.
+type UseKey<'a> = (Option<&'a Space>, Digest);
+
+/// The images that a use may need: that of its space, and that of the cluster.
+fn keys_of_use(used: &ImageUse) -> [UseKey<'_>; 2] {
+    [(Some(&used.space), used.sha256), (None, used.sha256)]
+}
+
+fn keys_of_image(image: &StoredImage) -> impl Iterator<Item = UseKey<'_>> {
+    digests_of(image).map(move |sha256| (image.space.as_ref(), sha256))
+}
+
+fn used_keys(uses: &BTreeSet<ImageUse>) -> HashSet<UseKey<'_>> {
+    uses.iter().flat_map(keys_of_use).collect()
+}
+
+fn is_used(image: &StoredImage, used: &HashSet<UseKey<'_>>) -> bool {
+    keys_of_image(image).any(|key| used.contains(&key))
+}
+
+/// Leaves out base images, which are large and have a registry. They are stored when a peer asks for them.
+fn unstored_digests(
+    images: &[(StoredImage, Revision)],
+    uses: &BTreeSet<ImageUse>,
+) -> BTreeSet<Digest> {
+    let mut stored = HashSet::new();
+    for (image, _) in images {
+        stored.extend(keys_of_image(image));
+    }
+    let mut unstored = BTreeSet::new();
+    for used in uses {
+        if !used.is_base && !keys_of_use(used).iter().any(|key| stored.contains(key)) {
+            unstored.insert(used.sha256);
+        }
+    }
+    unstored
 }

@@ -14,7 +14,7 @@ use protocol::package::Digest;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::{Node, nodes, space};
+use super::{FUNCTION, Node, nodes, space};
 use crate::store::blobs::blob_name;
 use crate::store::images::ImageSweep;
 use crate::{Args, Error, ImageRuntime, ImageUse, Packages};
@@ -180,12 +180,12 @@ impl ImageRuntime for Engine {
         [digest("used"), digest("other")].contains(&sha256)
     }
 
-    fn uses(&self) -> BTreeSet<ImageUse> {
-        BTreeSet::from([ImageUse {
+    fn uses(&self) -> Arc<BTreeSet<ImageUse>> {
+        Arc::new(BTreeSet::from([ImageUse {
             sha256: digest("used"),
             space: space(),
             is_base: false,
-        }])
+        }]))
     }
 }
 
@@ -367,4 +367,38 @@ async fn download_passes_a_peers_blob_on_without_storing_it() {
     fs::write(first.packages.0.blobs.path().join(name), "other").unwrap();
     let mut pieces = late.packages.stream_blob(None, layer).await.unwrap();
     assert!(pieces.next().await.unwrap().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn alias_finds_and_keeps_an_image() {
+    let [node] = nodes(&PackagesSettings::default());
+    let (packages, own, alias) = (&node.packages, space(), digest("manifest"));
+    let (config, layers) = (Cursor::new("1"), vec![Cursor::new("layer")]);
+    let written = packages.write_image(digest("1"), vec![alias], config, layers);
+    let image = written.await.unwrap();
+    packages.adopt_image(image.sha256).await.unwrap();
+    let provider = json!({"image": "app", "digest": format_digest(alias)});
+    let function =
+        json!({"space": own, "functionId": "f", "type": "container", "provider": provider});
+    let function = Bytes::from(function.to_string());
+    node.store.put(FUNCTION, function, None).await.unwrap();
+
+    node.sweep_images(5).await;
+    assert_eq!(node.first_layer(alias).await.unwrap(), "layer");
+    assert_eq!(packages.find_manifest(&own, alias).await, Some(image));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sweep_reads_no_record_while_nothing_changes() {
+    let [node] = nodes(&PackagesSettings::default());
+    let key = node.import("1").await.unwrap().key();
+    let (packages, mut state) = (&node.packages, ImageSweep::default());
+    packages.sweep_images(&mut state).await.unwrap();
+    // A sweep that reads this record fails.
+    node.store.put(&key, "damaged".into(), None).await.unwrap();
+    tokio::time::advance(packages.settings().sweep_interval).await;
+    packages.sweep_images(&mut state).await.unwrap();
+
+    node.import("2").await.unwrap();
+    assert!(packages.sweep_images(&mut state).await.is_err());
 }

@@ -297,7 +297,7 @@ impl Launch for Docker {
     }
 
     async fn can_export_image(&self, digest: &str) -> bool {
-        image::lookup::is_only_here(&self.shared.engine, digest).await
+        image::can_export(self, digest).await
     }
 
     async fn resolve_remote(&self, image: &str) -> Result<String, Error> {

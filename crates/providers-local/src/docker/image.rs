@@ -6,6 +6,7 @@ mod import;
 mod index;
 mod load;
 pub(crate) mod lookup;
+mod origin;
 mod private;
 mod pull;
 pub(crate) mod unrestricted;
@@ -25,6 +26,7 @@ use self::collect::PulledImages;
 pub(super) use self::export::export;
 pub(super) use self::import::import;
 pub(crate) use self::index::Index;
+pub(crate) use self::origin::Origins;
 pub(crate) use self::pull::pull;
 use super::Docker;
 use super::engine::CallError;
@@ -35,6 +37,7 @@ use crate::containers::micros;
 #[derive(Debug)]
 pub(super) struct Images {
     index: Mutex<Index>,
+    origins: Origins,
     pulled: Mutex<PulledImages>,
     disk_bytes_max: u64,
     /// Signals that images were added or removed.
@@ -54,6 +57,7 @@ impl Images {
     pub(super) fn load(settings: &DockerSettings, data_dir: &Path) -> Self {
         Self {
             index: Mutex::default(),
+            origins: Origins::default(),
             pulled: Mutex::new(PulledImages::load(data_dir)),
             disk_bytes_max: settings.image_disk_max.as_u64(),
             changed: Notify::new(),
@@ -123,11 +127,8 @@ pub(super) async fn ensure(
     let id = match load::load(docker, &function.space, reference).await {
         Ok(Some(id)) => id,
         Ok(None) => pull_missing(docker, container).await?,
-        // That a registry lacks an image of the cluster is no reason to give up.
-        Err(error @ Error::ImageUnavailable { .. }) => {
-            pull_missing(docker, container).await.map_err(|_| error)?
-        }
-        Err(error) => return Err(error),
+        // A registry may have it too, also for other architectures. If not, the cluster's error counts.
+        Err(error) => pull_missing(docker, container).await.map_err(|_| error)?,
     };
     Ok((id, Some(micros(began))))
 }
@@ -161,6 +162,14 @@ pub(super) async fn find_again(
 ) -> Result<String, Error> {
     docker.shared.images.index.lock().remove(id);
     Ok(ensure(docker, function).await?.0)
+}
+
+/// See [`crate::Launch::can_export_image`].
+pub(super) async fn can_export(docker: &Docker, digest: &str) -> bool {
+    let (engine, settings) = (&docker.shared.engine, &docker.shared.setup.settings);
+    let Images { index, origins, .. } = &docker.shared.images;
+    let id = index.lock().id_or_digest(digest);
+    origins.is_only_here(engine, settings, &id, digest).await
 }
 
 /// The variables that an image sets, as `NAME=VALUE`.

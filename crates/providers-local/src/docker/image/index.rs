@@ -96,6 +96,14 @@ impl Index {
         Some(id)
     }
 
+    /// The name under which to ask the engine for a digest. Podman finds no image by the digest of its manifest alone.
+    pub(crate) fn id_or_digest(&self, digest: &str) -> String {
+        self.ids
+            .get(digest)
+            .map_or(digest, String::as_str)
+            .to_owned()
+    }
+
     /// Forgets an image that the engine no longer has.
     pub(crate) fn remove(&mut self, id: &str) {
         self.images.remove(id);
@@ -154,6 +162,8 @@ mod tests {
         ]);
         assert_eq!(*index.present(), ["sha256:new", "sha256:d", "sha256:old"]);
         assert_eq!(index.use_digest("sha256:d").as_deref(), Some("sha256:old"));
+        assert_eq!(index.id_or_digest("sha256:d"), "sha256:old");
+        assert_eq!(index.id_or_digest("sha256:e"), "sha256:e");
         index.add("sha256:e", "sha256:other");
         assert_eq!(
             *index.present(),

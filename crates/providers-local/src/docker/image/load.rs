@@ -1,12 +1,13 @@
 //! Has the engine load an image from the cluster's blobs, under a [`private`] name.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, BufReader, Seek};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use protocol::image::StoredImage;
+use protocol::image::{StoredImage, format_digest};
 use protocol::{ErrorCode, Space};
+use serde::Deserialize;
 
 use super::{lookup, private};
 use crate::Error;
@@ -18,9 +19,11 @@ type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
 const BLOCK_BYTES: usize = 512;
 static ZEROS: [u8; 2 * BLOCK_BYTES] = [0; 2 * BLOCK_BYTES];
-/// Follows the configuration, so that the image gets an id that its digest does not tell. An engine that has an id pulls nothing
-/// for a manifest that names it, from any registry.
-const CONFIG_SUFFIX: &[u8] = b"\n";
+
+#[derive(Deserialize)]
+struct Configuration {
+    architecture: String,
+}
 
 /// Returns the id of the image that a function of a space runs; `None` if the cluster does not store it. The work goes on if this
 /// future is dropped.
@@ -66,6 +69,15 @@ async fn find_or_load(
         return Ok(Some(id));
     }
     let (config, layers) = stored::open(packages, &digest, &image).await?;
+    // Another digest may be that of an index, in which a registry has an image for this engine.
+    if digest != format_digest(image.config.sha256) {
+        let version = docker
+            .shared
+            .engine
+            .call("reading the version", |client| client.version());
+        let architecture = Box::pin(version).await?.arch;
+        check_architecture(&digest, &config, architecture.as_deref())?;
+    }
     let archive = archive(&name, &image, config, layers);
     let archive = archive.map_err(|error| unavailable(&digest, error))?;
     let loaded = Box::pin(super::import::load(&docker, archive)).await;
@@ -83,6 +95,23 @@ async fn find_or_load(
     Ok(Some(id))
 }
 
+/// An engine loads an image of any architecture. Reads from the page cache, since the file was just hashed.
+fn check_architecture(digest: &str, mut config: &File, engine: Option<&str>) -> Result<(), Error> {
+    let parsed = serde_json::from_reader::<_, Configuration>(BufReader::new(config));
+    config
+        .rewind()
+        .map_err(|error| unavailable(digest, error))?;
+    match (parsed, engine) {
+        (Ok(Configuration { architecture }), Some(expected)) if architecture != expected => {
+            Err(Error::ImageNotFound {
+                image: digest.to_owned(),
+                why: format!("the cluster has it for {architecture}, expected {expected}"),
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Looks up a private name in the engine, and adds it to the index.
 async fn find(docker: &Docker, name: &str) -> Result<Option<String>, Error> {
     let inspected = lookup::inspect_any(&docker.shared.engine, name).await?;
@@ -96,7 +125,7 @@ fn archive(name: &str, image: &StoredImage, config: File, layers: Vec<File>) -> 
     let manifest =
         serde_json::json!([{"Config": "config.json", "RepoTags": [name], "Layers": paths}]);
     let manifest = Bytes::from(manifest.to_string());
-    let suffix = Bytes::from_static(CONFIG_SUFFIX);
+    let suffix = Bytes::from(private::config_suffix(name));
     let config_size = image.config.size + suffix.len() as u64;
     let config = packages::stream_file(config).chain(piece(suffix)).boxed();
     let mut members = vec![
@@ -127,4 +156,21 @@ fn member(path: &str, size: u64, content: Pieces) -> io::Result<Pieces> {
 /// Leaves out an empty one, which would end a chunked body.
 fn piece(bytes: Bytes) -> Pieces {
     stream::iter((!bytes.is_empty()).then_some(Ok(bytes))).boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_of_another_architecture_is_not_loaded() {
+        let (dir, json) = (tempfile::tempdir().unwrap(), r#"{"architecture": "arm64"}"#);
+        let path = dir.path().join("config.json");
+        std::fs::write(&path, json).unwrap();
+        let config = File::open(path).unwrap();
+        let refused = check_architecture("sha256:1", &config, Some("amd64"));
+        assert!(matches!(refused, Err(Error::ImageNotFound { .. })));
+        check_architecture("sha256:1", &config, Some("arm64")).unwrap();
+        assert_eq!(io::read_to_string(config).unwrap(), json);
+    }
 }

@@ -134,17 +134,6 @@ pub(crate) async fn resolve_remote(
     }
 }
 
-/// Whether the engine has an image with this id that no node pulled. Nodes pull by digest, which leaves an image without a tag.
-pub(crate) async fn is_only_here(engine: &Engine, id: &str) -> bool {
-    let Ok(Some(inspected)) = inspect(engine, id).await else {
-        return false;
-    };
-    let tags = inspected.repo_tags.unwrap_or_default();
-    let has_digest = !inspected.repo_digests.unwrap_or_default().is_empty();
-    inspected.id.as_deref() == Some(id)
-        && (!has_digest || tags.iter().any(|tag| !tag.contains('@')))
-}
-
 /// When an image was built or last tagged.
 pub(crate) fn tagged_at(inspected: &ImageInspect) -> SystemTime {
     let metadata = inspected.metadata.as_ref();

@@ -14,6 +14,17 @@ pub(super) fn name(space: Option<&Space>, digest: &str) -> String {
     format!("{REGISTRY}{}:{tag}", &repository[..32])
 }
 
+/// White space that follows the configuration of the image with such a name, so that the image gets an id of its own:
+/// - An engine that has an id pulls nothing for a manifest that names it, from any registry.
+/// - An engine refuses to remove an image with two names by its id.
+pub(super) fn config_suffix(name: &str) -> Vec<u8> {
+    let mut suffix = Vec::new();
+    for byte in Sha256::digest(name).iter().copied() {
+        suffix.extend((0..8_u8).map(|bit| if (byte >> bit) & 1 == 0 { b' ' } else { b'\t' }));
+    }
+    suffix
+}
+
 /// The digest in such a name.
 pub(super) fn digest_of(name: &str) -> Option<String> {
     let (_, tag) = name.strip_prefix(REGISTRY)?.split_once(':')?;
@@ -24,4 +35,27 @@ pub(super) fn digest_of(name: &str) -> Option<String> {
 pub(super) fn is_hidden(tags: &[String], digests: &[String]) -> bool {
     let mut names = tags.iter().chain(digests);
     !tags.is_empty() && names.all(|name| name.starts_with(REGISTRY))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn each_name_gives_a_configuration_another_id() {
+        let team: Space = "team".parse().unwrap();
+        let names = [
+            name(Some(&team), "sha256:1"),
+            name(None, "sha256:1"),
+            name(None, "sha256:2"),
+        ];
+        let mut configs = HashSet::from([b"{}".to_vec()]);
+        for name in names {
+            let config = [b"{}".to_vec(), config_suffix(&name)].concat();
+            serde_json::from_slice::<serde_json::Value>(&config).unwrap();
+            assert!(configs.insert(config), "{name}");
+        }
+    }
 }

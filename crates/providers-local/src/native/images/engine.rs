@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::Error;
 use crate::containers::reference::Reference;
 use crate::docker::engine::Engine;
-use crate::docker::image::{Index, lookup, pull, unrestricted};
+use crate::docker::image::{Index, Origins, lookup, pull, unrestricted};
 
 /// How long a hung engine delays a lookup. A missing one fails at once.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,6 +24,7 @@ const LISTINGS_MAX: usize = 3;
 pub(super) struct LocalEngine {
     engine: Engine,
     index: Mutex<Index>,
+    origins: Origins,
 }
 
 impl LocalEngine {
@@ -31,6 +32,7 @@ impl LocalEngine {
         Self {
             engine: Engine::new(settings),
             index: Mutex::default(),
+            origins: Origins::default(),
         }
     }
 
@@ -78,21 +80,29 @@ impl LocalEngine {
         self.answers().await && matches!(lookup::inspect(&self.engine, id).await, Ok(Some(_)))
     }
 
-    pub(super) async fn can_export(&self, digest: &str) -> bool {
-        self.answers().await && lookup::is_only_here(&self.engine, digest).await
+    pub(super) async fn can_export(&self, settings: &DockerSettings, digest: &str) -> bool {
+        if !self.answers().await {
+            return false;
+        }
+        let id = self.index.lock().id_or_digest(digest);
+        let Self {
+            engine, origins, ..
+        } = self;
+        origins.is_only_here(engine, settings, &id, digest).await
     }
 
     /// The files of an image; `None` if the engine does not have it.
     pub(super) async fn save(
         &self,
         store: &Store,
-        id: &str,
+        digest: &str,
     ) -> Option<Result<Parts, images::Error>> {
-        if !self.has(id).await {
+        let id = self.index.lock().id_or_digest(digest);
+        if !self.has(&id).await {
             return None;
         }
         let client = self.engine.stream_client().await.ok()?;
-        let archive = client.export_image(id).map_err(io::Error::other).boxed();
+        let archive = client.export_image(&id).map_err(io::Error::other).boxed();
         let parts = store
             .receive(archive)
             .await

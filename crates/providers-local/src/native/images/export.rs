@@ -11,7 +11,13 @@ use crate::containers::stored::{self, unavailable};
 impl Images {
     /// See [`crate::Launch::can_export_image`].
     pub(crate) async fn can_export(&self, digest: &str) -> bool {
-        self.0.store.has_id(digest) || self.0.engine.can_export(digest).await
+        let Shared {
+            store,
+            engine,
+            settings,
+            ..
+        } = &*self.0;
+        store.has_id(digest) || engine.can_export(settings, digest).await
     }
 
     /// See [`crate::Launch::export_image`].

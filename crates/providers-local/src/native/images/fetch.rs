@@ -66,10 +66,9 @@ impl Images {
         let of_cluster = match self.load_stored(space, image, digest).await {
             Ok(Some(loaded)) => return Ok(loaded),
             Ok(None) => None,
-            Err(error @ Error::ImageUnavailable { .. }) => Some(error),
-            Err(error) => return Err(error),
+            Err(error) => Some(error),
         };
-        // That a registry lacks an image of the cluster is no reason to give up.
+        // A registry may have it too, also for other architectures. If not, the cluster's error counts.
         let fetched = Box::pin(self.try_sources(image, digest)).await;
         fetched.map_err(|error| of_cluster.unwrap_or(error))
     }

@@ -38,7 +38,7 @@ impl LocalEngine {
         false
     }
 
-    pub(super) async fn can_export(&self, _: &str) -> bool {
+    pub(super) async fn can_export(&self, _: &DockerSettings, _: &str) -> bool {
         false
     }
 

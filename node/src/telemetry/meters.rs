@@ -47,6 +47,17 @@ const fn counter(
     }
 }
 
+const fn gauge(
+    name: &'static str,
+    labels: &'static [(&'static str, &'static [&'static str])],
+    help: &'static str,
+) -> Meter {
+    Meter {
+        kind: Kind::Gauge,
+        ..counter(name, labels, help)
+    }
+}
+
 /// Describes all metrics and registers their series with 0; the recorder must be installed before.
 pub(super) fn register() {
     for meter in METERS {

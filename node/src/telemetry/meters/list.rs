@@ -4,7 +4,7 @@ use super::labels::{
     ACTORS, CHANGES, CLIENT_LISTENERS, DENIED, DROPPED, FREEZER_OPERATIONS, GOSSIPED, LISTENERS,
     LOGINS, OF_FUNCTION, OF_SPACE_AND_TYPE, RECORDS, STATUSES,
 };
-use super::{Kind, Meter, counter};
+use super::{Kind, Meter, counter, gauge};
 
 /// All metrics. Those with the prefix `gateway_` have the names and labels of the serverless Event Gateway.
 pub const METERS: &[Meter] = &[
@@ -13,14 +13,11 @@ pub const METERS: &[Meter] = &[
         &[("listener", LISTENERS), ("status", STATUSES)],
         "responses of the three APIs, and to functions that call their node (`inner`)",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_http_connections",
-            &[("listener", LISTENERS)],
-            "open connections of clients, and of functions (`inner`); at `limits.connections_max` new ones wait",
-        )
-    },
+    gauge(
+        "hearth_http_connections",
+        &[("listener", LISTENERS)],
+        "open connections of clients, and of functions (`inner`); at `limits.connections_max` new ones wait",
+    ),
     counter(
         "hearth_http_connections_refused_total",
         &[("listener", LISTENERS)],
@@ -44,15 +41,12 @@ pub const METERS: &[Meter] = &[
         ],
         "changed certificates: `replaced`, or `refused` because they are invalid, so that the previous one stays in use",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_tls_certificate_end_seconds",
-            // Not registered at the start: zero would mean a certificate that expired in 1970.
-            &[("listener", &[])],
-            "when the certificate of a listener expires, in seconds since 1970",
-        )
-    },
+    gauge(
+        "hearth_tls_certificate_end_seconds",
+        // Not registered at the start: zero would mean a certificate that expired in 1970.
+        &[("listener", &[])],
+        "when the certificate of a listener expires, in seconds since 1970",
+    ),
     Meter {
         kind: Kind::Histogram,
         ..counter(
@@ -110,30 +104,21 @@ pub const METERS: &[Meter] = &[
             "histogram of the durations of those calls, with the same bounds. Its sum is an estimate, at most 12.5% off for calls from 16 µs to 18 minutes",
         )
     },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_function_instances",
-            &[("space", &[]), ("function", &[]), ("state", &[])],
-            "instances on this node: `warm` or `frozen`",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_function_queued",
-            OF_FUNCTION,
-            "deliveries that wait or run in this node's queue",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_function_queued_oldest_seconds",
-            OF_FUNCTION,
-            "age of the oldest of them, including a requested delay",
-        )
-    },
+    gauge(
+        "hearth_function_instances",
+        &[("space", &[]), ("function", &[]), ("state", &[])],
+        "instances on this node: `warm` or `frozen`",
+    ),
+    gauge(
+        "hearth_function_queued",
+        OF_FUNCTION,
+        "deliveries that wait or run in this node's queue",
+    ),
+    gauge(
+        "hearth_function_queued_oldest_seconds",
+        OF_FUNCTION,
+        "age of the oldest of them, including a requested delay",
+    ),
     counter(
         "hearth_streams_total",
         &[("outcome", &["finished", "cut", "left"])],
@@ -144,10 +129,7 @@ pub const METERS: &[Meter] = &[
         &[],
         "instances that died, or were removed by something other than the node",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter("hearth_instances_frozen", &[], "frozen instances")
-    },
+    gauge("hearth_instances_frozen", &[], "frozen instances"),
     counter(
         "hearth_freezer_operations_total",
         &[("operation", FREEZER_OPERATIONS)],
@@ -158,26 +140,17 @@ pub const METERS: &[Meter] = &[
         &[("operation", FREEZER_OPERATIONS)],
         "such operations that failed or timed out",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_engine_up",
-            &[],
-            "1 while the container engine answers",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter("hearth_processors", &[], "processors of this node")
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_processor_pressure",
-            &[],
-            "measured utilization of this node's processors, from 0 to 1",
-        )
-    },
+    gauge(
+        "hearth_engine_up",
+        &[],
+        "1 while the container engine answers",
+    ),
+    gauge("hearth_processors", &[], "processors of this node"),
+    gauge(
+        "hearth_processor_pressure",
+        &[],
+        "measured utilization of this node's processors, from 0 to 1",
+    ),
     counter(
         "hearth_engine_timeouts_total",
         &[],
@@ -209,22 +182,16 @@ pub const METERS: &[Meter] = &[
         )],
         "calls to other clouds that were retried because they had not been accepted",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_store_staleness_seconds",
-            &[],
-            "seconds since the store last responded; 0 while it responds",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_accounts_staleness_seconds",
-            &[],
-            "seconds since this node last learned of revoked tokens and keys; it still accepts those revoked since then",
-        )
-    },
+    gauge(
+        "hearth_store_staleness_seconds",
+        &[],
+        "seconds since the store last responded; 0 while it responds",
+    ),
+    gauge(
+        "hearth_accounts_staleness_seconds",
+        &[],
+        "seconds since this node last learned of revoked tokens and keys; it still accepts those revoked since then",
+    ),
     counter(
         "hearth_credentials_denied_total",
         &[("reason", DENIED)],
@@ -314,22 +281,16 @@ pub const METERS: &[Meter] = &[
         &[("change", CHANGES)],
         "changes to the deliveries in this node's queue since it started. Added: `accepted`, `found` (at the start, with `embedded`), `taken_over`, `redriven`. Removed: `delivered`, `dead_lettered`, `failed` (recorded in its execution), `void` (its execution had ended), `cancelled`, `given_up` (to another node), `lost` (with `memory`). `retried` is neither",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_queue_pending",
-            &[],
-            "deliveries that wait or run on this node according to these counts, as of the last audit",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_queue_drift",
-            &[],
-            "counted deliveries minus those that the last audit found in the queue's storage; 0 if none is lost, negative if some may be delivered again",
-        )
-    },
+    gauge(
+        "hearth_queue_pending",
+        &[],
+        "deliveries that wait or run on this node according to these counts, as of the last audit",
+    ),
+    gauge(
+        "hearth_queue_drift",
+        &[],
+        "counted deliveries minus those that the last audit found in the queue's storage; 0 if none is lost, negative if some may be delivered again",
+    ),
     counter(
         "hearth_queue_audits_total",
         &[("outcome", &["done", "failed"])],
@@ -340,14 +301,11 @@ pub const METERS: &[Meter] = &[
         &[],
         "repeated deliveries, because their lease was not renewed within `queue.lease_timeout` or, with `etcd` and `jetstream`, their node lost its session",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_dead_letters",
-            &[],
-            "stored dead letters: with `embedded` those on this node's disk, with `etcd` and `jetstream` those of the whole cluster, reported by every node",
-        )
-    },
+    gauge(
+        "hearth_dead_letters",
+        &[],
+        "stored dead letters: with `embedded` those on this node's disk, with `etcd` and `jetstream` those of the whole cluster, reported by every node",
+    ),
     counter(
         "hearth_queue_overflow_total",
         &[],
@@ -358,35 +316,26 @@ pub const METERS: &[Meter] = &[
         &[],
         "such dead letters that were dropped to make room for later ones; their subscribers never get these events",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_queue_stalled",
-            &[],
-            "1 while this node cannot deliver queued work; `hearth cluster` says why",
-        )
-    },
+    gauge(
+        "hearth_queue_stalled",
+        &[],
+        "1 while this node cannot deliver queued work; `hearth cluster` says why",
+    ),
     counter(
         "hearth_dead_letters_dropped_total",
         &[],
         "dead letters dropped because there were too many (`queue.dead_len_max`, `queue.dead_bytes_max`) or they were too old",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_queue_disk_bytes",
-            &[],
-            "size of the queue's files in bytes; at `queue.disk_max` events are refused with 503",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_queue_etcd_bytes",
-            &[],
-            "with `etcd`: bytes that etcd uses; at half of `queue.storage_max` events are refused with 503",
-        )
-    },
+    gauge(
+        "hearth_queue_disk_bytes",
+        &[],
+        "size of the queue's files in bytes; at `queue.disk_max` events are refused with 503",
+    ),
+    gauge(
+        "hearth_queue_etcd_bytes",
+        &[],
+        "with `etcd`: bytes that etcd uses; at half of `queue.storage_max` events are refused with 503",
+    ),
     counter(
         "hearth_queue_sessions_lost_total",
         &[],
@@ -415,62 +364,41 @@ pub const METERS: &[Meter] = &[
         &[],
         "idempotency keys removed within `executions.key_window`, because there were more than `executions.keys_max`",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_function_urls",
-            &[("space", &[])],
-            "function URLs that this node knows: the same on every node",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_schedules",
-            &[("space", &[])],
-            "schedules that this node knows: the same on every node",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_secrets",
-            &[("space", &[])],
-            "secrets that this node knows: the same on every node",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_versions",
-            &[("space", &[])],
-            "versions of functions that this node knows: the same on every node",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_aliases",
-            &[("space", &[])],
-            "aliases that this node knows: the same on every node",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_event_source_mappings",
-            &[("space", &[])],
-            "event source mappings that this node knows: the same on every node",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_event_source_pollers",
-            &[],
-            "event source mappings that this node polls",
-        )
-    },
+    gauge(
+        "hearth_function_urls",
+        &[("space", &[])],
+        "function URLs that this node knows: the same on every node",
+    ),
+    gauge(
+        "hearth_schedules",
+        &[("space", &[])],
+        "schedules that this node knows: the same on every node",
+    ),
+    gauge(
+        "hearth_secrets",
+        &[("space", &[])],
+        "secrets that this node knows: the same on every node",
+    ),
+    gauge(
+        "hearth_versions",
+        &[("space", &[])],
+        "versions of functions that this node knows: the same on every node",
+    ),
+    gauge(
+        "hearth_aliases",
+        &[("space", &[])],
+        "aliases that this node knows: the same on every node",
+    ),
+    gauge(
+        "hearth_event_source_mappings",
+        &[("space", &[])],
+        "event source mappings that this node knows: the same on every node",
+    ),
+    gauge(
+        "hearth_event_source_pollers",
+        &[],
+        "event source mappings that this node polls",
+    ),
     counter(
         "hearth_event_source_messages_total",
         &[
@@ -505,14 +433,11 @@ pub const METERS: &[Meter] = &[
             "histogram of the time from a slot until its event was queued",
         )
     },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "hearth_clock_skew_seconds",
-            &[],
-            "by how many seconds this node's clock was ahead of the cluster time, which schedules use, when it was last published; negative if behind",
-        )
-    },
+    gauge(
+        "hearth_clock_skew_seconds",
+        &[],
+        "by how many seconds this node's clock was ahead of the cluster time, which schedules use, when it was last published; negative if behind",
+    ),
     counter(
         "hearth_system_events_dropped_total",
         &[],
@@ -551,14 +476,11 @@ pub const METERS: &[Meter] = &[
         OF_SPACE_AND_TYPE,
         "events dropped because a queue was full: custom ones, which are refused with 503, and system events",
     ),
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "gateway_events_backlog",
-            &[],
-            "waiting deliveries of custom events, one for each subscriber",
-        )
-    },
+    gauge(
+        "gateway_events_backlog",
+        &[],
+        "waiting deliveries of custom events, one for each subscriber",
+    ),
     Meter {
         kind: Kind::Histogram,
         ..counter(
@@ -567,38 +489,26 @@ pub const METERS: &[Meter] = &[
             "histogram of the time from acceptance to the start of each delivery",
         )
     },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "gateway_functions_total",
-            &[("space", &[])],
-            "functions that this node knows: the same on every node, unlike in the Event Gateway",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "gateway_subscriptions_total",
-            &[("space", &[])],
-            "subscriptions that this node knows",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "gateway_eventtypes_total",
-            &[("space", &[])],
-            "event types that this node knows",
-        )
-    },
-    Meter {
-        kind: Kind::Gauge,
-        ..counter(
-            "gateway_cors_total",
-            &[("space", &[])],
-            "CORS configurations that this node knows",
-        )
-    },
+    gauge(
+        "gateway_functions_total",
+        &[("space", &[])],
+        "functions that this node knows: the same on every node, unlike in the Event Gateway",
+    ),
+    gauge(
+        "gateway_subscriptions_total",
+        &[("space", &[])],
+        "subscriptions that this node knows",
+    ),
+    gauge(
+        "gateway_eventtypes_total",
+        &[("space", &[])],
+        "event types that this node knows",
+    ),
+    gauge(
+        "gateway_cors_total",
+        &[("space", &[])],
+        "CORS configurations that this node knows",
+    ),
     counter(
         "gateway_config_requests_total",
         &[("space", &[]), ("resource", &[]), ("operation", &[])],

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use config::Settings;
-use config::settings::{Error, Flags};
+use config::settings::{Error, Flags, Origin};
 use serde_json::json;
 
 pub mod event_gateway;
@@ -135,7 +135,10 @@ pub struct DevArguments {
 
 impl NodeArguments {
     /// The given flags, by the key of their setting.
-    pub fn flags(&self) -> Flags {
+    ///
+    /// # Errors
+    /// When a label has two values.
+    pub fn flags(&self) -> Result<Flags, Error> {
         let texts = [
             ("node.name", self.name.clone()),
             ("node.advertise", self.advertise.clone()),
@@ -171,14 +174,31 @@ impl NodeArguments {
         let allow = self.allow_process.then_some(("process.allow", json!(true)));
         let plugins = self.plugin.iter().map(|path| json!({ "path": path }));
         let plugins = (!self.plugin.is_empty()).then(|| ("plugins.load", plugins.collect()));
-        let labels: BTreeMap<_, _> = self.label.iter().cloned().collect();
+        let labels = self.labels()?;
         let labels = (!labels.is_empty()).then(|| ("node.labels", json!(labels)));
         let set = self.set.iter();
         let set = set.map(|(key, value)| (key.as_str(), json!(value)));
         // A setting's own flag overrides `--set`.
         let named = texts.chain(paths).chain(lists).chain(allow).chain(plugins);
         let given = set.chain(named).chain(labels);
-        given.map(|(key, value)| (key.to_owned(), value)).collect()
+        Ok(given.map(|(key, value)| (key.to_owned(), value)).collect())
+    }
+
+    fn labels(&self) -> Result<BTreeMap<&str, &str>, Error> {
+        let mut labels = BTreeMap::new();
+        for (name, value) in &self.label {
+            if let Some(earlier) = labels.insert(name.as_str(), value.as_str())
+                && earlier != value.as_str()
+            {
+                return Err(Error {
+                    key: format!("node.labels.{name}"),
+                    value: format!("{earlier:?} and {value:?}"),
+                    expected: "one value for each label".to_owned(),
+                    origin: Origin::Flag,
+                });
+            }
+        }
+        Ok(labels)
     }
 
     /// The effective settings.
@@ -186,7 +206,7 @@ impl NodeArguments {
     /// # Errors
     /// When a setting is invalid; the error names the first one.
     pub fn load(&self) -> Result<Settings, Error> {
-        Settings::load(self.settings.as_deref(), &self.flags())
+        Settings::load(self.settings.as_deref(), &self.flags()?)
     }
 }
 
@@ -213,8 +233,25 @@ mod tests {
         };
         let labels = json!({"disk": "ssd", "example.com/gpu": "1"});
         assert_eq!(
-            json!(node.flags()),
+            json!(node.flags().unwrap()),
             json!({"node.zone": "a", "node.labels": labels})
+        );
+    }
+
+    #[test]
+    fn label_with_two_values_is_refused() {
+        let flags = |values: [&str; 2]| {
+            let label = values.map(|value| ("a".to_owned(), value.to_owned()));
+            let node = NodeArguments {
+                label: label.to_vec(),
+                ..NodeArguments::default()
+            };
+            node.flags()
+        };
+        assert_eq!(flags(["1", "1"]).unwrap()["node.labels"], json!({"a": "1"}));
+        assert_eq!(
+            flags(["1", "2"]).unwrap_err().to_string(),
+            r#"setting node.labels.a is "1" and "2" (flag), expected one value for each label"#
         );
     }
 

@@ -38,7 +38,7 @@ const CLUSTER_DIR: &str = "cluster";
 /// # Errors
 /// When a setting is invalid or a process does not start.
 pub async fn run(arguments: &DevArguments) -> anyhow::Result<ExitCode> {
-    let mut flags = arguments.node.flags();
+    let mut flags = arguments.node.flags()?;
     flags
         .entry("process.allow".into())
         .or_insert_with(|| json!(true));

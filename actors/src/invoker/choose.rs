@@ -165,8 +165,12 @@ pub(super) fn shed(why: ShedReason, registered: &Registered) -> Failure {
             refusal(ErrorCode::Overloaded, Component::Provider, message).retry_after_ms(1000)
         }
         ShedReason::NoSite if !function.may_run_on(&BTreeMap::new()) => {
+            let labels: Vec<_> = (function.placement.iter())
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            let labels = labels.join(", ");
             let message = format!(
-                "no reachable node that runs this type of function has the labels in the placement of function {id} in space {space}: see node.labels"
+                "no reachable node that runs this type of function has the labels in the placement of function {id} in space {space} ({labels}): see node.labels"
             );
             refusal(ErrorCode::EngineUnavailable, Component::Provider, message).retry_after_ms(1000)
         }

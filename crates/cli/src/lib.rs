@@ -34,6 +34,7 @@ mod open_console;
 mod options;
 mod output;
 mod password;
+mod placement;
 mod program;
 mod ready;
 mod records;

@@ -21,7 +21,7 @@ use crate::function::invoke;
 use crate::image::send;
 use crate::manifest::{Manifest, Runs, is_ours};
 use crate::options::Options;
-use crate::program;
+use crate::{placement, program};
 
 mod candidate;
 mod output;
@@ -111,6 +111,7 @@ pub(crate) async fn run(
     if let Some(image) = unsent.take_if(|_| !is_loopback(&options.api)) {
         send_image(options, args, &image, console).await?;
     }
+    placement::warn_if_unsatisfied(options, &record).await;
     let deployment = Deployment {
         manifest: &manifest,
         before: before.as_ref(),

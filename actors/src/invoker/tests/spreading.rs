@@ -127,7 +127,7 @@ async fn function_starts_only_on_nodes_with_its_labels() {
     let key = node.register("echo", record).await;
     node.set_members([member("n2", &[])]).await;
     let refused = failure(call(&node).await);
-    assert!(refused.message.contains("placement"), "{refused:?}");
+    assert!(refused.message.contains("(disk=ssd)"), "{refused:?}");
     let mut labelled = member("n3", &[]);
     labelled.state.labels.insert("disk".into(), "ssd".into());
     node.peers.script(&node_id("n3"), [PeerStep::reply("peer")]);

@@ -1,5 +1,6 @@
 //! Creates the record to register, from the options or from a file.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use protocol::function::{
@@ -84,7 +85,7 @@ fn from_options(
             network: args.no_network.then_some(false),
             user: None,
         }),
-        placement: args.placement.iter().cloned().collect(),
+        placement: placement(args)?,
         event_format: args.event_format.map(|format| match format {
             EventFormat::Envelope => function::EventFormat::Envelope,
             EventFormat::CloudeventsBinary => function::EventFormat::CloudeventsBinary,
@@ -108,6 +109,20 @@ fn from_options(
         id: id.clone(),
         body,
     })
+}
+
+fn placement(args: &RegisterArgs) -> Result<BTreeMap<String, String>, Failure> {
+    let mut labels = BTreeMap::new();
+    for (name, value) in &args.placement {
+        if let Some(earlier) = labels.insert(name.clone(), value.clone())
+            && earlier != *value
+        {
+            return Err(Failure::usage(format!(
+                "--placement {name} is {earlier:?} and {value:?}, expected one value for each label"
+            )));
+        }
+    }
+    Ok(labels)
 }
 
 fn provider(args: &RegisterArgs) -> Result<Provider, Failure> {

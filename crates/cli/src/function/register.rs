@@ -13,6 +13,7 @@ use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::placement;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -266,9 +267,9 @@ pub(super) async fn run(
     let functions = ["v1", "spaces", space, "functions"];
     let function = ["v1", "spaces", space, "functions", record.id.as_str()];
     let call = if args.update {
-        Call::new(Method::PUT, &function, Some(record.body))
+        Call::new(Method::PUT, &function, Some(record.body.clone()))
     } else {
-        Call::new(Method::POST, &functions, Some(record.body))
+        Call::new(Method::POST, &functions, Some(record.body.clone()))
     };
     let answer = Api::config(options)?.call(call).await?;
     if !answer.status.is_success() {
@@ -285,6 +286,7 @@ pub(super) async fn run(
             _ => failure,
         });
     }
+    placement::warn_if_unsatisfied(options, &record.body).await;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }

@@ -14,7 +14,10 @@ fn check_record(options: &str, expected: Value) {
     let server = Server::new(&[("201 Created", &[], CREATED)]);
     let outcome = server.run(&format!("function register {options}"));
     assert_eq!(outcome.code, 0, "{options}: {}", outcome.err);
-    let request = server.request();
+    let requests = server.requests();
+    let reads_cluster = expected.get("placement").is_some();
+    assert_eq!(requests.len(), 1 + usize::from(reads_cluster));
+    let request = &requests[0];
     assert_eq!(request.line, "POST /v1/spaces/default/functions");
     assert_eq!(request.header("content-type"), Some("application/json"));
     assert_eq!(
@@ -75,6 +78,19 @@ fn register_sends_every_option() {
             "delivery":{"idempotent":true,"hopsMax":0},
             "sandbox":{"readOnlyRoot":true,"capabilities":["NET_BIND_SERVICE","CHOWN"],"network":false},
             "placement":{"disk":"ssd"},"eventFormat":"cloudevents-structured"}),
+    );
+}
+
+#[test]
+fn placement_has_one_value_for_each_label() {
+    check_bad(
+        "f --image i --placement disk=ssd --placement gpu=1 --placement disk=hdd",
+        "",
+        r#"--placement disk is "ssd" and "hdd""#,
+    );
+    check_record(
+        "f --image i --placement disk=ssd --placement disk=ssd",
+        json!({"space":"default","functionId":"f","type":"container","provider":{"image":"i"},"placement":{"disk":"ssd"}}),
     );
 }
 

@@ -155,6 +155,22 @@ fn each_up_of_a_process_replaces_its_instances() {
 }
 
 #[test]
+fn placement_that_no_node_has_is_a_warning() {
+    let work = Work::new(&format!("{SHORT}[placement]\ndisk = \"ssd\"\n"));
+    let cluster =
+        r#"{"cluster":"c","node":"n","revision":1,"storeStalenessSeconds":0.0,"nodes":[]}"#;
+    let server = Server::new(&[
+        ("404 Not Found", &[], MISSING),
+        ("200 OK", &[], cluster),
+        ("201 Created", &[], OURS),
+    ]);
+    let outcome = work.run(&server, "up", "--process --no-invoke");
+    assert_eq!(outcome.code, 0, "{}", outcome.err);
+    let expected = "warning: no live node has the labels of the placement (disk=ssd)";
+    assert!(outcome.err.contains(expected), "{}", outcome.err);
+}
+
+#[test]
 fn foreign_function_is_replaced_only_with_the_option() {
     let work = Work::new(SHORT);
     let foreign = r#"{"functionId":"greet","type":"http","provider":{"url":"http://x"}}"#;

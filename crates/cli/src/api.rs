@@ -16,7 +16,7 @@ mod answer;
 mod authority;
 mod token;
 
-pub(crate) use answer::Answer;
+pub(crate) use answer::{Answer, LOG_IN_HINT};
 
 /// An address that accepts no connection within this time is down or wrong.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

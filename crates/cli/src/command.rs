@@ -247,13 +247,19 @@ async fn perform_as_user(
 ) -> Result<(), Failure> {
     let options = log_in(options, command).await?;
     let outcome = perform(&options, command, console).await;
-    outcome.map_err(|failure| own_space(&options, failure))
+    outcome.map_err(|failure| {
+        let failure = own_space(&options, failure);
+        if uses_login(command) {
+            credentials::name_unused_logins(&options, failure)
+        } else {
+            failure
+        }
+    })
 }
 
-/// Adds the stored login to the options, if the command needs one, and the space of its requests.
-async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure> {
-    // These commands need no login, and must work after a session has ended.
-    let needs_none = matches!(
+/// Whether the command uses the stored login. The others must work after a session has ended.
+fn uses_login(command: &Command) -> bool {
+    !matches!(
         command,
         Command::Login(_)
             | Command::New(_)
@@ -264,8 +270,12 @@ async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure
             | Command::Simulate(_)
             | Command::User(UserCommand::SignUp(_))
             | Command::Admin(AdminCommand::Init(_) | AdminCommand::Recover(_))
-    );
-    let login = if needs_none || options.token_file.is_some() {
+    )
+}
+
+/// Adds the stored login to the options, if the command needs one, and the space of its requests.
+async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure> {
+    let login = if !uses_login(command) || options.token_file.is_some() {
         None
     } else {
         credentials::find(options).await?

@@ -10,13 +10,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use url::Url;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, Call, LOG_IN_HINT};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::user_file::{FileLock, UserFile};
 
 /// A token that expires within this time is refreshed before it is used.
 const MARGIN: Duration = Duration::from_secs(30);
+/// The most logins that the hints of a failure name.
+const LOGINS_SHOWN_MAX: usize = 3;
 
 /// A login: its token, and the two APIs that the token was issued for.
 #[derive(Clone, Serialize, Deserialize)]
@@ -167,6 +169,29 @@ pub(crate) fn user_at(options: &Options, functions_api: &Url) -> Result<Option<S
     };
     let logins: Logins = file.read()?;
     Ok(logins.at(functions_api).map(|login| login.email.clone()))
+}
+
+/// If a request failed for lack of a token although logins are stored, adds hints with the addresses that they are for.
+pub(crate) fn name_unused_logins(options: &Options, mut failure: Failure) -> Failure {
+    let Some(at) = failure.hints.iter().position(|hint| hint == LOG_IN_HINT) else {
+        return failure;
+    };
+    let stored = file(options).and_then(|file| file.read::<Logins>().ok());
+    let mut logins = stored.unwrap_or_default().logins;
+    let shares_address =
+        |login: &Login| login.is_for(&options.api) || login.is_for(&options.functions_api);
+    if logins.iter().any(shares_address) {
+        logins.retain(shares_address);
+    }
+    // The latest login is the last of the file, and becomes the first hint.
+    for login in &logins[logins.len().saturating_sub(LOGINS_SHOWN_MAX)..] {
+        let hint = format!(
+            "the stored login of {} was not used, because it is for other addresses; it needs both --api {} and --functions-api {}",
+            login.email, login.api, login.functions_api
+        );
+        failure.hints.insert(at, hint);
+    }
+    failure
 }
 
 impl Logins {

@@ -15,6 +15,9 @@ use crate::failure::{Exit, Failure};
 /// How much of an unknown response is shown: enough to recognise the server.
 const FOREIGN_CHARS_MAX: usize = 200;
 
+/// The hint for a request that was refused because it had no token.
+pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL`, or specify a file with an API key or the node's admin token with --token-file FILE or HEARTH_TOKEN_FILE";
+
 /// The complete response to a [`Call`](super::Call).
 #[derive(Debug)]
 pub(crate) struct Answer {
@@ -95,9 +98,7 @@ impl Answer {
             failure.body = Some(self.text());
         }
         if self.status == StatusCode::UNAUTHORIZED && !self.has_token {
-            failure = failure.hint(
-                "log in with `hearth login EMAIL`, or specify a file with an API key or the node's admin token with --token-file FILE or HEARTH_TOKEN_FILE",
-            );
+            failure = failure.hint(LOG_IN_HINT);
         }
         if let Some(seconds) = self
             .headers

@@ -1,7 +1,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::testing::{Outcome, Server, check_ok, run_against};
+use crate::testing::{Outcome, Server, check_ok, run_against, run_line};
 
 const GIVEN: &str =
     r#"{"message":"m","token":"first","expiresInSeconds":900,"refreshToken":"hr_1"}"#;
@@ -88,6 +88,32 @@ fn token_is_sent_only_to_its_own_api() {
     let other = Server::new(&[("200 OK", &[], r#"{"spaces":[]}"#)]);
     check_ok(&home.run(&other, "space list"), "");
     assert_eq!(tokens(&other), ["GET /v1/spaces "]);
+}
+
+#[test]
+fn login_for_other_addresses_is_named_in_the_hint() {
+    let home = Home::new();
+    let refusal: (&str, &[&str], &str) = ("401 Unauthorized", &[], r#"{"error":"no"}"#);
+    let server = Server::new(&[("201 Created", &[], GIVEN), EXECUTIONS, refusal]);
+    let other = Server::new(&[refusal]);
+    home.run(&server, "login a@b.c PASSWORD");
+    let (own, file) = (&server.url, home.file().display().to_string());
+    let expected = format!(
+        "login of a@b.c was not used, because it is for other addresses; it needs both --api {own}/ and --functions-api {own}/"
+    );
+    for (addresses, is_named) in [
+        (format!("--api {own} --functions-api {}", other.url), true),
+        (format!("--api {} --functions-api {own}", other.url), true),
+        (format!("--api {own} --functions-api {own}"), false),
+    ] {
+        let line = format!("--credentials-file {file} {addresses} function list");
+        let outcome = run_line(&line, "", false);
+        let said = (outcome.code, outcome.err.contains(&expected));
+        assert_eq!(said, (77, is_named), "{addresses}: {}", outcome.err);
+    }
+    let wrong_password = home.run(&server, "login a@b.c PASSWORD");
+    assert_eq!(wrong_password.code, 77);
+    assert!(!wrong_password.err.contains("was not used"));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::output::OutputFormat;
 
 mod code;
 
-use code::Code;
+use code::{Code, Sent};
 
 /// Arguments of `hearth export`.
 #[derive(Debug, Clone, Args)]
@@ -106,11 +106,13 @@ pub(crate) async fn import(
 ) -> Result<(), Failure> {
     let document = console.read(&args.file)?;
     let api = Api::config(options)?;
-    if args.file.as_os_str() != "-" {
+    let Sent { archives, images } = if args.file.as_os_str() == "-" {
+        Sent::default()
+    } else {
         Code::of(&document)
             .upload(&api, &code::directory(&args.file))
-            .await?;
-    }
+            .await?
+    };
     let call = Call::new(Method::POST, &["v1", "import"], Some(document));
     let answer = api.call(call).await?.accept()?;
     let Imported { imported, warnings } = answer.json()?;
@@ -119,6 +121,14 @@ pub(crate) async fn import(
     }
     if options.json {
         return Ok(console.json(&answer.text())?);
+    }
+    if archives + images > 0 {
+        let plural = |count: usize| if count == 1 { "" } else { "s" };
+        console.text(&format!(
+            "sent {archives} zip archive{} and {images} image{}",
+            plural(archives),
+            plural(images)
+        ))?;
     }
     Ok(console.text(&format!("imported {imported} records"))?)
 }

@@ -42,6 +42,13 @@ pub(super) struct Missing {
     pub(super) is_needed: bool,
 }
 
+/// How many archives and complete images were uploaded.
+#[derive(Debug, Default)]
+pub(super) struct Sent {
+    pub(super) archives: usize,
+    pub(super) images: usize,
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Document {
@@ -132,7 +139,8 @@ impl Code {
         users.any(|spaces| image.space.as_ref().is_none_or(|own| spaces.contains(own)))
     }
 
-    pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<(), Failure> {
+    /// Uploads the archives, and the blobs that the directory has.
+    pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<Sent, Failure> {
         for Listed { space, sha256 } in &self.archives {
             let sha256 = sha256.to_string();
             let file = dir.join(format!("{sha256}.zip"));
@@ -145,6 +153,7 @@ impl Code {
                 Call::new(Method::PUT, &path, None).body("application/octet-stream", bytes.into());
             api.call(call.timeout(TRANSFER_TIMEOUT)).await?.accept()?;
         }
+        let mut uploaded = BTreeSet::new();
         for (space, sha256) in &self.blobs {
             let file = dir.join(format!("{sha256}.blob"));
             let content = match File::open(&file) {
@@ -165,8 +174,16 @@ impl Code {
                 &ProgressBar::hidden(),
             )
             .await?;
+            uploaded.insert(*sha256);
         }
-        Ok(())
+        let images = self.images.iter().filter(|image| {
+            let mut blobs = image.blobs().into_iter();
+            blobs.all(|blob| uploaded.contains(&blob.sha256))
+        });
+        Ok(Sent {
+            archives: self.archives.len(),
+            images: images.count(),
+        })
     }
 }
 
@@ -231,7 +248,7 @@ pub(super) fn directory(document: &Path) -> PathBuf {
 mod tests {
     use serde_json::json;
 
-    use crate::testing::Server;
+    use crate::testing::{Server, check_ok};
 
     #[test]
     fn blobs_of_images_are_exported_and_imported() {
@@ -261,6 +278,14 @@ mod tests {
         ];
         assert_eq!(sent.collect::<Vec<_>>(), expected);
         assert_eq!(requests[5].line, "POST /v1/import");
+
+        let import = || server.run(&format!("import {}", file.display()));
+        check_ok(
+            &import(),
+            "sent 0 zip archives and 1 image\nimported 1 records\n",
+        );
+        std::fs::remove_dir_all(super::directory(&file)).unwrap();
+        check_ok(&import(), "imported 1 records\n");
     }
 
     #[test]

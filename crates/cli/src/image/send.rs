@@ -27,6 +27,8 @@ use crate::options::Options;
 /// The node's limit for one blob.
 pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_secs(3600);
 const PIECE_BYTES: usize = 64 << 10;
+/// The config API's response to a path that it does not have. The other listeners respond with JSON.
+const UNKNOWN_PATH: &str = "404 page not found";
 
 #[derive(Deserialize)]
 struct Missing {
@@ -56,7 +58,13 @@ pub(crate) async fn send(
     let body = json!({ "blobs": digests }).to_string().into_bytes();
     let path = ["v1", "spaces", space.as_str(), "missing-blobs"];
     let answer = api.call(Call::new(Method::POST, &path, Some(body))).await?;
-    if [StatusCode::NOT_FOUND, StatusCode::CONFLICT].contains(&answer.status) {
+    let is_not_found = answer.status == StatusCode::NOT_FOUND;
+    if is_not_found && answer.text().trim_end() != UNKNOWN_PATH {
+        let hint =
+            "check that this is Hearth's config API; set its address with --api URL or HEARTH_API";
+        return Err(answer.failure().hint(hint));
+    }
+    if is_not_found || answer.status == StatusCode::CONFLICT {
         writeln!(
             console.err,
             "{image} is not sent: a node is of an earlier version"

@@ -73,9 +73,17 @@ pub(super) async fn delete(
     let (path, query) = (path(options, args.imported)?, name_query(&args.image));
     let call = Call::delete(&path).query(&query);
     let answer = Api::config(options)?.call(call).await?;
-    if answer.status == StatusCode::NOT_FOUND && !args.imported {
-        let hint = "an admin deletes an imported image with --imported";
-        return Err(answer.failure().hint(hint));
+    if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&answer.status) {
+        let option = if args.imported { " --imported" } else { "" };
+        let mut failure = answer.failure().hint(format!(
+            "expected a full name with its tag, or a full digest, as `hearth image list{option}` shows them"
+        ));
+        let last_part = args.image.rsplit('/').next().unwrap_or_default();
+        let is_full = answer.status == StatusCode::NOT_FOUND && last_part.contains(':');
+        if is_full && !args.imported {
+            failure = failure.hint("an admin deletes an imported image with --imported");
+        }
+        return Err(failure);
     }
     answer.accept()?;
     if !options.json {
@@ -134,5 +142,21 @@ mod tests {
             "DELETE /v1/images?name=a%3A1",
         ];
         assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn unknown_image_hints_at_the_list() {
+        for (image, status, may_be_imported) in [
+            ("hearth/app", "404 Not Found", false),
+            ("c2c7582fb025", "404 Not Found", false),
+            ("sha256:c2c7582fb025", "400 Bad Request", false),
+            ("hearth/app:1", "404 Not Found", true),
+        ] {
+            let server = Server::new(&[(status, &[], r#"{"errors":[{"message":"no"}]}"#)]);
+            let err = server.run(&format!("image delete {image}")).err;
+            let expected = "a full name with its tag, or a full digest, as `hearth image list`";
+            assert!(err.contains(expected), "{image}: {err}");
+            assert_eq!(err.contains("--imported"), may_be_imported, "{image}");
+        }
     }
 }

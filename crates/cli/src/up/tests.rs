@@ -2,6 +2,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use protocol::package::Digest;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -210,8 +211,11 @@ fn unknown_image_hints_at_the_push_option() {
     }
 }
 
-#[test]
-fn node_without_the_image_is_sent_the_missing_layers() {
+const UNKNOWN_IMAGE: &str =
+    r#"{"errors":[{"message":"provider.image: image hearth/greet was not found"}]}"#;
+
+/// A directory whose engine saves an image of two layers, and the digests of that image.
+fn work_with_image() -> (Work, Vec<Digest>) {
     let work = Work::new(SHORT);
     let (archive, digests) = crate::image::archive::tests::saved(&["base", "code"]);
     fs::write(work.path("saved"), archive).unwrap();
@@ -221,11 +225,36 @@ fn node_without_the_image_is_sent_the_missing_layers() {
         work.path("saved").display()
     );
     work.program("engine", &format!("{save}\n{script}"));
-    let unknown = r#"{"errors":[{"message":"provider.image: image hearth/greet was not found"}]}"#;
+    (work, digests)
+}
+
+#[test]
+fn wrong_listener_is_not_taken_for_an_earlier_version() {
+    let (work, _) = work_with_image();
+    let functions_api = r#"{"error":"there is nothing at this path"}"#;
+    for (status, body, is_earlier) in [
+        ("404 Not Found", functions_api, false),
+        ("404 Not Found", "404 page not found\n", true),
+        ("409 Conflict", r#"{"errors":[{"message":"no"}]}"#, true),
+    ] {
+        let server = Server::new(&[
+            ("404 Not Found", &[], MISSING),
+            ("404 Not Found", &[], UNKNOWN_IMAGE),
+            (status, &[], body),
+        ]);
+        let Outcome { code, err, .. } = work.with_engine(&server, "up", "--no-invoke");
+        let said = (err.contains("earlier version"), err.contains("--api URL"));
+        assert_eq!((code, said), (1, (is_earlier, !is_earlier)), "{err}");
+    }
+}
+
+#[test]
+fn node_without_the_image_is_sent_the_missing_layers() {
+    let (work, digests) = work_with_image();
     let missing = format!(r#"{{"blobs":["{}"]}}"#, digests[2]);
     let server = Server::new(&[
         ("404 Not Found", &[], MISSING),
-        ("404 Not Found", &[], unknown),
+        ("404 Not Found", &[], UNKNOWN_IMAGE),
         ("200 OK", &[], missing.as_str()),
         ("200 OK", &[], "{}"),
         ("200 OK", &[], "{}"),

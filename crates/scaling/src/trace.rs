@@ -94,13 +94,14 @@ impl Trace {
                     return Err(row.error("it looks like a row of totals; remove it".to_owned()));
                 }
                 let memory = columns.memory_mb;
-                let memory = memory.map(|column| mark.number(&row, column, 1.0, 1_048_576.0));
+                let memory =
+                    memory.map(|column| mark.number(&row, column, 1.0, 1_048_576.0, "MiB"));
                 trace
                     .memory_mb
                     .push(memory.transpose()?.map_or(MEMORY_MB, round));
             }
-            let end = mark.number(&row, columns.end, 0.0, 1e12)?;
-            let duration = mark.number(&row, columns.duration, 0.0, 1e9)?;
+            let end = mark.timestamp(&row, columns.end)?;
+            let duration = mark.number(&row, columns.duration, 0.0, 1e9, "seconds")?;
             trace.calls.push(Call {
                 function,
                 start: end - duration,

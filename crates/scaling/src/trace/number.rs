@@ -45,6 +45,29 @@ impl DecimalMark {
         ambiguous.map_or(Ok(Self::Point), Err)
     }
 
+    /// Reads a cell as a time in seconds, unless its exponent form has lost whole seconds.
+    pub(super) fn timestamp(self, row: &Row<'_>, column: Column) -> Result<f64, Error> {
+        let seconds = self.number(row, column, 0.0, 1e12, "seconds")?;
+        let (name, text) = (column.name, row.text(column));
+        if self.lacks_units_digit(text) {
+            return Err(row.error(format!(
+                "{name} is {text:?}, which has too few digits for whole seconds; spreadsheets round large numbers to this form, so format the column as a number with all its digits and save the original again"
+            )));
+        }
+        Ok(seconds)
+    }
+
+    /// Whether a number has an exponent that is greater than the count of its decimal places.
+    fn lacks_units_digit(self, text: &str) -> bool {
+        let Some((mantissa, exponent)) = text.split_once(['e', 'E']) else {
+            return false;
+        };
+        let mark = if self == Self::Point { '.' } else { ',' };
+        let (_, fraction) = mantissa.split_once(mark).unwrap_or_default();
+        let exponent = exponent.parse::<usize>();
+        exponent.is_ok_and(|exponent| exponent > fraction.len())
+    }
+
     /// Reads a cell as a number from `min` to `max`.
     pub(super) fn number(
         self,
@@ -52,6 +75,7 @@ impl DecimalMark {
         column: Column,
         min: f64,
         max: f64,
+        unit: &str,
     ) -> Result<f64, Error> {
         let (name, text) = (column.name, row.text(column));
         let (mark, other) = match self {
@@ -63,7 +87,7 @@ impl DecimalMark {
             None if other.read(text).is_some() => {
                 format!("but other numbers have a decimal {mark}; use one decimal mark in the file")
             }
-            _ => format!("expected a number from {min} to {max}"),
+            _ => format!("expected a number from {min} to {max}, in {unit}"),
         };
         Err(row.error(format!("{name} is {text:?}, {why}")))
     }

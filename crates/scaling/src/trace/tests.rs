@@ -154,6 +154,18 @@ fn ambiguous_input_is_refused_with_its_cause() {
 }
 
 #[test]
+fn timestamp_has_whole_seconds() {
+    let trace = |end: &str| format!("func;end_timestamp;duration\nf;{end};1");
+    refuse(&trace("26.12.2026 10:00:00"), "1000000000000, in seconds");
+    for rounded in ["1,79832E+09", "1.79832e9", "1,79832001E+09", "2E+09"] {
+        refuse(&trace(rounded), "too few digits for whole seconds");
+    }
+    for exact in ["1,798320001E+09", "1.7983200015e9", "2.5E-01", "5E+00"] {
+        assert!(Trace::parse(trace(exact).as_bytes()).is_ok(), "{exact}");
+    }
+}
+
+#[test]
 fn function_may_be_named_total() {
     for lines in ["total,1,1", "f,1,1\ntotal,2,1\nf,3,1\ntotal,4,1"] {
         let text = format!("func,end_timestamp,duration\n{lines}");

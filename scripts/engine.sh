@@ -231,8 +231,8 @@ stop() {
   awk -v run="$run/" -v data="$data/" 'index($2, run) == 1 || index($2, data) == 1 { print $2 }' /proc/mounts | tac \
     | while read -r line; do as_root umount -l "$line" || true; done
   if [ "$namespace" = "$(basename "$run")" ]; then
-    # Bridges, addresses and firewall rules go with it.
-    as_root ip netns del "$namespace"
+    # Bridges, addresses and firewall rules go with it. After a reboot it is gone already.
+    [ ! -e "/run/netns/$namespace" ] || as_root ip netns del "$namespace"
   elif [ -n "$subnet" ]; then
     in_namespace ip -oneline -4 address show to "$subnet.0.0/16" | awk '{ print $2 }' \
       | while read -r line; do in_namespace ip link del "$line" || true; done

@@ -34,14 +34,19 @@ pub(crate) async fn warn_if_unsatisfied(options: &Options, record: &[u8]) {
     if cluster.nodes.iter().any(is_suitable) {
         return;
     }
+    options.warnings.add(&describe_unsatisfied(&placement));
+}
+
+/// Says that no live node has the labels of a placement.
+pub(crate) fn describe_unsatisfied(placement: &BTreeMap<String, String>) -> String {
     let labels: Vec<_> = placement
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
-    options.warnings.add(&format!(
+    format!(
         "no live node has the labels of the placement ({}), so the function cannot run yet; `hearth cluster` shows the labels of the nodes",
         labels.join(", ")
-    ));
+    )
 }
 
 async fn read_cluster(options: &Options) -> Option<Cluster> {

@@ -1,5 +1,7 @@
 //! The report on how a function is scaled. States and actions are text, so that nodes can pass on those of later versions.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -23,6 +25,9 @@ pub struct FunctionScaling {
     pub idle_seconds: Option<u64>,
     /// The effective `scaling.freeze`.
     pub freeze: bool,
+    /// The function's `placement`, if no live node has all its labels; otherwise absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsatisfied_placement: Option<BTreeMap<String, String>>,
     /// The nodes, by name.
     pub nodes: Vec<NodeScaling>,
 }

@@ -9,6 +9,7 @@ use crate::api::Api;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::placement;
 use crate::table::{short_id, table};
 
 /// The end of the year 9999: later times have no RFC 3339 form.
@@ -39,7 +40,11 @@ pub(super) async fn run(
     let instances = instances(nodes).or_else(|| Some("no instances".into()));
     let parts = [
         Some(summary(&report)),
-        expected(nodes),
+        report
+            .unsatisfied_placement
+            .as_ref()
+            .map(placement::describe_unsatisfied),
+        demand(nodes, report.min),
         instances,
         decisions(nodes),
     ];
@@ -61,7 +66,7 @@ fn summary(report: &FunctionScaling) -> String {
     format!("{id}: {min} to {max} instances, {kept}{frozen}")
 }
 
-fn expected(nodes: &[NodeScaling]) -> Option<String> {
+fn demand(nodes: &[NodeScaling], min: u32) -> Option<String> {
     let rows = nodes.iter().flat_map(|node| {
         node.expected.iter().map(|forecast| {
             [
@@ -73,7 +78,13 @@ fn expected(nodes: &[NodeScaling]) -> Option<String> {
             ]
         })
     });
-    unless_empty(["NODE", "VERSION", "EXPECTED", "NEXT CALL", "REASON"], rows)
+    let demand = unless_empty(["NODE", "VERSION", "DEMAND", "NEXT CALL", "REASON"], rows)?;
+    Some(match min {
+        0 => demand,
+        _ => format!(
+            "{demand}\nDEMAND counts the instances that calls need; scaling.min keeps {min} in the cluster even without calls"
+        ),
+    })
 }
 
 fn instances(nodes: &[NodeScaling]) -> Option<String> {
@@ -144,7 +155,7 @@ fn time(unix_ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Server;
+    use crate::testing::{Server, check_ok};
 
     const BODY: &str = r#"{"space":"default","functionId":"hello","min":0,"max":10,"freeze":true,"nodes":[
 {"node":"n1","expected":[{"instances":1,"reason":"another call is likely"}],
@@ -166,8 +177,8 @@ mod tests {
             "\
 hello: 0 to 10 instances, kept by demand, frozen while idle
 
-NODE  VERSION  EXPECTED  NEXT CALL  REASON
-n1    -        1         -          another call is likely
+NODE  VERSION  DEMAND  NEXT CALL  REASON
+n1    -        1       -          another call is likely
 
 NODE  VERSION  INSTANCE  STATE   IDLE  MEMORY
 n1    -        a         frozen  4s    2 MiB (reclaimed)
@@ -175,6 +186,33 @@ n1    -        a         frozen  4s    2 MiB (reclaimed)
 TIME                  NODE  VERSION  ACTION  INSTANCE  REASON
 1970-01-01T00:00:01Z  n1    -        start   -         calls wait
 "
+        );
+    }
+
+    #[test]
+    fn instances_without_demand_are_explained_by_the_minimum() {
+        let body = r#"{"space":"default","functionId":"hello","min":1,"max":10,"freeze":false,"nodes":[
+{"node":"n1","expected":[{"instances":0,"reason":"no call is expected soon"}],
+ "instances":[{"id":"a","state":"idle","idleMs":4200,"memoryMb":2,"reclaimed":false}],"decisions":[]}]}"#;
+        let outcome = Server::new(&[("200 OK", &[], body)]).run("function scaling hello");
+        let expected = "no call is expected soon\nDEMAND counts the instances that calls need; scaling.min keeps 1 in the cluster";
+        assert!(outcome.out.contains(expected), "{}", outcome.out);
+    }
+
+    #[test]
+    fn unsatisfied_placement_is_named() {
+        let body = r#"{"space":"default","functionId":"hello","min":1,"max":10,"freeze":false,
+"unsatisfiedPlacement":{"disk":"ssd","gpu":"1"},"nodes":[]}"#;
+        let outcome = Server::new(&[("200 OK", &[], body)]).run("function scaling hello");
+        check_ok(
+            &outcome,
+            "\
+hello: 1 to 10 instances, kept by demand
+
+no live node has the labels of the placement (disk=ssd, gpu=1), so the function cannot run yet; `hearth cluster` shows the labels of the nodes
+
+no instances
+",
         );
     }
 }

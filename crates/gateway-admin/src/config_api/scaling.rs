@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use gateway_core::{Error, Segments, Shared};
-use protocol::api::{Errors, FunctionScaling};
+use protocol::api::{ClusterNode, Errors, FunctionScaling};
 use protocol::{Function, FunctionId, Space};
 
 use super::JsonLine;
@@ -29,6 +29,8 @@ pub(super) async fn read(
     let (space, function_id) = (function.space.clone(), function.function_id.clone());
     let nodes = shared.node.scaling(&space, &function_id).await;
     let scaling = function.scaling();
+    let is_unsatisfied =
+        !function.placement.is_empty() && !has_live_node(&function, &shared.node.cluster().nodes);
     Ok(JsonLine(FunctionScaling {
         space,
         function_id,
@@ -36,6 +38,36 @@ pub(super) async fn read(
         max: scaling.max,
         idle_seconds: scaling.idle.map(|idle| idle.as_secs()),
         freeze: scaling.freeze,
+        unsatisfied_placement: is_unsatisfied.then(|| function.placement.clone()),
         nodes,
     }))
+}
+
+/// Whether a node that takes new work has the labels of the function's placement.
+fn has_live_node(function: &Function, nodes: &[ClusterNode]) -> bool {
+    nodes
+        .iter()
+        .any(|node| node.state == "alive" && function.may_run_on(&node.labels))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn placement_needs_a_live_node_with_its_labels() {
+        let record = br#"{"type":"container","provider":{"image":"i"},"placement":{"disk":"ssd"}}"#;
+        let function = Function::parse("default", Some("f"), record).unwrap();
+        let node = |state: &str, disk: &str| -> ClusterNode {
+            let node = json!({"name": "n", "id": "a", "generation": 1, "peerAddress": "127.0.0.1:7400", "state": state, "version": "0.1.0",
+                "inFlight": 0, "instances": 0, "memoryUsedMb": 0, "memoryMaxMb": 1, "labels": {"disk": disk}, "hints": []});
+            serde_json::from_value(node).unwrap()
+        };
+        for (state, expected) in [("alive", true), ("draining", false), ("dead", false)] {
+            let nodes = [node("alive", "hdd"), node(state, "ssd")];
+            assert_eq!(has_live_node(&function, &nodes), expected, "{state}");
+        }
+    }
 }

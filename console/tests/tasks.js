@@ -1,6 +1,7 @@
 // What operators and members do in the console.
 
 import assert from 'node:assert/strict';
+import { describeProcessors } from '../src/lib/nodes.js';
 import { button, finish, link, openConsole, see, signIn, submitDialog, visit } from './support/browser.js';
 import {
   PASSWORD,
@@ -175,10 +176,18 @@ await step('a member sees the space and no nodes; the session is only in memory,
   await member.close();
 });
 
+await step('the load of processors is described in words', () => {
+  const full = { total: 2, asked: 0, pressurePercent: 100, saturated: true };
+  assert.equal(describeProcessors(full), '2 processors, 100% busy (no time to spare) · no instance is busy');
+  const light = { total: 1, asked: 0.5, pressurePercent: 35, saturated: false };
+  assert.equal(describeProcessors(light), '1 processor, 35% busy · busy instances may use 0.5 processors');
+});
+
 await task('see a node die and its work move', 1, async () => {
   const card = ({ name }) => page.getByRole('region', { name: `Node ${name}` });
   await link(page, 'Cluster').click();
   await link(card(home), 'catalog').waitFor();
+  await see(card(home), /processors?, \d+% busy/);
   process.kill(home.pid, 'SIGKILL');
   await see(card(home), /^(silent|dead)$/);
   assert.equal(await card(home).getByRole('link').count(), 0);

@@ -4,7 +4,7 @@ import { FunctionLink } from '../../components/FunctionLink.js';
 import { formatCount, formatDuration, formatRate, plain } from '../../lib/format.js';
 import { describeInstances } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
-import { hasLostStore } from '../../lib/nodes.js';
+import { describeProcessors, hasLostStore } from '../../lib/nodes.js';
 
 /**
  * A node with the functions that run on it.
@@ -50,12 +50,11 @@ export function NodeCard({ node, functions }) {
 }
 
 /** @param {{ processors: Api['NodeProcessors'] }} props */
-function Processors({ processors: { total, asked, pressurePercent } }) {
-  const text = `${formatCount(total, 'processor')} · ${formatCount(asked)} asked for · ${pressurePercent}% pressure`;
+function Processors({ processors }) {
   return html`
-    <div>
-      <small>${text}</small>
-      <${Bar} share=${Math.min(pressurePercent / 100, 1)} />
+    <div title="The percentage counts all programs on these processors, not only functions.">
+      <small>${describeProcessors(processors)}</small>
+      <${Bar} share=${Math.min(processors.pressurePercent / 100, 1)} />
     </div>
   `;
 }

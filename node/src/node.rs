@@ -41,6 +41,17 @@ pub enum StartError {
     /// A plugin cannot be loaded.
     #[error("{0}")]
     Plugin(String),
+    /// Another socket has the port of a listener.
+    #[error(
+        "{key} {address}: address already in use; stop the program that listens there, or choose another port with {} or in the settings file",
+        port_option(key)
+    )]
+    PortInUse {
+        /// The setting that names the address.
+        key: &'static str,
+        /// The address.
+        address: SocketAddr,
+    },
     /// A client listener cannot be bound, or its certificate cannot be used.
     #[error(transparent)]
     Listen(#[from] gateway::ListenError),
@@ -80,6 +91,30 @@ impl StartError {
                 | Self::Plugin(_)
                 | Self::Listen(gateway::ListenError::Certificate(_))
         )
+    }
+
+    /// Turns the error of a port that is in use into [`StartError::PortInUse`], and keeps others.
+    fn classify_bind_failure(self) -> Self {
+        let (key, address, kind) = match &self {
+            Self::Listen(gateway::ListenError::Bind(error)) => {
+                (error.key, error.address, error.source.kind())
+            }
+            Self::BindPeer { address, source } => ("listen.peer", *address, source.kind()),
+            _ => return self,
+        };
+        if kind == std::io::ErrorKind::AddrInUse {
+            Self::PortInUse { key, address }
+        } else {
+            self
+        }
+    }
+}
+
+/// The option of `hearth node` and `hearth dev` that sets the port of a listener.
+fn port_option(key: &str) -> String {
+    match key.trim_start_matches("listen.") {
+        "inner_port" => format!("--set {key}=PORT"),
+        listener => format!("--{listener}-listen HOST:PORT"),
     }
 }
 

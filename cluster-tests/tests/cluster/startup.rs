@@ -178,32 +178,36 @@ fn help_names_the_commands() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn port_in_use_is_named() {
-    let sandbox = Sandbox::builder().nodes(1).embedded().start().await;
-    let busy = sandbox.node(0).functions_url("");
-    let busy = busy.trim_start_matches("http://").to_owned();
-    let dir = sandbox.dir().join("second");
-
-    let mut command = hearth();
-    command
-        .args(["node", "--data-dir"])
-        .arg(dir)
-        .args(["--functions-listen", &busy]);
-    command.args([
+#[test]
+fn port_in_use_is_named_with_its_option() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let busy = taken.local_addr().expect("its address");
+    let listeners = [
+        "--functions-listen",
         "--events-listen",
-        "127.0.0.1:0",
         "--config-listen",
-        "127.0.0.1:0",
-    ]);
-    command.args(["--peer-listen", "127.0.0.1:0"]);
-    let output = tokio::task::spawn_blocking(move || run(&mut command))
-        .await
-        .expect("it ran");
-
-    let errors = errors_of(&output);
-    assert!(!output.status.success(), "{errors}");
-    assert!(errors.contains(&busy), "{busy} is not in: {errors}");
+        "--peer-listen",
+    ];
+    let inner = "--set listen.inner_port";
+    for option in listeners.into_iter().chain([inner]) {
+        let dir = tempfile::tempdir().expect("make a directory");
+        let mut command = hearth();
+        command.args(["node", "--data-dir"]).arg(dir.path());
+        let port = |of: &str| if of == option { busy.port() } else { 0 };
+        for listener in listeners {
+            command.arg(format!("{listener}=127.0.0.1:{}", port(listener)));
+        }
+        command.arg(format!("--set=listen.inner_port={}", port(inner)));
+        let output = run(&mut command);
+        let errors = errors_of(&output);
+        assert_eq!(output.status.code(), Some(69), "{errors}");
+        for expected in [
+            format!("{busy}: address already in use"),
+            format!("choose another port with {option}"),
+        ] {
+            assert!(errors.contains(&expected), "{expected}: {errors}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -73,7 +73,7 @@ impl Node {
         let plugins = wire::Plugins::start(&settings.plugins).await?;
         warn_about_settings(settings);
         // All ports are bound first, so that nothing has to be undone if one is taken.
-        let ports = Ports::bind(settings, &identity)?;
+        let ports = Ports::bind(settings, &identity).map_err(StartError::classify_bind_failure)?;
         let store = match self.store {
             Some(store) => store,
             None => wire::store(settings).await?,

@@ -28,6 +28,9 @@ const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The header in which a node warns about a request that it accepted.
 const WARNING: &str = "x-hearth-warning";
 
+/// hyper's message for a response that does not begin with `HTTP/`, such as the alert of a TLS server.
+const NOT_HTTP: &str = "invalid HTTP version parsed";
+
 /// A client for one API of one node.
 #[derive(Debug)]
 pub(crate) struct Api {
@@ -39,7 +42,7 @@ pub(crate) struct Api {
     warnings: Warnings,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Endpoint {
     Config,
     Functions,
@@ -126,6 +129,20 @@ impl Endpoint {
             Self::Functions => "functions API",
             Self::Events => "events API",
         }
+    }
+
+    fn default_port(self) -> u16 {
+        match self {
+            Self::Config => 4001,
+            Self::Functions => 3000,
+            Self::Events => 4000,
+        }
+    }
+
+    /// The hint for an address that is not this API's.
+    fn address_hint(self) -> String {
+        let (name, option, port) = (self.name(), self.option(), self.default_port());
+        format!("set the address of the {name} with {option}; its default port is {port}")
     }
 
     fn option(self) -> &'static str {
@@ -226,7 +243,7 @@ impl Api {
     /// Sends a request and reads the whole response, whatever its status.
     ///
     /// # Errors
-    /// When the response is not complete in time.
+    /// When the response is not complete in time, or comes from another of Hearth's APIs.
     pub(crate) async fn call(&self, call: Call<'_>) -> Result<Answer, Failure> {
         let limit = self.timeout.unwrap_or(call.timeout);
         let asked = format!("{} {}", call.method, self.url(&call));
@@ -361,17 +378,26 @@ impl Api {
             }
             body.extend_from_slice(&chunk);
         }
-        Ok(Answer {
+        let answer = Answer {
             status,
             headers,
             body,
             asked,
             endpoint: self.endpoint,
             has_token: self.has_token,
-        })
+        };
+        answer.check_api(&self.base)?;
+        Ok(answer)
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> Failure {
+        if cause(error) == NOT_HTTP {
+            let (name, base) = (self.endpoint.name(), &self.base);
+            let message = format!("{base} does not respond with HTTP, so it is not the {name}");
+            return Failure::new(Exit::Unreachable, message)
+                .hint("it may be a node's port for peers, or a proxy that needs an https:// URL")
+                .hint(self.endpoint.address_hint());
+        }
         if !error.is_connect() {
             return self
                 .lost(error)

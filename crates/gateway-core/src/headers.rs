@@ -20,6 +20,8 @@ pub const VERSION: HeaderName = HeaderName::from_static("x-hearth-version");
 pub const ROUTE: HeaderName = HeaderName::from_static("x-hearth-route");
 /// `<code>;<component>`, on errors.
 pub const ERROR: HeaderName = HeaderName::from_static("x-hearth-error");
+/// The listener that refused a request with a 4xx status, so that a client notices a wrong port.
+pub const API: HeaderName = HeaderName::from_static("x-hearth-api");
 /// How an invocation ended whose output is the answer: `ok`, `failed` or `timeout`.
 pub const OUTCOME: HeaderName = HeaderName::from_static("x-hearth-outcome");
 /// Its exit code.

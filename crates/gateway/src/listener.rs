@@ -21,7 +21,7 @@ impl Listener {
         }
     }
 
-    /// Its name in metrics.
+    /// Its name in metrics and in `x-hearth-api`.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Functions => "functions",

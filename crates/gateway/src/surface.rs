@@ -281,7 +281,14 @@ impl Surface {
                 fields.insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
             }
         }
+        let is_client_error = response.status().is_client_error();
         let fields = response.headers_mut();
+        if is_client_error && fields.contains_key(headers::ERROR) {
+            fields.insert(
+                headers::API,
+                HeaderValue::from_static(self.listener.label()),
+            );
+        }
         if let Some(hsts) = &self.hsts {
             fields.insert(header::STRICT_TRANSPORT_SECURITY, hsts.clone());
         }

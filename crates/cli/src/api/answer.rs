@@ -8,6 +8,7 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
 use serde_json::Value;
+use url::Url;
 
 use super::Endpoint;
 use crate::failure::{Exit, Failure};
@@ -39,6 +40,32 @@ impl Answer {
     /// The body as text, with U+FFFD for invalid UTF-8.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
+    }
+
+    /// Checks that the API that was meant has responded. Nodes name it when they refuse a request; earlier versions do not.
+    ///
+    /// # Errors
+    /// When `base` is the address of another of Hearth's APIs.
+    pub(super) fn check_api(&self, base: &Url) -> Result<(), Failure> {
+        let found = match self.header("x-hearth-api") {
+            Some("config") => Endpoint::Config,
+            Some("functions") => Endpoint::Functions,
+            Some("events") => Endpoint::Events,
+            // The inner listener serves two APIs.
+            _ => return Ok(()),
+        };
+        if found == self.endpoint {
+            return Ok(());
+        }
+        let (found, needed) = (found.name(), self.endpoint.name());
+        let message = format!("{base} is Hearth's {found}, but this request is for the {needed}");
+        let mut failure = Failure::new(Exit::Failed, message).hint(self.endpoint.address_hint());
+        failure.body = self.failure().body;
+        Err(failure)
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
     }
 
     /// Returns a success unchanged, and an error as a failure.

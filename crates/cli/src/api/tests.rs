@@ -61,7 +61,7 @@ fn a_connection_that_breaks_within_the_answer_exits_69() {
 
 #[test]
 fn a_connection_closed_without_an_answer_warns_that_the_request_may_have_happened() {
-    let server = Server::raw(vec![" ".to_owned()]);
+    let server = Server::raw(vec!["HTTP/1.1 2".to_owned()]);
     let outcome = server.run("function delete hello");
     assert_eq!(outcome.code, 69);
     assert!(
@@ -193,4 +193,39 @@ fn a_path_in_the_base_url_is_kept() {
         server.request().line,
         "GET /hearth/v1/spaces/default/functions"
     );
+}
+
+#[test]
+fn another_api_of_hearth_is_named() {
+    let body = r#"{"errors":[{"message":"refused"}]}"#;
+    let config = "config API\nhint: set the address of the config API with --api URL or HEARTH_API; its default port is 4001\n";
+    let functions = "functions API\nhint: set the address of the functions API with --functions-api URL or HEARTH_FUNCTIONS_API; \
+                     its default port is 3000\n";
+    for (line, status, found, needed) in [
+        ("list", "404 Not Found", "functions", config),
+        ("logs f", "401 Unauthorized", "events", config),
+        ("invoke f", "404 Not Found", "config", functions),
+    ] {
+        let header = format!("x-hearth-api: {found}");
+        let server = Server::new(&[(status, &[header.as_str()], body)]);
+        let outcome = server.run(line);
+        let url = &server.url;
+        let expected =
+            format!("hearth: {url}/ is Hearth's {found} API, but this request is for the {needed}");
+        assert_eq!((outcome.code, outcome.err), (1, expected));
+    }
+    for header in ["x-hearth-api: config", "x-hearth-api: inner"] {
+        let outcome = Server::new(&[("404 Not Found", &[header], body)]).run("list");
+        assert_eq!(outcome.err, "hearth: refused\n");
+    }
+}
+
+#[test]
+fn port_that_answers_with_tls_is_not_taken_for_a_lost_connection() {
+    let alert = "\x15\x03\x03\x00\x02\x02\x32".to_owned();
+    let outcome = Server::raw(vec![alert]).run("cluster");
+    assert_eq!(outcome.code, 69);
+    for expected in ["does not respond with HTTP", "port for peers", "--api URL"] {
+        assert!(outcome.err.contains(expected), "{}", outcome.err);
+    }
 }

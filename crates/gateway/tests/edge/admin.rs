@@ -217,6 +217,24 @@ async fn function_that_can_not_run_is_not_registered() {
 }
 
 #[tokio::test]
+async fn client_errors_name_their_api() {
+    let sandbox = Sandbox::start();
+    for (address, api) in [
+        (sandbox.addresses.functions, "functions"),
+        (sandbox.addresses.events, "events"),
+        (sandbox.addresses.config, "config"),
+    ] {
+        let answer = Call::get("/v1/nothing").send(address).await;
+        assert_eq!(
+            (answer.status, answer.header("x-hearth-api")),
+            (404, Some(api))
+        );
+    }
+    let answer = sandbox.admin(Call::get(ALL)).await;
+    assert_eq!((answer.status, answer.header("x-hearth-api")), (200, None));
+}
+
+#[tokio::test]
 async fn unknown_routes_and_methods_are_plain_text() {
     let sandbox = Sandbox::start();
     for path in [

@@ -339,7 +339,7 @@ async fn invoke_when_known(
     let began = Instant::now();
     loop {
         let answer = invoke::once(options, id, payload).await?;
-        let is_unknown = invoke::code(&answer) == ErrorCode::FunctionNotFound.as_str();
+        let is_unknown = answer.code() == ErrorCode::FunctionNotFound.as_str();
         let took = began.elapsed();
         if !is_unknown || took >= KNOWN_WITHIN {
             return Ok(Invocation { answer, took });

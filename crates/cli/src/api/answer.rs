@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use protocol::ErrorCode;
 use protocol::api::{Errors, InvokeError};
 use reqwest::StatusCode;
-use reqwest::header::{HeaderMap, RETRY_AFTER};
+use reqwest::header::HeaderMap;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
 use serde_json::Value;
@@ -62,6 +63,12 @@ impl Answer {
         let mut failure = Failure::new(Exit::Failed, message).hint(self.endpoint.address_hint());
         failure.body = self.failure().body;
         Err(failure)
+    }
+
+    /// The error code of the response; empty if it has none.
+    pub(crate) fn code(&self) -> &str {
+        let error = self.header("x-hearth-error").unwrap_or_default();
+        error.split(';').next().unwrap_or_default()
     }
 
     fn header(&self, name: &str) -> Option<&str> {
@@ -127,10 +134,9 @@ impl Answer {
         if self.status == StatusCode::UNAUTHORIZED && !self.has_token {
             failure = failure.hint(LOG_IN_HINT);
         }
-        if let Some(seconds) = self
-            .headers
-            .get(RETRY_AFTER)
-            .and_then(|value| value.to_str().ok())
+        // After a failed start, the header only says when the node starts the same program again.
+        if let Some(seconds) = self.header("retry-after")
+            && self.code() != ErrorCode::StartFailed.as_str()
         {
             failure = failure.hint(format!("try again after {seconds} s"));
         }

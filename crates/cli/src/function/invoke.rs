@@ -245,20 +245,10 @@ fn show_details(answer: &Answer, console: &mut Console<'_>) -> Result<(), Failur
     Ok(())
 }
 
-/// The error code of the response; empty if it has none.
-pub(crate) fn code(answer: &Answer) -> &str {
-    let error = answer
-        .headers
-        .get("x-hearth-error")
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
-    error.split(';').next().unwrap_or_default()
-}
-
 /// The failure for a response that is not a success, with hints.
 pub(crate) fn failure(options: &Options, id: &FunctionId, answer: &Answer) -> Failure {
     let failure = answer.failure();
-    let code = code(answer);
+    let code = answer.code();
     if code == ErrorCode::FunctionNotFound.as_str() {
         let space = &options.space;
         return failure.hint(format!(

@@ -56,6 +56,14 @@ struct Line {
     text: String,
 }
 
+/// The text of a stored line.
+#[derive(Debug)]
+pub(crate) struct LineText {
+    pub(crate) text: String,
+    /// Whether the node wrote it, and not the function.
+    pub(crate) is_notice: bool,
+}
+
 /// The lines of a response, as they arrive.
 struct LineReader<'a> {
     api: &'a Api,
@@ -105,7 +113,7 @@ pub(crate) async fn last(
     options: &Options,
     id: &FunctionId,
     len_max: usize,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<LineText>, Failure> {
     let args = LogsArgs {
         id: id.clone(),
         follow: false,
@@ -116,9 +124,21 @@ pub(crate) async fn last(
     let api = Api::config(options)?;
     let mut lines = LineReader::open(&api, options, &args, false, 0).await?;
     let lines = tail::read(&mut lines, None, len_max).await?;
-    let text = |line: String| serde_json::from_str(&line).map_or(line, |line: Line| line.text);
-    let split = |text: String| text.split('\r').map(str::to_owned).collect::<Vec<_>>();
-    Ok(lines.into_iter().map(text).flat_map(split).collect())
+    let mut texts = Vec::new();
+    for line in lines {
+        let (text, is_notice) = match serde_json::from_str::<Line>(&line) {
+            Ok(parsed) => (
+                parsed.text,
+                matches!(parsed.stream.as_str(), "hearth" | "platform"),
+            ),
+            Err(_) => (line, false),
+        };
+        texts.extend(text.split('\r').map(|part| LineText {
+            text: part.to_owned(),
+            is_notice,
+        }));
+    }
+    Ok(texts)
 }
 
 impl<'a> LineReader<'a> {

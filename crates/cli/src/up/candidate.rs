@@ -107,8 +107,9 @@ impl Candidate<'_> {
         if invocation.answer.status.is_success() {
             return Ok(invocation);
         }
-        let mut failure = self.renamed(invocation.answer.failure());
+        let failure = invocation.answer.failure();
         output::print(self.options, &self.id, self.target, &failure, console).await;
+        let mut failure = self.renamed(failure);
         if failure.exit != Exit::Failed {
             return Err(failure.hint(OLD_STAYS));
         }

@@ -86,6 +86,30 @@ fn failed_version_leaves_the_old_one_in_service() {
 }
 
 #[test]
+fn crash_at_the_start_is_printed_once_without_advice_to_retry() {
+    let failed = r#"{"error":"the instance did not start: exit code 1: Traceback:\nImportError: x","code":"start_failed","component":"provider","node":"n1","invocation":"i"}"#;
+    let headers: &[&str] = &["x-hearth-error: start_failed;provider", "retry-after: 1"];
+    let output = r#"{"at_ms":1,"node":"n1","stream":"stderr","instance":"i","text":"Traceback:"}
+{"at_ms":2,"node":"n1","stream":"stderr","instance":"i","text":"ImportError: x"}
+{"at_ms":3,"node":"n1","stream":"hearth","instance":"","text":"the instance did not start: exit code 1"}
+"#;
+    let missing: Response = ("404 Not Found", &[], super::MISSING);
+    for before in [missing, EXISTING] {
+        let server = Server::new(&[
+            before,
+            REGISTERED,
+            ("502 Bad Gateway", headers, failed),
+            ("200 OK", &[], output),
+            DELETED,
+        ]);
+        let outcome = Work::new(SHORT).run(&server, "up", "--process");
+        let counts = ["Traceback:", "ImportError: x", "did not start", "try again"]
+            .map(|text| outcome.err.matches(text).count());
+        assert_eq!((outcome.code, counts), (1, [1, 1, 1, 0]), "{}", outcome.err);
+    }
+}
+
+#[test]
 fn refused_version_leaves_the_old_one_in_service() {
     let denied = r#"{"errors":[{"message":"no live node was started with --allow-process"}]}"#;
     let missing = r#"{"errors":[{"message":"Function \"greet.candidate\" not found."}]}"#;

@@ -1,13 +1,15 @@
-//! Simulated instances: a start takes a fixed time, and a call takes as many slices of its node's processors as its payload says.
+//! Simulated instances: a start takes a fixed time, and a call does the work that its payload describes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::{Buf, Bytes};
 use protocol::{Function, Generation, InstanceId, Invocation, Phases, Reply};
 use providers::fake::FakeProvider;
 use providers::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::processors::Processors;
 
@@ -25,6 +27,29 @@ pub(crate) struct Instances {
 #[derive(Debug)]
 struct Instance(Arc<Processors>);
 
+/// What a call does.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Work {
+    /// The slices of its node's processors that it asks for.
+    pub(crate) slices: u32,
+    /// It ends after exactly this time, even if it has not had all its slices. Without it, it ends with its last slice.
+    pub(crate) duration_ms: Option<u32>,
+}
+
+impl Work {
+    pub(crate) fn to_payload(self) -> Bytes {
+        let numbers = std::iter::once(self.slices).chain(self.duration_ms);
+        numbers.flat_map(u32::to_be_bytes).collect()
+    }
+
+    fn from_payload(mut payload: &[u8]) -> Self {
+        Self {
+            slices: payload.get_u32(),
+            duration_ms: payload.has_remaining().then(|| payload.get_u32()),
+        }
+    }
+}
+
 impl Instances {
     pub(crate) fn new(generation: Generation, processors: Arc<Processors>) -> Self {
         let provider = FakeProvider::new(generation);
@@ -33,6 +58,11 @@ impl Instances {
             provider,
             processors,
         }
+    }
+
+    /// How many instances were started so far.
+    pub(crate) fn starts(&self) -> u32 {
+        self.provider.counts().starts
     }
 
     fn instance(&self) -> Arc<dyn Invoke> {
@@ -97,8 +127,14 @@ impl Launch for Instances {
 #[async_trait]
 impl Invoke for Instance {
     async fn invoke(&self, _: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        let slices = invocation.payload.first().copied().unwrap_or(0);
-        self.0.compute(slices).await;
+        let work = Work::from_payload(&invocation.payload);
+        if let Some(duration_ms) = work.duration_ms {
+            let end = Instant::now() + Duration::from_millis(u64::from(duration_ms));
+            let _ = timeout_at(end, self.0.compute(work.slices)).await;
+            sleep_until(end).await;
+        } else {
+            self.0.compute(work.slices).await;
+        }
         Ok(Reply {
             status: 200,
             ..Reply::default()

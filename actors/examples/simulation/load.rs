@@ -17,11 +17,12 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::TaskTracker;
 
+use crate::instances::Work;
 use crate::processors::{PROCESSORS, SLICE};
 use crate::stopwatch::Stopwatch;
 
 /// The share of all processors that the calls need.
-const UTILIZATION: f64 = 0.7;
+pub(crate) const UTILIZATION: f64 = 0.7;
 
 /// A call needs from 1 to this many slices, each number as often as the others.
 const SLICES_MAX: u8 = 19;
@@ -68,9 +69,7 @@ impl Functions {
                 "limits": { "concurrency": concurrency },
                 "scaling": { "max": 10_000 },
             }))?;
-            let key = format!("functions/default/{}", function.function_id);
-            let value = Bytes::from(serde_json::to_vec(&function)?);
-            store.put(&key, value, None).await?;
+            store_function(&function, store).await?;
             total_weight += f64::from(rank).recip();
             ids.push((function.function_id, total_weight));
         }
@@ -106,17 +105,33 @@ impl Clients {
 
     fn request(&mut self) -> Request {
         let slices: u8 = self.rng.random_range(1..=SLICES_MAX);
-        Request {
-            id: InvocationId::random(),
-            space: Space::default_space(),
-            function_id: self.functions.draw(&mut self.rng),
-            version: None,
-            payload: Bytes::from(vec![slices]),
-            content_type: "application/octet-stream".into(),
-            call: None,
-            trace: TraceContext::default(),
-            begun: None,
-        }
+        let work = Work {
+            slices: u32::from(slices),
+            duration_ms: None,
+        };
+        request(self.functions.draw(&mut self.rng), work)
+    }
+}
+
+/// Stores a function of the default space.
+pub(crate) async fn store_function(function: &Function, store: &dyn Store) -> anyhow::Result<()> {
+    let key = format!("functions/default/{}", function.function_id);
+    let value = Bytes::from(serde_json::to_vec(function)?);
+    store.put(&key, value, None).await?;
+    Ok(())
+}
+
+pub(crate) fn request(function_id: FunctionId, work: Work) -> Request {
+    Request {
+        id: InvocationId::random(),
+        space: Space::default_space(),
+        function_id,
+        version: None,
+        payload: work.to_payload(),
+        content_type: "application/octet-stream".into(),
+        call: None,
+        trace: TraceContext::default(),
+        begun: None,
     }
 }
 

@@ -2,11 +2,13 @@
 //!
 //! Every node runs the product's membership, router, invoker and executor. Only the network and the instances are simulated.
 
+mod generated;
 mod instances;
 mod load;
 mod network;
 mod node;
 mod processors;
+mod replay;
 mod scenario;
 mod stopwatch;
 
@@ -16,6 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
+use replay::Replay;
 use scenario::Scenario;
 
 /// As in a node.
@@ -23,15 +26,23 @@ use scenario::Scenario;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "simulation [--nodes N,...] [--seed N] [--seconds S]
+simulation --replay M [--seed N] [--trace FILE]
 
   --nodes N,...  the sizes of the clusters, each from 2 to 1000 (10,24,100,500)
   --seed N       decides the ids of nodes, their start times, and all calls (1)
-  --seconds S    simulated seconds of warm-up, and as many of measurement, from 1 to 600 (8)";
+  --seconds S    simulated seconds of warm-up, and as many of measurement, from 1 to 600 (8)
+  --replay M     count the cold starts in M minutes of a trace on 3 nodes, from 1 to 1440
+  --trace FILE   replay this file, as for hearth simulate, instead of a generated trace";
 
 fn main() -> anyhow::Result<()> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     if arguments.iter().any(|argument| argument == "--help") {
         writeln!(std::io::stdout(), "{USAGE}")?;
+        return Ok(());
+    }
+    if arguments.iter().any(|argument| argument == "--replay") {
+        let comparison = Replay::from_arguments(&arguments)?.run()?;
+        writeln!(std::io::stdout(), "{}", serde_json::to_string(&comparison)?)?;
         return Ok(());
     }
     for scenario in scenarios(&arguments)? {

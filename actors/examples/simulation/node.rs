@@ -14,18 +14,19 @@ use cluster::membership::in_memory::InMemoryGossip;
 use cluster::membership::scripted::local_state;
 use cluster::peer::Fingerprint;
 use cluster::{Membership, Peer, PeerClient};
-use config::{Settings, Store};
+use config::store::MemoryStore;
+use config::{Keyring, Settings, Store};
 use protocol::{Generation, NodeId};
-use providers::Outputs;
+use providers::{Launch, Outputs};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio_util::task::TaskTracker;
 
 use crate::instances::Instances;
 use crate::network::Network;
-use crate::processors::Processors;
+use crate::processors::{IdleMeter, Processors};
 
-/// The memory for the instances of a node, in MiB.
+/// The default memory for the instances of a node, in MiB.
 const MEMORY_MB: u64 = 16_384;
 
 /// The first nodes are the seeds of all.
@@ -42,6 +43,18 @@ pub(crate) struct Environment<'a> {
     pub(crate) store: Arc<dyn Store>,
     /// For the files that nodes write.
     pub(crate) dir: &'a Path,
+    /// The memory for the instances of each node, in MiB.
+    pub(crate) memory_mb: u64,
+    pub(crate) placement: Placement,
+}
+
+/// Where instances start.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Placement {
+    /// As in the product: nodes report their processors, and the use of them.
+    ByLoad,
+    /// Nodes report so many idle processors that only a lack of memory moves an instance away from its home node.
+    HomeOnly,
 }
 
 #[derive(Debug)]
@@ -50,7 +63,21 @@ pub(crate) struct Node {
     pub(crate) membership: Arc<Membership>,
     pub(crate) invoker: Invoker,
     pub(crate) processors: Arc<Processors>,
+    pub(crate) instances: Arc<Instances>,
     network: Arc<Network>,
+}
+
+impl<'a> Environment<'a> {
+    pub(crate) fn new(dir: &'a Path) -> Self {
+        Self {
+            gossip: InMemoryGossip::new(Keyring::with(&["the secret of a simulated cluster"])),
+            network: Arc::default(),
+            store: Arc::new(MemoryStore::new()),
+            dir,
+            memory_mb: MEMORY_MB,
+            placement: Placement::ByLoad,
+        }
+    }
 }
 
 impl Node {
@@ -75,7 +102,11 @@ impl Node {
         let joined = gossip.join(&settings.cluster, &peer, generation, base.clone());
         let membership = Arc::new(joined.await?);
         let processors = Arc::new(Processors::new());
-        let instances = Instances::new(generation, Arc::clone(&processors));
+        let instances = Arc::new(Instances::new(generation, Arc::clone(&processors)));
+        let meter: Arc<dyn ProcessorMeter> = match environment.placement {
+            Placement::ByLoad => Arc::clone(&processors) as Arc<dyn ProcessorMeter>,
+            Placement::HomeOnly => Arc::new(IdleMeter),
+        };
         let dir = environment.dir.join(&peer.name);
         std::fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         let network = Arc::clone(&environment.network);
@@ -88,16 +119,16 @@ impl Node {
             vault: catalog::testing::vault(&environment.store),
             launchers: Launchers {
                 container: None,
-                process: Some(Arc::new(instances)),
+                process: Some(Arc::clone(&instances) as Arc<dyn Launch>),
             },
-            processors: Arc::clone(&processors) as Arc<dyn ProcessorMeter>,
+            processors: meter,
             remotes: Remotes::default(),
             outputs: Outputs::new(&settings.logs, &peer.name),
             members: membership.members(),
             announce: Arc::clone(&membership) as Arc<dyn Announce>,
             client: Arc::clone(&network) as Arc<dyn PeerClient>,
             journal: Journal::open_file(&dir.join("busy")).context("open a node's journal")?,
-            memory_max_mb: MEMORY_MB,
+            memory_max_mb: environment.memory_mb,
             snapshot_path: dir.join("records"),
             quotas: None,
             packages: None,
@@ -112,6 +143,7 @@ impl Node {
             membership,
             invoker: running.control.invoker,
             processors,
+            instances,
             network,
         })
     }

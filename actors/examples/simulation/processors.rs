@@ -23,6 +23,10 @@ pub(crate) struct Processors {
     sampled: Mutex<(Instant, Duration)>,
 }
 
+/// Reports more idle processors than the instances of a node can ask for.
+#[derive(Debug)]
+pub(crate) struct IdleMeter;
+
 impl Processors {
     pub(crate) fn new() -> Self {
         Self {
@@ -33,7 +37,7 @@ impl Processors {
     }
 
     /// Waits until the caller has had this many slices.
-    pub(crate) async fn compute(&self, slices: u8) {
+    pub(crate) async fn compute(&self, slices: u32) {
         for _ in 0..slices {
             let _processor = self.free.acquire().await.expect("it is never closed");
             sleep(SLICE).await;
@@ -54,6 +58,15 @@ impl ProcessorMeter for Processors {
         ProcessorSample {
             processors: f64::from(PROCESSORS),
             utilization: utilization(used - used_then, now - then),
+        }
+    }
+}
+
+impl ProcessorMeter for IdleMeter {
+    fn sample(&self) -> ProcessorSample {
+        ProcessorSample {
+            processors: 1000.0,
+            utilization: 0.0,
         }
     }
 }

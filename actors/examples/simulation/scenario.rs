@@ -9,13 +9,12 @@ use std::time::Duration;
 use anyhow::Context;
 use cluster::Members;
 use cluster::membership::in_memory::InMemoryGossip;
-use config::Keyring;
-use config::store::MemoryStore;
 use parking_lot::Mutex;
 use protocol::NodeId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::Serialize;
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
 
@@ -31,7 +30,7 @@ const FUNCTIONS_MIN: u32 = 100;
 const START_SPREAD_MS: u32 = 1000;
 
 /// How long the nodes are idle after they have joined, and then again while their gossip is measured.
-const IDLE_TIME: Duration = Duration::from_secs(1);
+pub(crate) const IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// How long gossip may take to tell all nodes of a change of members, in simulated time.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,13 +80,10 @@ struct Window {
 }
 
 impl Scenario {
-    /// Runs on a runtime of its own, whose clock advances whenever all tasks wait.
+    /// Runs on a runtime of its own.
     pub(crate) fn run(self) -> anyhow::Result<Figures> {
         let dir = tempfile::tempdir().context("create a directory for the nodes")?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            .build()?;
+        let runtime = paused_runtime()?;
         runtime.block_on(Box::pin(self.simulate(dir.path())))
     }
 
@@ -98,12 +94,7 @@ impl Scenario {
             let _ = writeln!(std::io::stderr(), "{nodes} nodes: {step} after {seconds} s");
         };
         let mut rng = StdRng::seed_from_u64(u64::from(self.seed));
-        let environment = Environment {
-            gossip: InMemoryGossip::new(Keyring::with(&["the secret of a simulated cluster"])),
-            network: Arc::default(),
-            store: Arc::new(MemoryStore::new()),
-            dir,
-        };
+        let environment = Environment::new(dir);
         let gossip = &environment.gossip;
         let functions =
             Functions::register(FUNCTIONS_MIN + self.nodes, &*environment.store).await?;
@@ -158,7 +149,7 @@ impl Scenario {
     }
 
     /// Starts the nodes one after the other, so that their timers do not fire together, and waits until each knows all.
-    async fn start_nodes(
+    pub(crate) async fn start_nodes(
         self,
         environment: &Environment<'_>,
         rng: &mut StdRng,
@@ -195,6 +186,14 @@ impl Scenario {
             calls: std::mem::take(&mut *calls.lock()),
         }
     }
+}
+
+/// A runtime whose clock advances whenever all tasks wait.
+pub(crate) fn paused_runtime() -> std::io::Result<Runtime> {
+    Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
 }
 
 /// Waits for `length`, and returns what the mean node sent meanwhile.

@@ -8,6 +8,7 @@ use cluster_tests::node::Node;
 use cluster_tests::sandbox::Sandbox;
 use cluster_tests::wait::outage;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
@@ -83,12 +84,19 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     Ok(())
 }
 
-/// Runs the simulation, and adds its whole output to the notes.
 async fn simulate(nodes: usize, report: &mut Report) -> anyhow::Result<Simulated> {
     progress(&format!("a simulation of {nodes} nodes"));
+    run_simulation(&["--nodes", &nodes.to_string()], report).await
+}
+
+/// Runs the simulation, and adds its whole output to the notes.
+pub(super) async fn run_simulation<T: DeserializeOwned>(
+    arguments: &[&str],
+    report: &mut Report,
+) -> anyhow::Result<T> {
     let program = queues::programs()?.join("simulation");
     let child = Command::new(&program)
-        .args(["--nodes", &nodes.to_string()])
+        .args(arguments)
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
@@ -98,7 +106,8 @@ async fn simulate(nodes: usize, report: &mut Report) -> anyhow::Result<Simulated
         .with_context(|| format!("the simulation took more than {SIMULATION_TIMEOUT:?}"))??;
     ensure!(
         output.status.success(),
-        "the simulation of {nodes} nodes failed: {}",
+        "the simulation with {} failed: {}",
+        arguments.join(" "),
         output.status
     );
     let text = String::from_utf8_lossy(&output.stdout);

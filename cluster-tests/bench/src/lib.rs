@@ -38,6 +38,7 @@ mod scale;
 mod selection;
 mod stream;
 mod tls;
+mod traces;
 mod variants;
 mod warm;
 mod webhook;
@@ -152,6 +153,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&cluster_size::names(), async |report| {
         cluster_size::measure(selection, report).await
+    })
+    .await?;
+    run.part(&traces::NAMES, async |report| {
+        traces::measure(selection, report).await
     })
     .await?;
     run.part(&frozen::NAMES, async |report| {

@@ -7,7 +7,7 @@ use anyhow::{bail, ensure};
 use super::cell::Comparison;
 use super::{
     alias, aws, backlogs, capacity, checks, cold, costs, emit, footprint, frozen, growth, jobs,
-    lambda, loss, native, queues, registry, scale, tls, variants, zip,
+    lambda, loss, native, queues, registry, scale, tls, traces, variants, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -100,6 +100,7 @@ pub fn names() -> Vec<String> {
         .chain(&alias::NAMES)
         .chain(&growth::NAMES)
         .chain(&capacity::NAMES)
+        .chain(&traces::NAMES)
         .chain(&cold::NAMES)
         .chain(&native::NAMES)
         .chain(&zip::NAMES)

@@ -165,6 +165,11 @@ impl Record {
         &self.0
     }
 
+    /// Keeps the function to nodes with a label.
+    pub fn on_nodes_with(self, label: &str, value: &str) -> Self {
+        self.set("placement", label, json!(value))
+    }
+
     /// Sets one of the function's limits.
     pub fn limit(self, field: &str, value: Value) -> Self {
         self.set("limits", field, value)

@@ -51,14 +51,19 @@ impl ImageRuntime for Runtime {
         exported.map_err(|error| Error::Unavailable(error.to_string()))
     }
 
+    fn has(&self, sha256: Digest) -> bool {
+        let launch = self.launchers.get(Kind::Container);
+        launch.is_some_and(|launch| launch.images().contains(&format_digest(sha256)))
+    }
+
     async fn can_export(&self, sha256: Digest) -> bool {
         let Some(launch) = self.launchers.get(Kind::Container) else {
             return false;
         };
-        let digest = format_digest(sha256);
-        if !launch.images().contains(&digest) {
+        if !self.has(sha256) {
             return false;
         }
+        let digest = format_digest(sha256);
         let earlier_nodes = self.routes.get().nodes_without(Feature::StoredImages);
         earlier_nodes.is_empty() && launch.can_export_image(&digest).await
     }

@@ -64,6 +64,9 @@ pub trait ImageRuntime: Debug + Send + Sync {
     /// When the runtime does not have it, or fails.
     async fn export(&self, sha256: Digest) -> Result<StoredImage, Error>;
 
+    /// Whether the runtime has an image, from any source.
+    fn has(&self, sha256: Digest) -> bool;
+
     /// Whether the runtime has an image that no registry is known to serve, and all nodes support stored images.
     async fn can_export(&self, sha256: Digest) -> bool;
 

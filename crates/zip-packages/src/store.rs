@@ -1,14 +1,17 @@
 //! The archives of a cluster, as one node has them. See docs/adr/0049.
 
+use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
 use config::Store;
 use config::settings::PackagesSettings;
+use parking_lot::Mutex;
 use protocol::package::{Archive, Digest};
 use protocol::{Record, Space};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -80,6 +83,10 @@ struct Shared {
     uploads: Arc<Semaphore>,
     fetches: Semaphore,
     blob_fetches: Semaphore,
+    /// Limits the exports of pulled images for peers.
+    exports: Semaphore,
+    /// The pulled images that peers failed to deliver, and when they are asked again.
+    cached_retries: Mutex<HashMap<Digest, Instant>>,
     compilations: bytecode::Compilations,
 }
 
@@ -93,6 +100,8 @@ impl Packages {
             manifests: Directory::new(args.dir.join("manifests")),
             runtime: OnceLock::new(),
             blob_fetches: Semaphore::new(TRANSFERS_MAX),
+            exports: Semaphore::new(TRANSFERS_MAX),
+            cached_retries: Mutex::default(),
             boot_id: std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default(),
             uploads: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             fetches: Semaphore::new(TRANSFERS_MAX),

@@ -27,7 +27,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Starts a node for each runtime and engine. Without the suite's engine, a node has none.
+    /// Starts a node for each runtime and engine. Without the suite's engine, a node has none. Their labels `place` are `n0`, `n1` and so on.
     async fn start(nodes: &[(&str, bool)]) -> Self {
         Self::start_with(Sandbox::builder(), nodes).await
     }
@@ -39,9 +39,12 @@ impl Fixture {
             .env("HEARTH_DOCKER__RESOLVE_TIMEOUT", "30s")
             .env("HEARTH_LIMITS__BODY_MAX", "64KiB")
             .env("HEARTH_LIMITS__BODY_TIMEOUT", "2s");
-        for (runtime, has_engine) in nodes {
+        for (place, (runtime, has_engine)) in nodes.iter().enumerate() {
             builder = builder.node(NodeOptions {
-                env: vec![("HEARTH_CONTAINERS__RUNTIME".into(), (*runtime).into())],
+                env: vec![
+                    ("HEARTH_CONTAINERS__RUNTIME".into(), (*runtime).into()),
+                    ("HEARTH_NODE__LABELS__PLACE".into(), format!("n{place}")),
+                ],
                 docker_host: (!has_engine).then(|| format!("{}.missing", Engine::suite().host())),
                 ..NodeOptions::default()
             });

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::fs::File;
 
+use config::settings::DockerSettings;
 use images::Parts;
 use packages::Packages;
 use protocol::Space;
@@ -28,16 +29,18 @@ pub(crate) async fn write(
     written.map_err(|error| unavailable(digest, error))
 }
 
-/// Finds the stored image that a function of a space runs; `None` if only a registry can have it.
+/// Finds the image that a function of a space runs in the cluster; `None` if only a registry is left. Peers that have pulled it get
+/// half of `docker.pull_timeout`, so that the registry has time too.
 pub(crate) async fn locate(
     packages: &Packages,
+    settings: &DockerSettings,
     space: &Space,
     digest: &str,
 ) -> Result<Option<StoredImage>, Error> {
     let Some(sha256) = parse_digest(digest) else {
         return Ok(None);
     };
-    let located = Box::pin(packages.locate_image(space, sha256)).await;
+    let located = Box::pin(packages.locate_image(space, sha256, settings.pull_timeout / 2)).await;
     located.map_err(|error| unavailable(digest, error))
 }
 

@@ -1,5 +1,6 @@
 //! The images that the cluster stores: their records and names, and their copies. See docs/adr/0064.
 
+mod cached;
 mod locate;
 mod send;
 mod sweep;

@@ -1,5 +1,6 @@
 //! Copies archives and blobs between nodes. The node that needs one reads it in pieces.
 
+use std::env::consts::ARCH;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
@@ -20,6 +21,8 @@ use crate::Error;
 
 pub(super) const PIECE_BYTES_MAX: u64 = 2 << 20;
 const PIECE_TIMEOUT: Duration = Duration::from_secs(15);
+/// See [`Query::CanExportImage`].
+pub(super) const CACHED: &str = "cached";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Query {
@@ -43,10 +46,17 @@ pub(super) enum Query {
     CopyImage { image: StoredImage },
     /// The answer is the record of an image that the peer has for a space; empty if it has none.
     ReadManifest { space: Space, sha256: Digest },
-    /// The answer is empty unless the peer's runtime can export the image.
-    CanExportImage { sha256: Digest },
+    /// The answer is `true` if only runtimes have the image, and the peer's can export it. Otherwise it is [`CACHED`] if that runtime
+    /// has the image and the architecture, or else empty. Earlier versions send no architecture, and take any answer for `true`.
+    CanExportImage {
+        sha256: Digest,
+        #[serde(default)]
+        architecture: Option<String>,
+    },
     /// The answer is the record of the exported image, or else the text of the peer's error.
     ExportImage { sha256: Digest },
+    /// Like `ExportImage`, but the cluster does not store the image. Only for a peer that answered [`CACHED`].
+    ExportCachedImage { sha256: Digest },
 }
 
 /// A file that peers may have.
@@ -97,15 +107,26 @@ impl Packages {
                 let image = self.find_manifest(&space, sha256).await;
                 image.map(|image| encode(&image)).unwrap_or_default()
             }
-            Query::CanExportImage { sha256 } => {
+            Query::CanExportImage {
+                sha256,
+                architecture,
+            } => {
                 if self.can_export(sha256).await {
                     Bytes::from_static(b"true")
+                } else if architecture.as_deref() == Some(ARCH) && self.is_cached(sha256) {
+                    Bytes::from_static(CACHED.as_bytes())
                 } else {
                     Bytes::new()
                 }
             }
             Query::ExportImage { sha256 } => {
                 let export = Box::pin(async move { packages.adopt_image(sha256).await });
+                self.detached(export)
+                    .await
+                    .map_or_else(|error| error.to_string().into(), |image| encode(&image))
+            }
+            Query::ExportCachedImage { sha256 } => {
+                let export = Box::pin(async move { packages.export_cached(sha256).await });
                 self.detached(export)
                     .await
                     .map_or_else(|error| error.to_string().into(), |image| encode(&image))

@@ -1,4 +1,4 @@
-//! Images outlast the node that received them, and pass between the runtimes.
+//! Images outlast the node that received them and their registry, and pass between the runtimes.
 
 use cluster_tests::api::send;
 use cluster_tests::{Node, Record};
@@ -78,4 +78,41 @@ async fn engine_runs_the_images_of_a_lost_native_runtime() {
         ("native", false),
     ))
     .await;
+}
+
+/// The first node pulls an image. The others start it after the registry has stopped.
+async fn pulled_image_outlasts_its_registry(nodes: &[(&str, bool)]) {
+    let fixture = Fixture::start(nodes).await;
+    let (registry, _) = fixture.push(json!({})).await;
+    let places: Vec<String> = (0..nodes.len()).map(|at| format!("n{at}")).collect();
+    for place in &places {
+        let record = Record::shell(place, &fixture.image, "printf $VERSION");
+        let record = record.on_nodes_with("place", place);
+        fixture.sandbox.register(&record).await;
+    }
+    assert_eq!(fixture.invoke("n0").await.result(), "pushed");
+    drop(registry);
+
+    for (at, place) in places.iter().enumerate().skip(1) {
+        let node = fixture.sandbox.node(at);
+        let answer = node.invoke(place, json!({})).await;
+        assert_eq!(answer.result(), "pushed");
+        assert_eq!(answer.node.as_deref(), Some(node.name()));
+        assert_eq!(node.metric("hearth_image_pulls_total", "").await, 0.0);
+    }
+    let node = fixture.sandbox.node(0);
+    let stored = node.config(Method::GET, "/v1/images", None).await;
+    assert_eq!(stored.json()["images"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_runtimes_run_what_the_native_runtime_pulled() {
+    let nodes = [("native", false), ("native", false), ("engine", true)];
+    Box::pin(pulled_image_outlasts_its_registry(&nodes)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn native_runtime_runs_what_an_engine_pulled() {
+    let nodes = [("engine", true), ("native", false)];
+    Box::pin(pulled_image_outlasts_its_registry(&nodes)).await;
 }

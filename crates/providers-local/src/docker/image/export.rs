@@ -6,6 +6,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use images::Archive;
 use protocol::image::StoredImage;
 
+use super::private;
 use crate::Error;
 use crate::containers::stored::{self, unavailable};
 use crate::docker::Docker;
@@ -22,7 +23,10 @@ pub(crate) async fn export(docker: &Docker, digest: &str) -> Result<StoredImage,
 
 async fn save(docker: &Docker, digest: &str) -> Result<StoredImage, Error> {
     let setup = &docker.shared.setup;
-    let known = docker.shared.images.index.lock().use_digest(digest);
+    let index = &docker.shared.images.index;
+    let known = index.lock().use_digest(digest);
+    // An image that came from a peer has only this name. Those of spaces are never exported.
+    let known = known.or_else(|| index.lock().use_digest(&private::name(None, digest)));
     let id = known.unwrap_or_else(|| digest.to_owned());
     let client = docker.shared.engine.stream_client().await?;
     let archive = client.export_image(&id).map_err(io::Error::other).boxed();

@@ -25,7 +25,7 @@ struct Configuration {
     architecture: String,
 }
 
-/// Returns the id of the image that a function of a space runs; `None` if the cluster does not store it. The work goes on if this
+/// Returns the id of the image that a function of a space runs; `None` if only a registry can deliver it. The work goes on if this
 /// future is dropped.
 pub(super) async fn load(
     docker: &Docker,
@@ -51,17 +51,15 @@ async fn find_or_load(
     let Some(packages) = &docker.shared.setup.packages else {
         return Ok(None);
     };
-    let Some(image) = stored::locate(packages, &space, &digest).await? else {
+    let settings = &docker.shared.setup.settings;
+    let Some(image) = stored::locate(packages, settings, &space, &digest).await? else {
         return Ok(None);
     };
     let (images, name) = (
         &docker.shared.images,
         private::name(image.space.as_ref(), &digest),
     );
-    let waiting = tokio::time::timeout(
-        docker.shared.setup.settings.pull_timeout,
-        images.loading.lock(),
-    );
+    let waiting = tokio::time::timeout(settings.pull_timeout, images.loading.lock());
     let _loading = waiting
         .await
         .map_err(|_| unavailable(&digest, "other images are being loaded"))?;

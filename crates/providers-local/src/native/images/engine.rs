@@ -75,9 +75,10 @@ impl LocalEngine {
         Ok(Some((digest, lookup::tagged_at(&inspected))))
     }
 
-    /// Whether the engine has an image with this id.
-    pub(super) async fn has(&self, id: &str) -> bool {
-        self.answers().await && matches!(lookup::inspect(&self.engine, id).await, Ok(Some(_)))
+    /// Whether the engine has an image with this id or digest.
+    pub(super) async fn has(&self, digest: &str) -> bool {
+        let id = self.index.lock().id_or_digest(digest);
+        self.answers().await && matches!(lookup::inspect(&self.engine, &id).await, Ok(Some(_)))
     }
 
     pub(super) async fn can_export(&self, settings: &DockerSettings, digest: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Writes an image that only this node has to the blobs: one of its engine, or one that an earlier version imported.
+//! Writes an image of the engine or the store to the blobs, for peers.
 
 use images::Parts;
 use protocol::image::StoredImage;

@@ -86,7 +86,7 @@ impl Images {
         if self.0.engine.has(digest).await {
             return Ok(None);
         }
-        let Some(located) = stored::locate(packages, space, digest).await? else {
+        let Some(located) = stored::locate(packages, &self.0.settings, space, digest).await? else {
             return Ok(None);
         };
         let (config, layers) = stored::open(packages, digest, &located).await?;

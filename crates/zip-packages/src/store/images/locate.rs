@@ -1,5 +1,6 @@
-//! Finds the stored image that a function runs, for a node whose runtime lacks it.
+//! Finds the blobs of the image that a function runs, for a node whose runtime lacks it.
 
+use std::env::consts::ARCH;
 use std::fs::File;
 use std::time::Duration;
 
@@ -15,14 +16,15 @@ use protocol::{NodeId, Space};
 
 use super::encode;
 use crate::record::decode;
-use crate::store::peers::Query;
+use crate::store::peers::{CACHED, Query};
 use crate::{Error, Packages};
 
 /// How long a peer that does not answer delays the pull of an image from its registry.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Packages {
-    /// Finds the image with a digest or an alias: that of the space, or else that of the cluster. `None` if only a registry can have it.
+    /// Finds the image with a digest or an alias: that of the space, that of the cluster, or one that a peer has pulled. The last
+    /// is fetched within `cached_timeout`. `None` if only a registry is left.
     ///
     /// # Errors
     /// When that is not known now.
@@ -30,9 +32,10 @@ impl Packages {
         &self,
         space: &Space,
         sha256: Digest,
+        cached_timeout: Duration,
     ) -> Result<Option<StoredImage>, Error> {
         let error = match self.find_record(space, sha256).await {
-            Ok(None) => return self.export_at_peer(sha256).await,
+            Ok(None) => return Box::pin(self.export_at_peer(sha256, cached_timeout)).await,
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
@@ -44,7 +47,11 @@ impl Packages {
             sha256,
         };
         let answer = self.first_answer(&query).await;
-        let image = answer.and_then(|(_, json)| serde_json::from_slice::<StoredImage>(&json).ok());
+        let mut image = answer.and_then(|json| serde_json::from_slice::<StoredImage>(&json).ok());
+        if image.is_none() {
+            let exported = Box::pin(self.export_at_peer(sha256, cached_timeout)).await;
+            image = exported.ok().flatten();
+        }
         image.map(Some).ok_or(Error::Store(error))
     }
 
@@ -103,39 +110,64 @@ impl Packages {
         Ok(None)
     }
 
-    /// The first answer of a live peer that is not empty.
-    async fn first_answer(&self, query: &Query) -> Option<(NodeId, Bytes)> {
-        let mut answers = FuturesUnordered::<BoxFuture<'_, (NodeId, Bytes)>>::new();
+    /// Asks all live peers. The answer of one that fails is empty.
+    fn ask_all<'a>(&'a self, query: &'a Query) -> FuturesUnordered<BoxFuture<'a, (NodeId, Bytes)>> {
+        let answers = FuturesUnordered::<BoxFuture<'a, (NodeId, Bytes)>>::new();
         for peer in self.0.args.peers.live() {
             answers.push(Box::pin(async move {
                 let answer = self.ask(&peer, query, LOOKUP_TIMEOUT).await;
                 (peer, answer.unwrap_or_default())
             }));
         }
-        while let Some((peer, answer)) = answers.next().await {
+        answers
+    }
+
+    /// The first answer of a live peer that is not empty.
+    async fn first_answer(&self, query: &Query) -> Option<Bytes> {
+        let mut answers = self.ask_all(query);
+        while let Some((_, answer)) = answers.next().await {
             if !answer.is_empty() {
-                return Some((peer, answer));
+                return Some(answer);
             }
         }
         None
     }
 
-    /// Has a peer store an image that only its runtime has.
-    async fn export_at_peer(&self, sha256: Digest) -> Result<Option<StoredImage>, Error> {
-        let query = Query::CanExportImage { sha256 };
-        let Some((peer, _)) = self.first_answer(&query).await else {
-            return Ok(None);
+    /// Has a peer store an image that only its runtime has, or else fetches one that peers have pulled.
+    async fn export_at_peer(
+        &self,
+        sha256: Digest,
+        cached_timeout: Duration,
+    ) -> Result<Option<StoredImage>, Error> {
+        let query = Query::CanExportImage {
+            sha256,
+            architecture: Some(ARCH.to_owned()),
         };
-        let (query, timeout) = (
-            Query::ExportImage { sha256 },
-            self.settings().transfer_timeout,
-        );
-        let answer = self.ask(&peer, &query, timeout).await?;
-        let image = serde_json::from_slice::<StoredImage>(&answer).map_err(|_| {
+        let (mut answers, mut holders) = (self.ask_all(&query), Vec::new());
+        while let Some((peer, answer)) = answers.next().await {
+            if answer == CACHED {
+                holders.push(peer);
+            } else if !answer.is_empty() {
+                drop(answers);
+                let export = Query::ExportImage { sha256 };
+                let timeout = self.settings().transfer_timeout;
+                return self.request_export(&peer, &export, timeout).await.map(Some);
+            }
+        }
+        Ok(self.fetch_cached(holders, sha256, cached_timeout).await)
+    }
+
+    pub(super) async fn request_export(
+        &self,
+        peer: &NodeId,
+        query: &Query,
+        timeout: Duration,
+    ) -> Result<StoredImage, Error> {
+        let answer = self.ask(peer, query, timeout).await?;
+        serde_json::from_slice::<StoredImage>(&answer).map_err(|_| {
             let why = String::from_utf8_lossy(&answer);
             Error::Unavailable(format!("peer {peer} cannot export it: {why}"))
-        })?;
-        Ok(Some(image))
+        })
     }
 
     pub(crate) async fn can_export(&self, sha256: Digest) -> bool {

@@ -19,6 +19,8 @@ use crate::store::blobs::blob_name;
 use crate::store::images::ImageSweep;
 use crate::{Args, Error, ImageRuntime, ImageUse, Packages};
 
+const LIMIT: Duration = Duration::from_secs(60);
+
 fn digest(content: &str) -> Digest {
     crate::archive::digest(content.as_bytes()).unwrap()
 }
@@ -71,7 +73,11 @@ impl Node {
     }
 
     async fn first_layer(&self, sha256: Digest) -> Result<String, Error> {
-        let image = self.packages.locate_image(&space(), sha256).await?.unwrap();
+        let image = self
+            .packages
+            .locate_image(&space(), sha256, LIMIT)
+            .await?
+            .unwrap();
         let (_, mut layers) = self.packages.open_image(&image).await?;
         Ok(io::read_to_string(layers.remove(0)).unwrap())
     }
@@ -142,7 +148,10 @@ async fn start_fetches_missing_and_damaged_layers_from_a_peer() {
     let name = blob_name(None, digest("layer"));
     fs::write(first.packages.0.blobs.path().join(name), "damaged").unwrap();
     assert_eq!(first.first_layer(image.sha256).await.unwrap(), "layer");
-    let unknown = late.packages.locate_image(&space(), digest("2")).await;
+    let unknown = late
+        .packages
+        .locate_image(&space(), digest("2"), LIMIT)
+        .await;
     assert_eq!(unknown.unwrap(), None);
 }
 
@@ -176,6 +185,10 @@ impl ImageRuntime for Engine {
         write(&self.0, config).await
     }
 
+    fn has(&self, sha256: Digest) -> bool {
+        [digest("used"), digest("other")].contains(&sha256)
+    }
+
     async fn can_export(&self, sha256: Digest) -> bool {
         [digest("used"), digest("other")].contains(&sha256)
     }
@@ -200,6 +213,98 @@ async fn image_that_only_a_runtime_has_reaches_its_peers() {
     assert_eq!(second.first_layer(digest("other")).await.unwrap(), "layer");
 }
 
+/// Has pulled the image `pulled`, whose export takes the given time.
+#[derive(Debug)]
+struct Cache(Packages, Duration);
+
+#[async_trait]
+impl ImageRuntime for Cache {
+    async fn export(&self, _: Digest) -> Result<StoredImage, Error> {
+        sleep(self.1).await;
+        write(&self.0, "pulled").await
+    }
+
+    fn has(&self, sha256: Digest) -> bool {
+        sha256 == digest("pulled")
+    }
+
+    async fn can_export(&self, _: Digest) -> bool {
+        false
+    }
+
+    fn uses(&self) -> Arc<BTreeSet<ImageUse>> {
+        Arc::default()
+    }
+}
+
+impl Node {
+    fn pull(&self, export_time: Duration) -> Arc<dyn ImageRuntime> {
+        let cache: Arc<dyn ImageRuntime> = Arc::new(Cache(self.packages.clone(), export_time));
+        self.packages.set_runtime(Arc::downgrade(&cache));
+        cache
+    }
+
+    async fn locate_pulled(&self) -> Option<StoredImage> {
+        let space = space();
+        let locating = self.packages.locate_image(&space, digest("pulled"), LIMIT);
+        locating.await.unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pulled_image_reaches_a_peer_and_is_not_stored() {
+    let [first, second] = nodes(&PackagesSettings::default());
+    connect_all(&[&first, &second]);
+    second.connect(None);
+    let _cache = first.pull(Duration::ZERO);
+    assert_eq!(second.first_layer(digest("pulled")).await.unwrap(), "layer");
+    assert!(second.packages.images(None).await.unwrap().is_empty());
+    for node in [&first, &second] {
+        node.sweep_images(3).await;
+        assert_eq!(node.blob_count(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_peer_leaves_a_pulled_image_to_the_registry() {
+    let [first, second] = nodes(&PackagesSettings::default());
+    connect_all(&[&first, &second]);
+    let _cache = first.pull(LIMIT * 2);
+    let located = timeout(LIMIT + Duration::from_secs(1), second.locate_pulled());
+    assert_eq!(located.await.unwrap(), None);
+    let next = timeout(Duration::from_secs(1), second.locate_pulled());
+    assert_eq!(next.await.unwrap(), None);
+    sleep(LIMIT * 2).await;
+    assert!(second.locate_pulled().await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_layer_leaves_a_pulled_image_to_the_registry() {
+    let [first, second] = nodes(&PackagesSettings::default());
+    connect_all(&[&first, &second]);
+    let _cache = first.pull(Duration::ZERO);
+    write(&first.packages, "pulled").await.unwrap();
+    let name = blob_name(None, digest("layer"));
+    fs::write(first.packages.0.blobs.path().join(name), "LAYER").unwrap();
+    assert_eq!(second.locate_pulled().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pulled_image_is_not_offered_to_earlier_versions_or_other_architectures() {
+    let [node] = nodes(&PackagesSettings::default());
+    let (_cache, sha256) = (node.pull(Duration::ZERO), digest("pulled"));
+    let own = std::env::consts::ARCH;
+    for (fields, expected) in [
+        (json!({"sha256": sha256}), ""),
+        (json!({"sha256": sha256, "architecture": "other"}), ""),
+        (json!({"sha256": sha256, "architecture": own}), "cached"),
+    ] {
+        let query = json!({"CanExportImage": fields}).to_string();
+        let answer = node.packages.answer(query.as_bytes()).await.unwrap();
+        assert_eq!(answer, expected, "{query}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn space_has_only_the_blobs_that_it_sent() {
     let [node] = nodes(&PackagesSettings::default());
@@ -219,7 +324,10 @@ async fn space_has_only_the_blobs_that_it_sent() {
     assert!(missing.unwrap().is_empty());
     let missing = packages.missing_blobs(&other, layer.clone()).await;
     assert_eq!(missing.unwrap(), layer);
-    assert_eq!(packages.locate_image(&other, sha256).await.unwrap(), None);
+    assert_eq!(
+        packages.locate_image(&other, sha256, LIMIT).await.unwrap(),
+        None
+    );
 }
 
 #[tokio::test(start_paused = true)]

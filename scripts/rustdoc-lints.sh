@@ -14,4 +14,7 @@ while [ $# -gt 0 ]; do
   esac
   shift
 done
-exec rustdoc "${kept[@]}" --document-private-items --deny warnings --out-dir "$(dirname "$0")/../target/doc"
+# In a shared directory, rustdoc would write the search index of all crates again for each one.
+pages=$(mktemp -d)
+trap 'rm -rf "$pages"' EXIT
+rustdoc "${kept[@]}" --document-private-items --deny warnings --out-dir "$pages"

@@ -20,8 +20,9 @@ stop() {
   trap '' INT TERM
   cd "$HEARTH_WORK/../.."
   scripts/engine.sh remove 9>&-
-  # The namespace was entered as root; what was written there is the caller's all the same.
-  [ "$(id -u)" -eq 0 ] || sudo chown -R "$(id -u):$(id -g)" target
+  # The namespace was entered as root; what was written there is the caller's all the same. The caller may be compiling meanwhile.
+  [ "$(id -u)" -eq 0 ] \
+    || sudo find target -ignore_readdir_race ! -uid "$(id -u)" -exec chown --no-dereference "$(id -u):$(id -g)" {} +
 }
 trap stop EXIT
 trap 'exit 130' INT

@@ -11,7 +11,7 @@ export PATH="$PWD/target/tools/bin:$PATH"
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 profile=${NEXTEST_PROFILE:-default}
-groups=(build test)
+groups=(test)
 if [ "${1:-}" = --all ]; then
   profile=all
   groups+=(compose)
@@ -32,8 +32,7 @@ if [ "$(id -u)" -ne 0 ]; then
 fi
 "${as_root[@]}" unshare --net --mount true 2>/dev/null || refuse 'Root cannot create namespaces here, as in a container without --privileged.'
 
-scripts/deps.sh "${groups[@]}"
-scripts/lint.sh format shell
+scripts/deps.sh build
 
 # Clippy is the compiler of our crates: a pass of its own would add four minutes on two cores. No test runs before it has passed.
 linted=(--config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'")
@@ -43,7 +42,8 @@ linted=(--config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'")
 cargo build "${linted[@]}" --workspace --bins --tests --examples &
 build=$!
 trap 'kill "$build" 2>/dev/null || true' EXIT
-scripts/lint.sh console scripts
+scripts/deps.sh "${groups[@]}"
+scripts/lint.sh format shell console scripts
 # nextest reads the manifests of all crates, also of those that only other features need.
 cargo fetch --quiet --locked
 scripts/plugins.sh

@@ -1,6 +1,7 @@
 //! Searches for secret values in places that must not contain them.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use cluster_tests::{Record, Sandbox, Tap, eventually, until};
@@ -48,14 +49,18 @@ fn forms(text: &str) -> [String; 3] {
     [text.to_owned(), base64(text), hex]
 }
 
-/// The files below a directory that contain one of the texts.
+/// The files below a directory that contain one of the texts. A test build would search etcd's log of 64 MB for seconds.
 fn leaks(dir: &Path, hidden: &[String]) -> Vec<String> {
-    let files = files_below(dir).into_iter();
-    let has_one = |path: &String| {
-        let bytes = std::fs::read(path).unwrap_or_default();
-        hidden.iter().any(|text| has(&bytes, text))
-    };
-    files.filter(has_one).collect()
+    let mut grep = Command::new("grep");
+    grep.env("LC_ALL", "C")
+        .args(["--files-with-matches", "--fixed-strings", "--no-messages"])
+        .args(hidden.iter().map(|text| format!("--regexp={text}")))
+        .args(files_below(dir));
+    let output = grep.output().expect("run grep");
+    // Not the exit code: it is also 2 if a file was removed meanwhile.
+    assert!(output.stderr.is_empty(), "{output:?}");
+    let files = String::from_utf8_lossy(&output.stdout);
+    files.lines().map(str::to_owned).collect()
 }
 
 /// The texts that are in one of the captured gossip datagrams.

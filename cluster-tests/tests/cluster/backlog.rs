@@ -322,7 +322,7 @@ async fn many_events_wait_in_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_events_wait_in_nats() {
+async fn long_many_events_wait_in_nats() {
     check("jetstream", Sandbox::builder().nats(), SHORT, ELSEWHERE).await;
 }
 

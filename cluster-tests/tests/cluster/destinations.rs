@@ -71,7 +71,7 @@ async fn every_execution_calls_back_while_nodes_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn executions_in_nats_call_back_while_nodes_are_killed() {
+async fn long_executions_in_nats_call_back_while_nodes_are_killed() {
     let sandbox = Sandbox::builder().nodes(3).nats().start().await;
     kill_nodes_during_callbacks(sandbox).await;
 }

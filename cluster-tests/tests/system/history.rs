@@ -58,12 +58,12 @@ async fn events_in_etcd_are_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_in_nats_are_delivered() {
+async fn long_events_in_nats_are_delivered() {
     check(["jetstream-kill-one", "jetstream-kill-store"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_in_replicated_nats_are_delivered() {
+async fn long_events_in_replicated_nats_are_delivered() {
     check(["jetstream-replicas"]).await;
 }
 

@@ -93,7 +93,7 @@ async fn extensions_run_under_the_engine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn extensions_run_under_the_native_runtime() {
+async fn long_extensions_run_under_the_native_runtime() {
     check_extensions("native").await;
 }
 

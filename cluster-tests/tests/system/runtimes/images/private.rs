@@ -91,6 +91,6 @@ async fn engine_keeps_private_images_out_of_personal_spaces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn native_runtime_keeps_private_images_out_of_personal_spaces() {
+async fn long_native_runtime_keeps_private_images_out_of_personal_spaces() {
     Box::pin(private_images_stay_out_of_personal_spaces("native")).await;
 }

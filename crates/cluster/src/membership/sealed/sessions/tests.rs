@@ -167,7 +167,7 @@ const LENGTHS: [usize; 5] = [
 ];
 
 #[test]
-fn long_message_arrives_in_datagrams_of_at_most_1200_bytes() {
+fn large_message_arrives_in_datagrams_of_at_most_1200_bytes() {
     for len in LENGTHS {
         for (mut one, mut other) in [ends(), connected_ends()] {
             let datagrams = one.outgoing(address(2), &message_of(len));

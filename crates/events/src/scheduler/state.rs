@@ -21,6 +21,15 @@ use tokio::time::Instant;
 /// The delay between one node and the next in rank before they try to claim a slot.
 const RANK_DELAY: Duration = Duration::from_millis(500);
 
+/// New schedules begin together at this interval, in milliseconds, so that their progress records share syncs of the store.
+const BEGIN_INTERVAL_MS: u64 = 1000;
+
+/// How long before a whole second they begin: between the slots of the first and the second node in rank.
+const BEGIN_OFFSET_MS: u64 = 750;
+
+/// A schedule whose first slot follows that time by at most this many milliseconds begins at once.
+const BEGIN_LEAD_MS: u64 = 10_000;
+
 /// How long the claim of a node that gossip calls dead stays valid. Gossip can be wrong for a moment, and a node that has just
 /// written to the store is probably still queueing its slot.
 const DEAD_GRACE: Duration = Duration::from_secs(2);
@@ -348,7 +357,8 @@ impl State {
         }
         let behind = self.rank_of(entry) * duration_ms(RANK_DELAY);
         let Some(Known { progress, .. }) = self.progress.get(key) else {
-            return Some((entry.noted_ms + behind, AttemptKind::Begin(entry.noted_ms)));
+            let at_ms = entry.begins_at_ms() + behind;
+            return Some((at_ms, AttemptKind::Begin(entry.noted_ms)));
         };
         if let Some(claim) = &progress.claim {
             let slot_ms = progress.until_ms;
@@ -452,6 +462,18 @@ impl State {
         }
         if let Some(at_ms) = at_ms {
             self.due.insert((at_ms, Arc::clone(key)));
+        }
+    }
+}
+
+impl Entry {
+    /// When its first progress record is written. Its slots count from `noted_ms` all the same.
+    fn begins_at_ms(&self) -> u64 {
+        let second_ms = (self.noted_ms + BEGIN_OFFSET_MS).next_multiple_of(BEGIN_INTERVAL_MS);
+        let together_ms = second_ms - BEGIN_OFFSET_MS;
+        match self.registered.plan.next_after(self.noted_ms) {
+            Some(first_ms) if first_ms <= together_ms + BEGIN_LEAD_MS => self.noted_ms,
+            _ => together_ms,
         }
     }
 }

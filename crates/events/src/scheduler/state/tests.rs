@@ -167,6 +167,42 @@ fn new_schedule_starts_when_node_learns_of_it() {
     assert_eq!(alone.takes(T + 6 * SECOND + 260), fire(T + 6 * SECOND));
 }
 
+/// Attempts that start together share syncs of the store; one that starts alone costs a sync of its own.
+#[test]
+fn new_schedules_begin_together_once_a_second() {
+    let mut state = State::new(SchedulesSettings::default(), node_id("n1"), Generation(1));
+    let (mut registry, now) = (registry(&[]), Instant::now());
+    let daily = json!({"every": "1day"});
+    let mut rounds = Vec::new();
+    for passed_ms in 0..4 * SECOND {
+        let now_ms = T + passed_ms;
+        if passed_ms < 3 * SECOND && passed_ms.is_multiple_of(10) {
+            registry.insert::<ScheduleRecord>(registered(&format!("s{now_ms}"), &daily, 1));
+            state.on_registry(&registry, now_ms);
+        }
+        let attempts = state.take(usize::MAX, now, now_ms);
+        if !attempts.is_empty() {
+            rounds.push((passed_ms, attempts.len()));
+        }
+        for attempt in attempts {
+            let AttemptKind::Begin(until_ms) = attempt.what else {
+                panic!("{attempt:?}");
+            };
+            assert_eq!(&*attempt.key, format!("default/s{until_ms}"));
+            let stored = AttemptResult::Stored(known(until_ms, 2));
+            state.on_ended(&attempt.key, stored, now, now_ms);
+        }
+    }
+    assert_eq!(rounds, [(250, 26), (1250, 100), (2250, 100), (3250, 74)]);
+}
+
+#[test]
+fn new_schedule_that_is_due_soon_begins_at_once() {
+    let mut alone = Alone::new(&json!({"every": "10s"}));
+    alone.state.on_progress(&alone.key.clone(), None, T + 300);
+    assert_eq!(alone.takes(T + 300), [AttemptKind::Begin(T + 300)]);
+}
+
 #[test]
 fn change_of_one_schedule_visits_no_other() {
     let all: Vec<_> = (0..100)

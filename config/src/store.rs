@@ -62,6 +62,8 @@ pub enum Precondition {
     Present,
     /// A record last changed at this revision.
     At(Revision),
+    /// Fewer records than this have the key as their prefix. Only for a store that [checks counts](Store::checks_counts).
+    FewerThan(usize),
 }
 
 /// A change a transaction makes.
@@ -164,6 +166,11 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     /// When the store does not answer in time.
     async fn count(&self, prefix: &str) -> Result<usize, Error> {
         Ok(self.list(prefix).await?.entries.len())
+    }
+
+    /// Whether a transaction may have [`Precondition::FewerThan`]. Otherwise a limit on a count needs a guard record.
+    fn checks_counts(&self) -> bool {
+        false
     }
 
     /// Reads one record for a caller that can do without it. Fails after `timeout` if the store answers no requests at all, and

@@ -79,6 +79,10 @@ impl Store for EmbeddedStore {
         Ok(self.records.count(prefix))
     }
 
+    fn checks_counts(&self) -> bool {
+        true
+    }
+
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
         let (ticket, answer) = self.queue.add(transaction);
         let writer = self.records.writer();

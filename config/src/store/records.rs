@@ -1,6 +1,6 @@
 //! The records of a store within this process: how transactions change them, and which events a watch gets.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -20,6 +20,8 @@ const RECENT_COMMITS_MAX: usize = 1024;
 const RECENT_BYTES_MAX: usize = 16 << 20;
 /// The most commits that a watch gets at once, so that the lock is held only briefly.
 const REPLAY_MAX: usize = 64;
+/// The fewest records under a prefix whose count is kept; fewer are counted each time.
+const KEPT_COUNT_MIN: usize = 64;
 
 /// The changes of one transaction.
 #[derive(Debug)]
@@ -43,6 +45,8 @@ impl Commit {
 #[derive(Debug, Default)]
 pub(super) struct Records {
     entries: BTreeMap<String, Entry>,
+    /// The number of entries under prefixes that were counted before. Each ends with a slash.
+    counts: HashMap<String, usize>,
     revision: Revision,
     recent: VecDeque<Commit>,
     recent_bytes: usize,
@@ -101,11 +105,36 @@ impl Records {
             .collect()
     }
 
-    /// A range with an end compares no key in between, unlike a test of each key's prefix.
     fn count(&self, prefix: &str) -> usize {
+        if let Some(count) = self.counts.get(prefix) {
+            return *count;
+        }
+        // A range with an end compares no key in between, unlike a test of each key's prefix.
         let end = format!("{prefix}{}", char::MAX);
         let range = (Bound::Included(prefix), Bound::Excluded(end.as_str()));
         self.entries.range::<str, _>(range).count()
+    }
+
+    /// Counts, and keeps a large count, so that a quota does not visit all records of a space for each new one.
+    fn count_and_keep(&mut self, prefix: &str) -> usize {
+        let count = self.count(prefix);
+        if count >= KEPT_COUNT_MIN && prefix.ends_with('/') {
+            self.counts.insert(prefix.to_owned(), count);
+        }
+        count
+    }
+
+    /// Updates the kept counts after an entry was added or removed.
+    fn adjust_counts(&mut self, key: &str, by: isize) {
+        for (slash, _) in key.match_indices('/') {
+            let (prefix, _) = key.split_at(slash + 1);
+            if let Some(count) = self.counts.get_mut(prefix) {
+                *count = count.saturating_add_signed(by);
+                if *count < KEPT_COUNT_MIN {
+                    self.counts.remove(prefix);
+                }
+            }
+        }
     }
 
     /// Checks the preconditions of a transaction, and returns its changes: none when it only removes missing records. `ahead` is
@@ -117,6 +146,7 @@ impl Records {
                 Precondition::Absent => current.is_none(),
                 Precondition::Present => current.is_some(),
                 Precondition::At(revision) => current == Some(revision),
+                Precondition::FewerThan(max) => self.count(&key) < max,
             };
             if !holds {
                 return Err(Error::Precondition { key });
@@ -163,10 +193,15 @@ impl Records {
         for change in &commit.changes {
             match change {
                 Change::Put(entry) => {
-                    self.entries.insert(entry.key.clone(), entry.clone());
+                    let before = self.entries.insert(entry.key.clone(), entry.clone());
+                    if before.is_none() {
+                        self.adjust_counts(&entry.key, 1);
+                    }
                 }
                 Change::Deleted(key) => {
-                    self.entries.remove(key);
+                    if self.entries.remove(key).is_some() {
+                        self.adjust_counts(key, -1);
+                    }
                 }
             }
         }
@@ -303,7 +338,7 @@ impl LocalRecords {
     }
 
     pub(super) fn count(&self, prefix: &str) -> usize {
-        self.shared.records.lock().count(prefix)
+        self.shared.records.lock().count_and_keep(prefix)
     }
 
     /// Starts a watch; its task ends with the receiver or the store.
@@ -359,6 +394,29 @@ mod tests {
             preconditions: Vec::new(),
             writes: vec![Write::Put(key.into(), Bytes::from_static(b"v"))],
         }
+    }
+
+    #[test]
+    fn large_count_is_kept_and_follows_changes() {
+        let records = LocalRecords::new(Records::default());
+        let kept = || records.shared.records.lock().counts.get("a/b/").copied();
+        let commit = |transaction| records.writer().commit(transaction).unwrap();
+        for index in 0..KEPT_COUNT_MIN {
+            assert_eq!((records.count("a/b/"), kept()), (index, None));
+            commit(put(&format!("a/b/{index}")));
+        }
+        assert_eq!(records.count("a/b/"), KEPT_COUNT_MIN);
+        for key in ["a/b/0", "a/b/c/d", "a/bc/d", "a/b"] {
+            commit(put(key));
+        }
+        assert_eq!(kept(), Some(KEPT_COUNT_MIN + 1));
+        assert_eq!(records.count("a/b/"), KEPT_COUNT_MIN + 1);
+        let deleted = ["a/b/0", "a/b/1", "a/b/missing"].map(|key| Write::Delete(key.into()));
+        commit(Transaction {
+            preconditions: Vec::new(),
+            writes: deleted.into(),
+        });
+        assert_eq!((records.count("a/b/"), kept()), (KEPT_COUNT_MIN - 1, None));
     }
 
     #[test]

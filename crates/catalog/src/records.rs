@@ -277,8 +277,12 @@ impl Catalog {
                 setting,
             });
         }
-        change.require_unchanged(guard.clone(), entry.as_ref());
-        change.touch([guard]);
+        if self.store.checks_counts() {
+            change.expect(prefix, Precondition::FewerThan(max));
+        } else {
+            change.require_unchanged(guard.clone(), entry.as_ref());
+            change.touch([guard]);
+        }
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::file::File;
 use crate::store::records::Writer;
-use crate::store::{Error, Revision, Transaction, Write};
+use crate::store::{Error, Precondition, Revision, Transaction, Write};
 
 /// The most transactions in a batch, so that the first of them does not wait long.
 const BATCH_LEN_MAX: usize = 64;
@@ -108,7 +108,7 @@ impl CommitQueue {
             let Some(next) = waiting.front() else { break };
             let own_keys: Vec<String> = next.transaction.keys().map(str::to_owned).collect();
             // It may depend on the writes of another one in the batch.
-            if own_keys.iter().any(|key| keys.contains(key)) {
+            if own_keys.iter().any(|key| keys.contains(key)) || next.transaction.counts_any(&keys) {
                 break;
             }
             keys.extend(own_keys);
@@ -127,12 +127,19 @@ impl Transaction {
         });
         checked.chain(written)
     }
+
+    /// Whether it limits the number of records under a prefix of one of these keys.
+    fn counts_any(&self, keys: &HashSet<String>) -> bool {
+        self.preconditions.iter().any(|(prefix, precondition)| {
+            matches!(precondition, Precondition::FewerThan(_))
+                && keys.iter().any(|key| key.starts_with(prefix.as_str()))
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Precondition;
 
     /// The sizes of the batches, for transactions that each check one key and write another.
     fn batch_lens(transactions: &[(&str, &str)]) -> Vec<usize> {
@@ -149,6 +156,22 @@ mod tests {
                 0 => return sizes,
                 len => sizes.push(len),
             }
+        }
+    }
+
+    #[test]
+    fn count_waits_for_earlier_writes_under_its_prefix() {
+        for (prefix, batch_len) in [("a/", 1), ("b/", 2)] {
+            let waiting = CommitQueue::default();
+            drop(waiting.add(Transaction {
+                preconditions: Vec::new(),
+                writes: vec![Write::Put("a/1".into(), "v".into())],
+            }));
+            drop(waiting.add(Transaction {
+                preconditions: vec![(prefix.to_owned(), Precondition::FewerThan(1))],
+                writes: vec![Write::Put(format!("{prefix}2"), "v".into())],
+            }));
+            assert_eq!(waiting.take_batch().len(), batch_len, "{prefix}");
         }
     }
 

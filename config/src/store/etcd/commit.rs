@@ -103,6 +103,11 @@ impl Cluster {
                         .map_err(|_| refused(format!("no revision {}", revision.0)))?;
                     Compare::mod_revision(key.clone(), CompareOp::Equal, revision)
                 }
+                Precondition::FewerThan(max) => {
+                    return Err(refused(format!(
+                        "etcd cannot require fewer than {max} records in a transaction"
+                    )));
+                }
             });
             reads.push(TxnOp::get(key, Some(GetOptions::new().with_keys_only())));
         }
@@ -176,6 +181,7 @@ fn refused_key(transaction: &Transaction, found: &[TxnOpResponse]) -> String {
                 Precondition::Absent => found.is_some(),
                 Precondition::Present => found.is_none(),
                 Precondition::At(revision) => found != Some(*revision),
+                Precondition::FewerThan(_) => false,
             }
         });
     refused.map_or_else(String::new, |((key, _), _)| key.clone())

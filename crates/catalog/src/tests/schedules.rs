@@ -1,5 +1,6 @@
 //! Schedules: conflicts between two nodes, and the progress when a record changes.
 
+use config::store::EmbeddedStore;
 use futures_util::future::join_all;
 use protocol::ScheduleRecord;
 
@@ -43,6 +44,26 @@ async fn schedule_limit_of_space_holds_across_nodes() {
         .create(schedule("more", &json!({})))
         .await
         .unwrap();
+}
+
+/// Each further key of a commit costs a path of pages, which grows with the file.
+#[tokio::test]
+async fn schedule_limit_holds_in_embedded_store_with_one_key_for_each() {
+    let dir = tempfile::tempdir().unwrap();
+    let store: Arc<dyn Store> = Arc::new(EmbeddedStore::open(dir.path().join("store")).unwrap());
+    let mut node = TestCatalog::start(Arc::clone(&store));
+    node.catalog.schedules.per_space_max = 5;
+    let creates = (0..12).map(|number| {
+        let id = format!("s{number}");
+        node.catalog.create(schedule(&id, &json!({})))
+    });
+    let created = join_all(creates).await;
+    let refused = created
+        .iter()
+        .filter(|created| matches!(created, Err(Error::Full { max: 5, .. })));
+    assert_eq!(refused.count(), 7);
+    assert_eq!(store.count("schedules/default/").await.unwrap(), 5);
+    assert_eq!(store.count("counts/").await.unwrap(), 0);
 }
 
 #[tokio::test]

@@ -91,10 +91,12 @@ impl Telemetry {
                     "{SILENCED_TARGETS},opentelemetry=off,info"
                 )))
         });
-        tracing_subscriber::registry()
-            .with(log_layer(settings)?)
-            .with(spans)
-            .try_init()?;
+        let subscriber = tracing_subscriber::registry().with(log_layer(settings)?);
+        // With `None` as a layer, each disabled log statement would be filtered again whenever it is reached.
+        match spans {
+            Some(spans) => subscriber.with(spans).try_init()?,
+            None => subscriber.try_init()?,
+        }
         Ok(Self {
             metrics: Metrics { prometheus, traces },
         })

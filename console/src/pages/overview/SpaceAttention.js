@@ -1,5 +1,6 @@
+import { plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
-import { spacePath, withQuery } from '../../lib/paths.js';
+import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 import { Attention } from './Attention.js';
 
@@ -10,5 +11,13 @@ import { Attention } from './Attention.js';
 export function SpaceAttention({ space, activity }) {
   /** @type {Resource<Api['DeadLetterSearch']>} */
   const search = useResource(withQuery(spacePath(space, 'dead-letters'), { limit: 0 }));
-  return html`<${Attention} space=${space} activity=${{ ...activity, deadLetters: search.data?.total }} />`;
+  /** @type {Problem[]} */
+  const more = (search.data?.missing ?? []).map(({ node, error }) => ({
+    level: 'warning',
+    text: `The dead letters of node ${node} were not counted`,
+    detail: plain(error),
+    url: pageUrl(space, ['dead-letters']),
+  }));
+  const counted = { ...activity, deadLetters: search.data?.total };
+  return html`<${Attention} space=${space} activity=${counted} more=${more} />`;
 }

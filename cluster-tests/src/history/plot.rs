@@ -92,7 +92,7 @@ fn write_panel(f: &mut fmt::Formatter<'_>, name: &str, availability: &Availabili
     writeln!(f, r#""/>"#)?;
     for (step, count) in &series.failed {
         // A single failure stays visible.
-        let (x, y) = (series.middle(*step), series.y(*count).min(BOTTOM - 4));
+        let (x, y) = (series.middle(*step), series.y(*count).min(BOTTOM - 10));
         writeln!(
             f,
             r#"<path d="M{x} {BOTTOM}V{y}" stroke="{RED}" stroke-width="3"/>"#

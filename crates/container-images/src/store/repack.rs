@@ -16,6 +16,21 @@ impl Store {
         self.0.state.lock().index.images.contains_key(id)
     }
 
+    /// The bytes of the layers of the image with this id or digest.
+    pub fn size(&self, digest: &str) -> Option<u64> {
+        let index = &self.0.state.lock().index;
+        let id = index.digests.get(digest).map_or(digest, String::as_str);
+        Some(
+            index
+                .images
+                .get(id)?
+                .layers
+                .iter()
+                .map(|(_, bytes)| bytes)
+                .sum(),
+        )
+    }
+
     /// Packs an image.
     ///
     /// # Errors

@@ -11,6 +11,16 @@ use protocol::image::{StoredImage, parse_digest};
 
 use crate::Error;
 
+/// Refuses an export that would bring the disk below its reserve, where the node stops containers.
+pub(crate) fn check_room(
+    packages: Option<&Packages>,
+    digest: &str,
+    bytes: u64,
+) -> Result<(), Error> {
+    let checked = packages.map_or(Ok(()), |packages| packages.check_room_for_image(bytes));
+    checked.map_err(|error| unavailable(digest, error))
+}
+
 /// Writes the files of an image, which functions know by `digest`, to this node's blobs.
 pub(crate) async fn write(
     packages: Option<&Packages>,

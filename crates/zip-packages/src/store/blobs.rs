@@ -10,7 +10,7 @@ use futures_util::stream::{self, BoxStream};
 use protocol::image::{Blob, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
-use rustix::fs::fstatvfs;
+use rustix::fs::{StatVfs, fstatvfs, statvfs};
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncReadExt;
 
@@ -109,26 +109,51 @@ impl BlobWriter {
     fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.size += bytes.len() as u64;
         self.limit.check(self.size)?;
-        self.check_reserve()?;
+        check_reserve(
+            &fstatvfs(&self.file).map_err(io::Error::from)?,
+            self.reserve_bytes,
+            0,
+        )?;
         self.hasher.update(bytes);
         Ok(self.file.write_all(bytes)?)
     }
+}
 
-    fn check_reserve(&self) -> io::Result<()> {
-        let disk = fstatvfs(&self.file)?;
-        let size = disk.f_blocks.saturating_mul(disk.f_frsize);
-        let default = (size / RESERVE_PART).min(RESERVE_BYTES_MAX);
-        let reserve = self.reserve_bytes.unwrap_or(default);
-        // Some file systems report no size.
-        if size > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < reserve {
-            let why = format!(
-                "the node has less than {} MiB free (containers.disk_reserve)",
-                reserve >> 20
-            );
-            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
-        }
-        Ok(())
+impl Packages {
+    /// Checks that the disk has room for an image of this size twice: as blobs, and as a runtime reads or writes it.
+    ///
+    /// # Errors
+    /// When that would leave less than `containers.disk_reserve` free.
+    pub fn check_room_for_image(&self, bytes: u64) -> Result<(), Error> {
+        let args = &self.0.args;
+        // The first blob creates the directory.
+        let disk = statvfs(&args.dir).or_else(|_| statvfs(args.dir.parent().unwrap_or(&args.dir)));
+        Ok(check_reserve(
+            &disk.map_err(io::Error::from)?,
+            args.disk_reserve_bytes,
+            bytes.saturating_mul(2),
+        )?)
     }
+}
+
+fn check_reserve(disk: &StatVfs, reserve_bytes: Option<u64>, needed: u64) -> io::Result<()> {
+    let size = disk.f_blocks.saturating_mul(disk.f_frsize);
+    let default = (size / RESERVE_PART).min(RESERVE_BYTES_MAX);
+    let free_min = reserve_bytes.unwrap_or(default).saturating_add(needed);
+    // Some file systems report no size.
+    if size > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < free_min {
+        let more = if needed > 0 {
+            " and twice the image"
+        } else {
+            ""
+        };
+        let why = format!(
+            "the node has less than {} MiB free (containers.disk_reserve{more})",
+            free_min >> 20
+        );
+        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
+    Ok(())
 }
 
 /// Reads a peer's copy of a blob.

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use images::Archive;
 use protocol::image::StoredImage;
 
-use super::private;
+use super::{lookup, private};
 use crate::Error;
 use crate::containers::stored::{self, unavailable};
 use crate::docker::Docker;
@@ -28,6 +28,8 @@ async fn save(docker: &Docker, digest: &str) -> Result<StoredImage, Error> {
     // An image that came from a peer has only this name. Those of spaces are never exported.
     let known = known.or_else(|| index.lock().use_digest(&private::name(None, digest)));
     let id = known.unwrap_or_else(|| digest.to_owned());
+    let bytes = lookup::size(&docker.shared.engine, &id).await;
+    stored::check_room(setup.packages.as_ref(), digest, bytes.unwrap_or(0))?;
     let client = docker.shared.engine.stream_client().await?;
     let archive = client.export_image(&id).map_err(io::Error::other).boxed();
     let bytes_max = setup.settings.image_disk_max.as_u64();

@@ -134,6 +134,12 @@ pub(crate) async fn resolve_remote(
     }
 }
 
+/// The bytes of an image, if the engine has it.
+pub(crate) async fn size(engine: &Engine, name: &str) -> Option<u64> {
+    let inspected = inspect_any(engine, name).await.ok()??;
+    u64::try_from(inspected.size?).ok()
+}
+
 /// When an image was built or last tagged.
 pub(crate) fn tagged_at(inspected: &ImageInspect) -> SystemTime {
     let metadata = inspected.metadata.as_ref();

@@ -81,6 +81,13 @@ impl LocalEngine {
         self.answers().await && matches!(lookup::inspect(&self.engine, &id).await, Ok(Some(_)))
     }
 
+    /// The bytes of an image, if the engine has it.
+    pub(super) async fn size(&self, digest: &str) -> Option<u64> {
+        let id = self.index.lock().id_or_digest(digest);
+        self.answers().await.then_some(())?;
+        lookup::size(&self.engine, &id).await
+    }
+
     pub(super) async fn can_export(&self, settings: &DockerSettings, digest: &str) -> bool {
         if !self.answers().await {
             return false;

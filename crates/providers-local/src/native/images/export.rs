@@ -37,6 +37,8 @@ impl Images {
     /// The engine comes first, since it has the layers as they were built.
     async fn read_parts(&self, digest: &str) -> Result<Parts, Error> {
         let Shared { store, engine, .. } = &*self.0;
+        let bytes = engine.size(digest).await.or_else(|| store.size(digest));
+        stored::check_room(self.0.packages.as_ref(), digest, bytes.unwrap_or(0))?;
         let parts = match engine.save(store, digest).await {
             Some(saved) => saved,
             None => store.repack(digest).await,

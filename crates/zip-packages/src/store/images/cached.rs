@@ -16,7 +16,7 @@ const HOLDERS_MAX: usize = 3;
 impl Packages {
     /// Fetches the blobs of an image that the runtimes of `holders` have. `None` if none delivers them within `limit`.
     ///
-    /// After a failure, peers are skipped for as long as it took: a start may have ended meanwhile, and the next must reach the registry.
+    /// After a failure, peers are skipped for three times as long as it took, so that the next start has all its time for the registry.
     pub(super) async fn fetch_cached(
         &self,
         holders: Vec<NodeId>,
@@ -33,7 +33,7 @@ impl Packages {
             let now = Instant::now();
             let mut retries = self.0.cached_retries.lock();
             retries.retain(|_, at| *at > now);
-            retries.insert(sha256, now + (now - began));
+            retries.insert(sha256, now + (now - began) * 3);
         }
         image
     }
@@ -105,6 +105,7 @@ impl Packages {
                 "the image has {bytes} bytes, expected at most {bytes_max} (docker.image_disk_max)"
             )));
         }
+        self.check_room_for_image(bytes)?;
         self.copy_image(&image).await?;
         Ok(image)
     }

@@ -275,7 +275,20 @@ async fn slow_peer_leaves_a_pulled_image_to_the_registry() {
     let next = timeout(Duration::from_secs(1), second.locate_pulled());
     assert_eq!(next.await.unwrap(), None);
     sleep(LIMIT * 2).await;
+    assert_eq!(second.locate_pulled().await, None);
+    sleep(LIMIT * 2).await;
     assert!(second.locate_pulled().await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn image_needs_room_beyond_the_disk_reserve() {
+    let [node] = nodes(&PackagesSettings::default());
+    node.packages.check_room_for_image(1).unwrap();
+    let refused = node
+        .packages
+        .check_room_for_image(u64::MAX / 4)
+        .unwrap_err();
+    assert!(refused.to_string().contains("twice the image"), "{refused}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -25,6 +25,7 @@ use tokio_util::task::TaskTracker;
 
 mod attempt;
 mod choose;
+mod decline;
 mod detach;
 mod explain;
 mod forward;

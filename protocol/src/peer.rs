@@ -53,6 +53,9 @@ pub struct InvokeHead {
     /// Whether the receiver may refuse the invocation while it waits for its first instance, once another node has a free slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_return: bool,
+    /// Whether the receiver may refuse the invocation if it has more calls of the function than its processors can serve.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_decline: bool,
     /// W3C trace context.
     #[serde(default)]
     pub trace: TraceContext,
@@ -229,6 +232,7 @@ mod tests {
                     call: call.map(Arc::new),
                     may_start,
                     may_return: may_start,
+                    may_decline: !may_start,
                     trace: TraceContext {
                         parent,
                         state,
@@ -399,6 +403,7 @@ mod tests {
                    call: None,
                    may_start: false,
                    may_return: false,
+                   may_decline: false,
                    trace: TraceContext::default(),
                    caller_remaining_ms: None,
     job: None,

@@ -26,6 +26,8 @@ pub(super) struct Attempt {
     pub(super) refused_by: Vec<NodeId>,
     /// Peers whose free slots were taken before the call arrived; they may still start an instance or queue the call.
     pub(super) without_slot: Vec<NodeId>,
+    /// Peers that declined it for their load. They are its last resort.
+    pub(super) declined_by: Vec<NodeId>,
     pub(super) is_refused_here: bool,
     /// Whether its wait for a first instance ends once another node has a free slot.
     pub(super) may_return: bool,
@@ -61,6 +63,7 @@ impl Attempt {
             phases: Phases::default(),
             refused_by: Vec::new(),
             without_slot: Vec::new(),
+            declined_by: Vec::new(),
             is_refused_here: false,
             may_return: false,
             has_returned: false,

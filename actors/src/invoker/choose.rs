@@ -97,6 +97,7 @@ impl Invoker {
             if is_last_try || attempt.without_slot.contains(id) {
                 site.free_slots = 0;
             }
+            site.is_outlier |= attempt.declined_by.contains(id);
             let site = match detail {
                 Detail::FreeSlots if site.free_slots == 0 => return None,
                 Detail::FreeSlots => site,
@@ -119,6 +120,11 @@ impl Invoker {
             is_forwarded: false,
             may_start: true,
             needs,
+            is_hop_cheap: pool
+                .pool()
+                .is_some_and(|pool| pool.stats().are_calls_long()),
+            is_gossip_slow: routes.is_gossip_slow(),
+            declines: attempt.declined_by.len(),
             dice: rand::random(),
         };
         (local, peers, request)

@@ -12,6 +12,7 @@ use support::failure_log::FailureSummary;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use super::decline::{DECLINES_MAX, is_declined};
 use super::{Attempt, AttemptOutcome, Completed, Invoker, micros, transient_failure};
 use crate::executor::PoolKind;
 use crate::router::slots::{Counts, Slots};
@@ -41,7 +42,8 @@ impl Invoker {
         attempt.is_forwarded = true;
         let in_flight = route.health.begin();
         attempt.may_return = may_start && self.may_return(registered, attempt);
-        route.slots_or_new(registered.key).note_sent();
+        let may_decline = self.may_decline(id, may_start, registered, attempt);
+        let sent = route.slots_or_new(registered.key).note_sent();
         let (span, trace) = self.span(
             || tracing::info_span!("forward", otel.kind = "client", peer = %route.peer.name),
             &invocation.trace,
@@ -62,6 +64,7 @@ impl Invoker {
             call: invocation.call.clone(),
             may_start,
             may_return: attempt.may_return,
+            may_decline,
             trace,
             caller_remaining_ms: caller_remaining.map(duration_ms),
             job,
@@ -76,6 +79,7 @@ impl Invoker {
         attempt.set_running(attempt.holds_permit);
         let result = call.instrument(span).await;
         attempt.set_running(false);
+        drop(sent);
         let took_us = micros(begun.elapsed());
         match result {
             Ok((head, body)) => {
@@ -192,6 +196,13 @@ impl Invoker {
                 phases: attempt.phases,
                 rate_limit_status: None,
             }),
+            ReplyOutcome::Failed(failure)
+                if is_declined(&failure) && attempt.declined_by.len() < DECLINES_MAX =>
+            {
+                attempt.declined_by.push(id.clone());
+                attempt.is_forwarded = false;
+                AttemptOutcome::Retry(failure.at_node(peer))
+            }
             ReplyOutcome::Failed(failure)
                 if failure.code == ErrorCode::FunctionBusy && !may_start =>
             {

@@ -71,7 +71,10 @@ impl Invoker {
             trace,
         };
         let is_taken = head.job.map_or(Ok(()), |_| self.check_takes_jobs());
-        let result = match is_taken.and_then(|()| self.forwarded(&invocation, version, key)) {
+        let registered = is_taken.and_then(|()| self.forwarded(&invocation, version, key));
+        let declinable = registered.as_ref().ok().filter(|_| head.may_decline);
+        let declined = declinable.and_then(|registered| self.decline(registered));
+        let result = match declined.map_or(registered, Err) {
             Ok(registered) => {
                 self.serve_here(&registered, invocation, head.may_start, &mut attempt)
                     .instrument(span)
@@ -210,6 +213,9 @@ impl Invoker {
             is_forwarded: true,
             may_start,
             needs: site_reader.needs(&registered.function),
+            is_hop_cheap: false,
+            is_gossip_slow: false,
+            declines: 0,
             dice: 0,
         };
         match pick(&local, &[], &request) {

@@ -13,6 +13,7 @@ use super::*;
 use crate::fixtures::{TestNode, node_id, until};
 
 mod abandoned;
+mod declining;
 mod function_log;
 mod joining;
 mod remote;

@@ -77,6 +77,11 @@ impl CallStats {
         self.is_marked.load(Ordering::Relaxed)
     }
 
+    /// Whether the calls take at least 4 ms, which is many times a hop.
+    pub(crate) fn are_calls_long(&self) -> bool {
+        self.duration_log.load(Ordering::Relaxed) >= SCALE * 12
+    }
+
     fn averages(&self) -> Option<(u32, u32)> {
         let load = |value: &AtomicU32| value.load(Ordering::Relaxed);
         (load(&self.samples) >= SAMPLES_MIN)

@@ -2,12 +2,14 @@
 
 use protocol::NodeId;
 
-use super::site::{Needs, Site, lower_is_better, shares};
+use super::site::{Needs, Site, shares};
 
 /// The most peers whose free slots are compared. Nodes that all took the best of all would overrun it.
 const COMPARED_MAX: usize = 4;
 /// A call leaves this node only for one that is so many times less loaded: a hop costs too, and what is known of peers is older.
 pub(super) const MARGIN: f64 = 1.25;
+/// A saturated node declines a function that has so many calls for each of its processors.
+const CALLS_PER_PROCESSOR_MAX: f64 = 2.0;
 
 /// What this node knows of itself, for one instance key.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,8 +38,20 @@ pub struct PickRequest {
     pub may_start: bool,
     /// Of the function.
     pub needs: Needs,
-    /// A random number, which selects the peers that are compared.
+    /// Its calls take so long that a hop hardly adds to them.
+    pub is_hop_cheap: bool,
+    /// The cluster is so large that gossip is slow, and all nodes would send their calls to one that was idle a while ago.
+    pub is_gossip_slow: bool,
+    /// How many overloaded peers have declined it.
+    pub declines: usize,
+    /// A random number, which selects among the peers.
     pub dice: u32,
+}
+
+impl PickRequest {
+    fn margin(&self) -> f64 {
+        if self.is_hop_cheap { 1.0 } else { MARGIN }
+    }
 }
 
 /// Where an invocation goes.
@@ -77,14 +91,25 @@ pub fn pick(local: &Local, peers: &[Remote], request: &PickRequest) -> Choice {
     if request.is_forwarded {
         return pick_forwarded(local, request);
     }
-    if let Some(choice) = pick_slot(here, peers, request.dice, false) {
+    if let Some(choice) = pick_slot(here, peers, request, false) {
         return choice;
     }
-    let nodes = Nodes::new(local, peers, &request.needs);
+    let nodes = Nodes::new(local, peers, request);
     (nodes.pick_start())
-        .or_else(|| pick_slot(here, peers, request.dice, true))
+        .or_else(|| pick_slot(here, peers, request, true))
         .or_else(|| nodes.pick_queue())
         .unwrap_or_else(|| Choice::Shed(nodes.shed_reason()))
+}
+
+/// Whether this node has more calls of a function than its processors can serve, so that a further one is better off elsewhere.
+/// Calls that only wait for I/O count as little as when a start is placed: by the instances that they occupy.
+pub fn is_overloaded(here: &Site, needs: &Needs) -> bool {
+    let occupied = needs.instances_for(here.busy);
+    let needs_start =
+        needs.instances_for(here.busy.saturating_add(1)) > occupied.max(here.present());
+    let competes = here.busy > 1 && here.per_processor(here.busy) >= CALLS_PER_PROCESSOR_MAX;
+    (needs_start && f64::from(occupied) * needs.cpus >= here.processors)
+        || (here.is_saturated && competes)
 }
 
 fn pick_forwarded(local: &Local, request: &PickRequest) -> Choice {
@@ -102,7 +127,12 @@ fn pick_forwarded(local: &Local, request: &PickRequest) -> Choice {
 
 /// The free slot on the node with the fewest calls for each processor. Peers with only frozen instances are taken when no other
 /// has a free slot.
-fn pick_slot(here: &Site, peers: &[Remote], dice: u32, with_outliers: bool) -> Option<Choice> {
+fn pick_slot(
+    here: &Site,
+    peers: &[Remote],
+    request: &PickRequest,
+    with_outliers: bool,
+) -> Option<Choice> {
     let is_free = |site: &Site| site.free_slots > 0 && (with_outliers || !site.is_outlier);
     let cost = |site: &Site| {
         let weight = if site.is_saturated { 2.0 } else { 1.0 };
@@ -113,11 +143,11 @@ fn pick_slot(here: &Site, peers: &[Remote], dice: u32, with_outliers: bool) -> O
         .any(|it| is_free(&it.site) && !it.site.is_frozen);
     let free = (peers.iter()).filter(|it| is_free(&it.site) && !(has_running && it.site.is_frozen));
     let count = free.clone().count();
-    let compared = free.cycle().skip(dice as usize % count.max(1));
+    let compared = free.cycle().skip(request.dice as usize % count.max(1));
     let best = (compared.take(count.min(COMPARED_MAX)))
         .min_by(|first, second| cost(&first.site).total_cmp(&cost(&second.site)));
     match best {
-        Some(peer) if !is_free(here) || cost(&peer.site) * MARGIN < cost(here) => {
+        Some(peer) if !is_free(here) || cost(&peer.site) * request.margin() < cost(here) => {
             Some(Choice::Peer(peer.id.clone()))
         }
         _ => is_free(here).then_some(Choice::Local),
@@ -128,6 +158,7 @@ fn pick_slot(here: &Site, peers: &[Remote], dice: u32, with_outliers: bool) -> O
 struct Nodes<'a> {
     local: &'a Local,
     peers: &'a [Remote],
+    request: &'a PickRequest,
     needs: &'a Needs,
     sites: Vec<Site>,
     /// The share of each in `scaling.max`.
@@ -135,13 +166,15 @@ struct Nodes<'a> {
 }
 
 impl<'a> Nodes<'a> {
-    fn new(local: &'a Local, peers: &'a [Remote], needs: &'a Needs) -> Self {
+    fn new(local: &'a Local, peers: &'a [Remote], request: &'a PickRequest) -> Self {
+        let needs = &request.needs;
         let sites = std::iter::once(local.site).chain(peers.iter().map(|peer| peer.site));
         let sites: Vec<_> = sites.collect();
         Self {
             quotas: shares(needs.max, &sites, needs),
             local,
             peers,
+            request,
             needs,
             sites,
         }
@@ -181,7 +214,10 @@ impl<'a> Nodes<'a> {
             let site = &self.sites[*at];
             site.can_run && self.claimed(*at) > site.instances && site.busy < self.slots(*at)
         };
-        let coming = self.open().filter(has_coming_slot);
+        // After a decline, the calls of other nodes have probably taken those slots.
+        let coming = self
+            .open()
+            .filter(|at| self.request.declines == 0 && has_coming_slot(at));
         if let Some(at) = coming.max_by_key(|at| self.sites[*at].rank) {
             return Some(self.choice(at, Choice::Wait));
         }
@@ -190,13 +226,25 @@ impl<'a> Nodes<'a> {
             return None;
         }
         let fits = |at: &usize| self.sites[*at].can_run && self.sites[*at].has_room;
-        let best = self.open().filter(fits).max_by(|first, second| {
-            let [first, second] = [first, second].map(|at| self.fitness(*at, claimed == 0));
-            (first.class.cmp(&second.class))
-                .then(lower_is_better(first.load, second.load))
-                .then(first.tie.cmp(&second.tie))
+        let fitness = |at: usize| (at, self.fitness(at, claimed == 0));
+        let mut fitting: Vec<_> = self.open().filter(fits).map(fitness).collect();
+        let class = fitting.iter().map(|(_, fitness)| fitness.class).max()?;
+        fitting.retain(|(_, fitness)| fitness.class == class);
+        let place = self.request.dice as usize % self.places().clamp(1, fitting.len());
+        let (_, (at, _), _) = fitting.select_nth_unstable_by(place, |(_, first), (_, second)| {
+            (first.load.total_cmp(&second.load)).then(second.tie.cmp(&first.tie))
         });
-        best.map(|at| self.choice(at, Choice::Cold))
+        Some(self.choice(*at, Choice::Cold))
+    }
+
+    /// How many of the best nodes come into question for a start. Where gossip is slow, as many as have instances, and more after
+    /// each decline: their number has to grow before gossip tells of it.
+    fn places(&self) -> usize {
+        if !self.request.is_gossip_slow {
+            return 1;
+        }
+        let with_instances = (0..self.sites.len()).filter(|at| self.claimed(*at) > 0);
+        with_instances.count() * (1 + 2 * self.request.declines)
     }
 
     /// What instances ask for changes with each call. The first instance ignores it, so that all nodes choose the same home.
@@ -233,7 +281,7 @@ impl<'a> Nodes<'a> {
                 true => slots.min(site.processors),
                 false => slots,
             };
-            let margin = if *at == 0 { 1.0 } else { MARGIN };
+            let margin = if *at == 0 { 1.0 } else { self.request.margin() };
             f64::from(site.busy.saturating_add(1)) / capacity * margin
         };
         let serves = |at: &usize| {

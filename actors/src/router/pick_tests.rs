@@ -36,6 +36,9 @@ fn request(needs: Needs) -> PickRequest {
         is_forwarded: false,
         may_start: true,
         needs,
+        is_hop_cheap: false,
+        is_gossip_slow: false,
+        declines: 0,
         dice: 7,
     }
 }
@@ -217,4 +220,72 @@ fn full_queue_for_first_instance_is_function_busy() {
     };
     assert_eq!(shed(false, true), Choice::Shed(ShedReason::FunctionBusy));
     assert_eq!(shed(true, false), Choice::Shed(ShedReason::NoRoom));
+}
+
+#[test]
+fn long_call_goes_to_the_shortest_queue_without_a_margin() {
+    let mut sites = idle(&[1.0, 1.0]);
+    for (site, busy) in sites.iter_mut().zip([4, 3]) {
+        (site.instances, site.busy) = (1, busy);
+    }
+    let (local, peers) = seen_from(0, &sites);
+    let short = request(Needs { max: 2, ..NEEDS });
+    assert_eq!(pick(&local, &peers, &short), Choice::Wait);
+    let long = PickRequest {
+        is_hop_cheap: true,
+        ..short
+    };
+    assert_eq!(
+        pick(&local, &peers, &long),
+        Choice::ColdAt(peers[0].id.clone())
+    );
+}
+
+#[test]
+fn starts_go_to_as_many_nodes_as_have_instances_when_gossip_is_slow() {
+    let chosen = |full: usize, is_gossip_slow| {
+        let mut sites = idle(&[1.0; 12]);
+        for site in &mut sites[..full] {
+            (site.instances, site.busy) = (1, 1);
+        }
+        let (local, peers) = seen_from(11, &sites);
+        let choices = (0..12).map(|dice| {
+            let request = PickRequest {
+                is_gossip_slow,
+                dice,
+                ..request(NEEDS)
+            };
+            match pick(&local, &peers, &request) {
+                Choice::ColdAt(id) => id.to_string(),
+                other => panic!("{other:?}"),
+            }
+        });
+        Vec::from_iter(choices.collect::<std::collections::BTreeSet<_>>())
+    };
+    assert_eq!(chosen(0, true), ["node-0"]);
+    assert_eq!(chosen(3, true), ["node-3", "node-4", "node-5"]);
+    assert_eq!(chosen(3, false), ["node-3"]);
+}
+
+#[test]
+fn calls_that_only_wait_do_not_overload_a_node() {
+    let overloaded = |concurrency, busy, is_saturated| {
+        let needs = Needs {
+            concurrency,
+            ..NEEDS
+        };
+        let instances = needs.instances_for(busy);
+        is_overloaded(
+            &Site {
+                instances,
+                busy,
+                is_saturated,
+                ..idle(&[4.0])[0]
+            },
+            &needs,
+        )
+    };
+    assert!(!overloaded(1, 3, false) && overloaded(1, 4, false));
+    assert!(!overloaded(100, 399, false) && overloaded(100, 400, false));
+    assert!(!overloaded(100, 2, true) && overloaded(100, 20, true));
 }

@@ -1,6 +1,6 @@
 //! A node as a place for the instances of one function, and how a number of instances is shared among such places.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 
 use protocol::{Function, InstanceKey, NodeId};
 
@@ -145,11 +145,6 @@ pub(super) fn shares(total: u32, sites: &[Site], needs: &Needs) -> Vec<u32> {
         shares[at] += 1;
     }
     shares
-}
-
-/// Orders two numbers so that the lower one is better.
-pub(super) fn lower_is_better(first: f64, second: f64) -> Ordering {
-    second.total_cmp(&first)
 }
 
 /// The rendezvous rank of a node for a key: all nodes compute the same one, and a node that leaves moves only its own keys.

@@ -99,15 +99,20 @@ pub(crate) fn slots_of(
         return site;
     };
     let counts = slots.counts();
-    let occupied = match counts.free {
-        0 => counts.instances.saturating_mul(needs.concurrency),
-        _ => 0,
+    let (total, unanswered) = (
+        counts.instances.saturating_mul(needs.concurrency),
+        slots.unanswered(),
+    );
+    let free_slots = match unanswered {
+        0 => counts.free,
+        _ => counts.free.min(total.saturating_sub(unanswered)),
     };
+    let occupied = if free_slots == 0 { total } else { 0 };
     Site {
-        free_slots: counts.free,
+        free_slots,
         instances: counts.instances,
         starting: slots.starting(counts.instances),
-        busy: counts.busy.max(occupied),
+        busy: counts.busy.max(occupied).max(unanswered),
         is_frozen: slots.is_frozen(),
         is_outlier: site.is_outlier || slots.stats().symptom().is_some(),
         ..site

@@ -41,9 +41,21 @@ struct Learned {
     free: AtomicU32,
     instances: AtomicU32,
     busy: AtomicU32,
+    /// This node's calls that the peer has not answered yet.
+    unanswered: AtomicU32,
     /// Milliseconds after `epoch`; 0 if the counts were never corrected.
     corrected_at_ms: AtomicU64,
     stats: CallStats,
+}
+
+/// Counts a call as unanswered until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Sent(Arc<Learned>);
+
+impl Drop for Sent {
+    fn drop(&mut self) {
+        self.0.unanswered.fetch_sub(1, Ordering::AcqRel);
+    }
 }
 
 impl Slots {
@@ -55,6 +67,7 @@ impl Slots {
                 free: AtomicU32::new(0),
                 instances: AtomicU32::new(0),
                 busy: AtomicU32::new(0),
+                unanswered: AtomicU32::new(0),
                 corrected_at_ms: AtomicU64::new(0),
                 stats: CallStats::default(),
             })
@@ -83,6 +96,11 @@ impl Slots {
         }
     }
 
+    /// The calls of this node that are at the peer or on their way. A reply does not count those that it crossed.
+    pub(super) fn unanswered(&self) -> u32 {
+        self.learned.unanswered.load(Ordering::Acquire)
+    }
+
     /// The instances that still start, if so many take work by now.
     pub(super) fn starting(&self, instances: u32) -> u32 {
         let started = instances.saturating_sub(self.gossiped.instances);
@@ -99,7 +117,7 @@ impl Slots {
     }
 
     /// Notes that a call was sent.
-    pub(crate) fn note_sent(&self) {
+    pub(crate) fn note_sent(&self) -> Sent {
         let (learned, now_ms) = (&self.learned, self.now_ms());
         if !self.is_corrected_at(now_ms) {
             self.correct(self.gossiped, now_ms);
@@ -111,6 +129,8 @@ impl Slots {
         };
         update(&learned.free, |free| free.checked_sub(1));
         update(&learned.busy, |busy| busy.checked_add(1));
+        learned.unanswered.fetch_add(1, Ordering::AcqRel);
+        Sent(Arc::clone(learned))
     }
 
     /// Takes over the counts in a peer's reply.

@@ -150,6 +150,11 @@ impl RouteTable {
         removed.chain(joined).collect()
     }
 
+    /// Whether the cluster is so large that its gossip has slowed down.
+    pub(crate) fn is_gossip_slow(&self) -> bool {
+        self.peers.len() >= cluster::membership::SMALL_CLUSTER_NODES
+    }
+
     /// Instances of a key that peers have or start, without peers that leave.
     pub fn instances(&self, key: InstanceKey) -> u32 {
         let staying = self.peers.values().filter(|route| !route.is_leaving());
@@ -175,7 +180,7 @@ impl PeerRoute {
         // Keys of recent calls that gossip does not have yet, or has no longer.
         let not_gossiped = known_slots
             .into_iter()
-            .filter(|(_, known)| known.is_corrected_lately());
+            .filter(|(_, known)| known.is_corrected_lately() || known.unanswered() > 0);
         slots.extend(not_gossiped.map(|(key, known)| (key, Slots::new(Some(known), None))));
         Self {
             peer: member.peer.clone(),

@@ -40,6 +40,7 @@ use gossip::Gossip;
 use keys::Bounds;
 use outbox::Outbox;
 use pace::Pace;
+pub use pace::SMALL_CLUSTER_NODES;
 use sealed::SealedTransport;
 #[cfg(feature = "test-util")]
 pub use sealed::test_util;

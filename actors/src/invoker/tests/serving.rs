@@ -18,6 +18,7 @@ pub(super) fn head(node: &TestNode, key: InstanceKey, may_start: bool) -> Invoke
         call: None,
         may_start,
         may_return: false,
+        may_decline: false,
         trace: TraceContext::default(),
         caller_remaining_ms: None,
         job: None,

@@ -3,6 +3,8 @@
 use tokio_util::task::TaskTracker;
 
 use super::*;
+use crate::router::site_reader::slots_of;
+use crate::router::slots::Counts;
 
 /// A node with one idle instance of `echo`, which has these further fields.
 async fn warm_node(more: serde_json::Value) -> (TestNode, InstanceKey) {
@@ -148,4 +150,39 @@ async fn call_that_loses_every_free_slot_waits_at_a_peer() {
         .await;
     assert!(call(&node).await.unwrap().is_forwarded);
     assert_eq!(called_peers(&node).len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reply_does_not_hide_a_call_that_it_has_crossed() {
+    let node = TestNode::start().await;
+    let key = node.register("echo", json!({})).await;
+    node.set_members([member("n2", &[(key, 1, 1)])]).await;
+    let parts = &node.running.control.invoker.parts;
+    let route = Arc::clone(&parts.routes.load().peers[&node_id("n2")]);
+    let request = node.request("echo", "");
+    let registered = node
+        .running
+        .control
+        .invoker
+        .registered(&request.space, &request.function_id, None)
+        .unwrap();
+    let counts = || {
+        let site = slots_of(
+            &route,
+            &registered,
+            &parts.site_reader.needs(&registered.function),
+            1.0,
+        );
+        (site.free_slots, site.busy)
+    };
+    let slots = route.slots_or_new(key);
+    let sent = [slots.note_sent(), slots.note_sent()];
+    slots.note_reply(Counts {
+        free: 1,
+        instances: 1,
+        busy: 0,
+    });
+    assert_eq!(counts(), (0, 2));
+    drop(sent);
+    assert_eq!(counts(), (1, 0));
 }

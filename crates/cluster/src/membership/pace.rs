@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 /// A cluster of up to this many nodes gossips without limits.
-const SMALL_CLUSTER_NODES: usize = 8;
+pub const SMALL_CLUSTER_NODES: usize = 8;
 
 /// The longest round that a node chooses. Among 500 nodes, a last heartbeat reaches all in under three rounds, and its node is
 /// dead four rounds later. A longer round would miss the target of 6 s.

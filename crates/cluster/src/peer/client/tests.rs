@@ -288,6 +288,7 @@ fn head() -> InvokeHead {
         call: None,
         may_start: true,
         may_return: false,
+        may_decline: false,
         trace: protocol::invocation::TraceContext::default(),
         caller_remaining_ms: None,
         job: None,

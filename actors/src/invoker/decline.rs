@@ -1,0 +1,50 @@
+//! Lets an overloaded node decline forwarded calls. In a large cluster, gossip tells of its load too late: until then all nodes
+//! would go on sending it their calls.
+
+use catalog::registry::Registered;
+use protocol::{Component, ErrorCode, Failure, NodeId};
+
+use super::{Attempt, Invoker, refusal};
+use crate::router::pick::is_overloaded;
+
+/// How many peers may decline one invocation. That counts towards no limit of retries: each of them would have served it.
+pub(super) const DECLINES_MAX: usize = 2;
+
+impl Invoker {
+    /// Whether an invocation has a better place to hope for if this peer declines it.
+    pub(super) fn may_decline(
+        &self,
+        peer: &NodeId,
+        may_start: bool,
+        registered: &Registered,
+        attempt: &Attempt,
+    ) -> bool {
+        let routes = self.parts.routes.load();
+        let is_below_max = || {
+            let pools = self.parts.pools.load();
+            let here = pools.get(registered.key).map_or(0, |pool| pool.instances());
+            routes.instances(registered.key).saturating_add(here)
+                < registered.function.scaling().max
+        };
+        routes.is_gossip_slow()
+            && attempt.declined_by.len() < DECLINES_MAX
+            && !attempt.declined_by.contains(peer)
+            && (routes.peers.values()).any(|route| !route.state.processors.is_saturated)
+            && (!may_start || is_below_max())
+    }
+
+    /// The refusal of a forwarded invocation, if this node is overloaded with its function.
+    pub(super) fn decline(&self, registered: &Registered) -> Option<Failure> {
+        let (site_reader, pools) = (&self.parts.site_reader, self.parts.pools.load());
+        let here = site_reader.slots_here(pools.get(registered.key)?);
+        is_overloaded(&here, &site_reader.needs(&registered.function)).then(|| {
+            let message = "the node has more calls of the function than its processors can serve";
+            refusal(ErrorCode::Overloaded, Component::Peer, message).retry_after_ms(100)
+        })
+    }
+}
+
+/// Whether a peer's failure is that of [`Invoker::decline`].
+pub(super) fn is_declined(failure: &Failure) -> bool {
+    failure.code == ErrorCode::Overloaded && failure.component == Component::Peer
+}

@@ -178,7 +178,8 @@ await step('a member sees the space and no nodes; the session is only in memory,
 
 await step('the load of processors is described in words', () => {
   const full = { total: 2, asked: 0, pressurePercent: 100, saturated: true };
-  assert.equal(describeProcessors(full), '2 processors, 100% busy (no time to spare) · no instance is busy');
+  const foreign = '2 processors, 100% busy (no time to spare) · no instance is busy, so the load has another cause';
+  assert.equal(describeProcessors(full), foreign);
   const light = { total: 1, asked: 0.5, pressurePercent: 35, saturated: false };
   assert.equal(describeProcessors(light), '1 processor, 35% busy · busy instances may use 0.5 processors');
 });

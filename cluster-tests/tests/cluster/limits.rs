@@ -288,6 +288,25 @@ async fn subscription_quota_applies_to_each_kind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn default_function_quota_names_its_setting() {
+    let builder = Sandbox::builder().nodes(1);
+    let sandbox = builder
+        .env("HEARTH_QUOTAS__SPACE_FUNCTIONS", "1")
+        .start()
+        .await;
+    sandbox
+        .register(&Record::command("first", ["cat"]).stdio())
+        .await;
+    let (second, node) = (Record::command("second", ["cat"]).stdio(), sandbox.node(0));
+    let path = "/v1/spaces/default/functions";
+    let refused = node.config(Method::POST, path, Some(second.json())).await;
+    assert!(
+        refused.body.contains("(quotas.space_functions)"),
+        "{refused:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn function_quota_of_space_holds_across_nodes() {
     let sandbox = Sandbox::processes(3).await;
     let all = sandbox.nodes();

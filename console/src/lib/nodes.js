@@ -13,5 +13,5 @@ export const hasLostStore = (node) => node.storeStalenessSeconds > STALENESS_SEC
 export function describeProcessors({ total, asked, pressurePercent, saturated }) {
   const measured = `${formatCount(total, 'processor')}, ${pressurePercent}% busy${saturated ? ' (no time to spare)' : ''}`;
   const instances = asked > 0 ? `busy instances may use ${formatCount(asked, 'processor')}` : 'no instance is busy';
-  return `${measured} · ${instances}`;
+  return `${measured} · ${instances}${saturated && asked === 0 ? ', so the load has another cause' : ''}`;
 }

@@ -104,10 +104,10 @@ impl Rules for Function {
         if previous.is_none() {
             catalog.require_no_versions(space, id, change).await?;
             if let Some(quotas) = &catalog.quotas
-                && let Some(max) = quotas.functions_max(&self.space).await?
+                && let Some((max, setting)) = quotas.functions_max(&self.space).await?
             {
                 let max = usize::try_from(max).unwrap_or(usize::MAX);
-                let limit = (max, "limits.functions");
+                let limit = (max, setting);
                 catalog
                     .require_room::<Self>(&self.space, limit, change)
                     .await?;

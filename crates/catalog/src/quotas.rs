@@ -286,11 +286,14 @@ impl Quotas {
         Ok(Some(permit))
     }
 
-    /// The most functions that a space may have; read from the store.
+    /// The most functions that a space may have, and the field or setting that says so; read from the store.
     ///
     /// # Errors
     /// When the store does not answer.
-    pub(crate) async fn functions_max(&self, space: &Space) -> Result<Option<u32>, store::Error> {
+    pub(crate) async fn functions_max(
+        &self,
+        space: &Space,
+    ) -> Result<Option<(u32, &'static str)>, store::Error> {
         let set = self.0.accounts.space(space).await;
         let set = set.map_err(|error| match error {
             accounts::Error::Store(error) => error,
@@ -298,8 +301,9 @@ impl Quotas {
                 why: error.to_string(),
             },
         })?;
-        let set = set.limits.functions;
-        Ok(set.or_else(|| above_zero(self.0.settings.space_functions)))
+        let own = set.limits.functions.map(|max| (max, "limits.functions"));
+        let default = above_zero(self.0.settings.space_functions);
+        Ok(own.or_else(|| default.map(|max| (max, "quotas.space_functions"))))
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn describe_unsatisfied(placement: &BTreeMap<String, String>) -> Stri
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
     format!(
-        "no live node has the labels of the placement ({}), so the function cannot run yet; `hearth cluster` shows the labels of the nodes",
+        "no live node has the labels of the placement ({}), so the function cannot run yet; `hearth cluster` shows an admin the labels of the nodes",
         labels.join(", ")
     )
 }

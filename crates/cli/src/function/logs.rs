@@ -90,6 +90,9 @@ pub(crate) async fn run(
     });
     let api = Api::config(options)?;
     let mut lines = LineReader::open(&api, options, args, args.follow, since_ms).await?;
+    if args.tail.is_none() && !args.follow {
+        return print_by_time(&mut lines, options, console).await;
+    }
     if let Some(len_max) = args.tail {
         let stored = match args.follow {
             true => Some(LineReader::open(&api, options, args, false, since_ms).await?),
@@ -103,6 +106,27 @@ pub(crate) async fn run(
         print(&line, options, console)?;
     }
     Ok(())
+}
+
+/// Prints the stored lines, oldest first: the nodes send theirs independently. Those before a broken connection are printed too.
+async fn print_by_time(
+    lines: &mut LineReader<'_>,
+    options: &Options,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let mut stored = Vec::new();
+    let ended = loop {
+        match lines.next().await {
+            Ok(Some(line)) => stored.push(line),
+            Ok(None) => break Ok(()),
+            Err(failure) => break Err(failure),
+        }
+    };
+    stored.sort_by_cached_key(|line| at_ms(line));
+    for line in &stored {
+        print(line, options, console)?;
+    }
+    ended
 }
 
 /// The text of the last stored lines of a function, on all nodes together.

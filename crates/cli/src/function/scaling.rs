@@ -209,7 +209,7 @@ TIME                  NODE  VERSION  ACTION  INSTANCE  REASON
             "\
 hello: 1 to 10 instances, kept by demand
 
-no live node has the labels of the placement (disk=ssd, gpu=1), so the function cannot run yet; `hearth cluster` shows the labels of the nodes
+no live node has the labels of the placement (disk=ssd, gpu=1), so the function cannot run yet; `hearth cluster` shows an admin the labels of the nodes
 
 no instances
 ",

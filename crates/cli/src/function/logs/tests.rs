@@ -101,6 +101,18 @@ fn lines(lines: &[(u64, &str, &str)]) -> String {
 }
 
 #[test]
+fn stored_lines_of_all_nodes_are_printed_oldest_first() {
+    let (a, b, c, d) = (
+        (1, "n1", "a"),
+        (1, "n1", "b"),
+        (2, "n2", "c"),
+        (3, "n1", "d"),
+    );
+    let server = Server::new(&[("200 OK", &[], &lines(&[a, c, b, d]))]);
+    check_ok(&server.run("logs hello --json"), &lines(&[a, b, c, d]));
+}
+
+#[test]
 fn tail_prints_the_last_lines_of_all_nodes() {
     let (c, d) = ((3, "n1", "c"), (4, "n2", "d"));
     let stored = lines(&[(1, "n1", "a"), c, (2, "n2", "b"), d]);

@@ -95,6 +95,7 @@ nav:
       - ARCHITECTURE.md
       - internals/formats.md
       - internals/bench.md
+      - internals/chaos.md
       - internals/external-services.md
       - internals/console.md
       - adr/README.md

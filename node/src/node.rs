@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Membership;
+use cluster::identity::Identity;
 use cluster::peer::server::PeerServer;
 use config::{Settings, Store};
 use events::{EventSources, Scheduler};
@@ -143,6 +144,8 @@ pub struct NodeHandle {
     membership: Arc<Membership>,
     stop: CancellationToken,
     tracker: TaskTracker,
+    /// Keeps the data directory locked.
+    _identity: Identity,
 }
 
 impl Node {

@@ -237,6 +237,17 @@ async fn data_directory_in_use_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn data_directory_of_a_running_node_is_refused() {
+    let sandbox = Sandbox::builder().nodes(1).start().await;
+    let second = sandbox.add_node(NodeOptions {
+        data_dir: Some(sandbox.node(0).data_dir()),
+        ..NodeOptions::default()
+    });
+    assert!(!second.exited(Duration::from_secs(30)).await.success());
+    assert!(second.log().contains("is in use by another node"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn node_starts_and_reports_missing_store_and_engine() {
     let sandbox = Sandbox::builder().nodes(1).start().await;
     let options = NodeOptions {

@@ -160,6 +160,7 @@ impl Startup<'_> {
             membership,
             stop: self.stop.clone(),
             tracker: self.tracker.clone(),
+            _identity: self.identity.clone(),
         })
     }
 

@@ -19,6 +19,7 @@ use crate::store::Error;
 mod attempts;
 mod compaction;
 mod fault;
+mod health;
 mod listing;
 mod member;
 #[cfg(feature = "test-util")]
@@ -29,6 +30,7 @@ pub use attempts::{Attempt, Attempts};
 pub use compaction::{CompactionSchedule, Storage};
 pub(crate) use fault::is_revision_gone;
 pub use fault::{Fault, FaultKind};
+pub use health::{MemberHealth, MemberStatus};
 pub use listing::Listed;
 pub use member::Member;
 

@@ -22,6 +22,7 @@ mod limits;
 mod listen;
 mod load;
 mod logs;
+mod machine;
 mod network;
 mod node;
 mod outbound;
@@ -59,6 +60,7 @@ pub use limits::LimitsSettings;
 pub use listen::ListenSettings;
 pub use load::Flags;
 pub use logs::{LogFormat, LogsSettings};
+pub use machine::MachineSettings;
 pub use network::{InvalidNetwork, Network};
 pub use node::NodeSettings;
 pub use outbound::OutboundSettings;
@@ -93,6 +95,8 @@ section! {
         pub store: StoreSettings = StoreSettings::default(),
         /// Cluster membership, gossip and connections to peers.
         pub cluster: ClusterSettings = ClusterSettings::default(),
+        /// What a node does for a cluster that `hearth cluster init` made.
+        pub machine: MachineSettings = MachineSettings::default(),
         /// Limits on requests and connections of clients.
         pub limits: LimitsSettings = LimitsSettings::default(),
         /// Default limits of users and spaces, and how nodes share limits. A limit of 0 means no limit.

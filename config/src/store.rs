@@ -209,6 +209,11 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     /// How long ago the watch last got an answer from the store; zero for a store within the process.
     fn staleness(&self) -> Duration;
 
+    /// The clients of etcd, if that is the store.
+    fn etcd(&self) -> Option<&crate::etcd::Members> {
+        None
+    }
+
     /// What this node knows of the store's history. By default nothing, which suits a store that ends with the process.
     fn history(&self) -> History {
         History::default()

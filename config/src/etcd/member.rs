@@ -2,7 +2,7 @@
 
 use std::sync::Once;
 
-use etcd_client::{Client, KvClient, LeaseClient, MaintenanceClient, WatchClient};
+use etcd_client::{Client, ClusterClient, KvClient, LeaseClient, MaintenanceClient, WatchClient};
 use tokio::sync::Mutex;
 
 use super::fault::is_authentication_off;
@@ -57,6 +57,15 @@ impl Member {
     pub async fn maintenance(&self) -> Result<MaintenanceClient, etcd_client::Error> {
         self.authenticate().await?;
         Ok(self.client.maintenance_client())
+    }
+
+    /// The client that lists and changes the members, with a token where one is needed.
+    ///
+    /// # Errors
+    /// As [`Member::kv`].
+    pub async fn cluster(&self) -> Result<ClusterClient, etcd_client::Error> {
+        self.authenticate().await?;
+        Ok(self.client.cluster_client())
     }
 
     /// The client of watches, with a token where one is needed.

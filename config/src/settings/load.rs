@@ -141,6 +141,7 @@ impl Settings {
         self.auth.check()?;
         self.store.check()?;
         self.cluster.check()?;
+        self.machine.check()?;
         self.limits.check()?;
         self.executor.check()?;
         self.containers.check()?;

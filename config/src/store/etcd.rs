@@ -109,6 +109,10 @@ impl EtcdStore {
 
 #[async_trait]
 impl Store for EtcdStore {
+    fn etcd(&self) -> Option<&Members> {
+        Some(&self.cluster.members)
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         let time = self.cluster.members.operation_timeout();
         self.cluster.get(key, time).await

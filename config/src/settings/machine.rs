@@ -1,0 +1,54 @@
+//! `[machine]`: what a node does for a cluster that `hearth cluster init` made.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::Error;
+use super::error::{above_zero, require};
+use super::field::section;
+
+section! {
+    /// What a node does for a cluster that `hearth cluster init` made. That command and `hearth cluster join` write these settings.
+    pub struct MachineSettings {
+        /// Whether the node admits other machines, renews its certificate and runs a member of etcd, with the files in `cluster/` of its data directory.
+        pub managed: bool = false,
+        /// Port at which machines join and exchange their credentials, on the host of `listen.peer`.
+        pub port: u16 = 7401,
+        /// Port of etcd for clients, on the host of `listen.peer`.
+        pub etcd_client_port: u16 = 7402,
+        /// Port of etcd for its other members, on the host of `listen.peer`.
+        pub etcd_peer_port: u16 = 7403,
+        /// Name or path of the program `etcd`, version 3.4 or later.
+        pub etcd_program: PathBuf = "etcd".into(),
+        /// File in which the node keeps the certificate of the cluster's authority for clients, in PEM format.
+        pub ca_file: Option<PathBuf> = None,
+        /// Time for which the node's certificate is valid. The node renews it after half of that time.
+        #[serde(with = "humantime_serde")]
+        pub certificate_lifetime: Duration = Duration::from_secs(90 * 24 * 60 * 60),
+        /// Interval at which a member of etcd saves a snapshot in `etcd-snapshots/` of the data directory. The last three are kept.
+        #[serde(with = "humantime_serde")]
+        pub snapshot_interval: Duration = Duration::from_secs(6 * 60 * 60),
+        /// Interval at which a member of etcd is defragmented, if more than half of its file is unused.
+        #[serde(with = "humantime_serde")]
+        pub defragment_interval: Duration = Duration::from_secs(60 * 60),
+    }
+}
+
+impl MachineSettings {
+    pub(super) fn check(&self) -> Result<(), Error> {
+        above_zero!("machine", self: snapshot_interval, defragment_interval);
+        for (key, port) in [
+            ("machine.port", self.port),
+            ("machine.etcd_client_port", self.etcd_client_port),
+            ("machine.etcd_peer_port", self.etcd_peer_port),
+        ] {
+            require(port != 0, key, port, "a port from 1 to 65535")?;
+        }
+        require(
+            self.certificate_lifetime >= Duration::from_secs(10),
+            "machine.certificate_lifetime",
+            humantime::format_duration(self.certificate_lifetime),
+            "at least 10s",
+        )
+    }
+}

@@ -3,20 +3,24 @@
 //! etcd's own client spreads its calls over all members, and those to a dead member fail. Here, every operation begins with the
 //! member that answered last, and moves on to the next one when that fails, until the operation's timeout.
 
-use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use etcd_client::{Certificate, Client, ConnectOptions, GetOptions, Identity, TlsOptions};
+use arc_swap::ArcSwap;
+use etcd_client::GetOptions;
 use parking_lot::Mutex;
 use protocol::Effect;
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
+use self::clients::{Clients, Reloader};
 use crate::settings::EtcdSettings;
 use crate::store::Error;
 
 mod attempts;
+mod clients;
 mod compaction;
 mod fault;
 mod health;
@@ -34,8 +38,6 @@ pub use health::{MemberHealth, MemberStatus};
 pub use listing::Listed;
 pub use member::Member;
 
-/// etcd closes connections that are pinged more often than every 5 s, and those pinged without a call on them.
-const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(5));
 /// The largest accepted answer: a page of a listing, or the events of one revision.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// How long a start waits for an etcd that may refuse this node's user.
@@ -44,67 +46,47 @@ const ACCESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// All members, and the one that answered last.
 #[derive(Debug)]
 pub struct Members {
-    all: Vec<Arc<Member>>,
-    preferred: AtomicUsize,
+    clients: Arc<ArcSwap<Clients>>,
     operation_timeout: Duration,
     /// When one of them answered last.
     answered_at: Mutex<Instant>,
+    _stop_reloading: DropGuard,
 }
 
 impl Members {
-    /// Creates the clients. They connect when they are first used.
+    /// Creates the clients. They connect when they are first used, and are replaced when a file of the settings changes.
     ///
     /// # Errors
-    /// When there is no endpoint, or a file of the TLS settings cannot be read.
+    /// When there is no endpoint, or a file of the settings is unreadable or invalid.
     pub async fn new(settings: &EtcdSettings) -> Result<Self, Error> {
-        let tls = tls(settings).await?;
-        let count = u32::try_from(settings.endpoints.len().max(1)).unwrap_or(u32::MAX);
-        let mut all = Vec::with_capacity(settings.endpoints.len());
-        for url in &settings.endpoints {
-            let mut options = ConnectOptions::new()
-                .with_keep_alive(KEEP_ALIVE.0, KEEP_ALIVE.1)
-                .with_keep_alive_while_idle(false)
-                .with_connect_timeout(settings.operation_timeout / count)
-                .with_require_leader(true)
-                .with_auto_token_refresh(true);
-            if let Some(tls) = tls.clone().filter(|_| url.starts_with("https://")) {
-                options = options.with_tls(tls);
-            }
-            let client = Client::connect([url], Some(options))
-                .await
-                .map_err(|error| refused(format!("{url}: {error}")))?;
-            all.push(Arc::new(Member {
-                url: url.clone(),
-                kv: client
-                    .kv_client()
-                    .max_decoding_message_size(ANSWER_BYTES_MAX),
-                watch: client
-                    .watch_client()
-                    .max_decoding_message_size(ANSWER_BYTES_MAX),
-                client,
-                user: settings.user.clone().zip(settings.password.clone()),
-                authenticated: tokio::sync::Mutex::new(false),
-            }));
-        }
-        if all.is_empty() {
-            return Err(refused("store.etcd.endpoints is empty".into()));
+        let reloader = Box::pin(Reloader::new(settings)).await.map_err(refused)?;
+        let (clients, stop) = (reloader.clients(), CancellationToken::new());
+        if reloader.has_files() {
+            let reload = Box::pin(reloader.run());
+            TaskTracker::new().spawn(stop.clone().run_until_cancelled_owned(reload));
         }
         Ok(Self {
-            all,
-            preferred: AtomicUsize::new(0),
+            clients,
             operation_timeout: settings.operation_timeout,
             answered_at: Mutex::new(Instant::now()),
+            _stop_reloading: stop.drop_guard(),
         })
     }
 
-    /// The member at an index, modulo their number.
-    pub fn at(&self, index: usize) -> &Arc<Member> {
-        &self.all[index % self.all.len()]
+    /// The current members, in the order of their endpoints. There is at least one.
+    pub fn all(&self) -> Vec<Arc<Member>> {
+        self.clients.load().all.clone()
     }
 
-    /// The index of the member that answered last.
+    /// The member at an index, modulo their number.
+    pub fn at(&self, index: usize) -> Arc<Member> {
+        let clients = self.clients.load();
+        Arc::clone(&clients.all[index % clients.all.len()])
+    }
+
+    /// The index of the member that answered last; 0 after the endpoints have changed.
     pub fn preferred(&self) -> usize {
-        self.preferred.load(Ordering::Relaxed)
+        self.clients.load().preferred.load(Ordering::Relaxed)
     }
 
     /// How long one operation may take, retries over members included.
@@ -194,26 +176,6 @@ impl Members {
         // etcd is not reachable yet: a node starts without it.
         Ok(())
     }
-}
-
-async fn tls(settings: &EtcdSettings) -> Result<Option<TlsOptions>, Error> {
-    let Some(ca) = &settings.ca_file else {
-        return Ok(None);
-    };
-    let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(read(ca).await?));
-    if let (Some(certificate), Some(key)) = (&settings.cert_file, &settings.key_file) {
-        tls = tls.identity(Identity::from_pem(
-            read(certificate).await?,
-            read(key).await?,
-        ));
-    }
-    Ok(Some(tls))
-}
-
-async fn read(file: &Path) -> Result<Vec<u8>, Error> {
-    tokio::fs::read(file)
-        .await
-        .map_err(|error| refused(format!("file {}: {error}", file.display())))
 }
 
 pub(crate) fn refused(why: String) -> Error {

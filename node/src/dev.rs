@@ -52,10 +52,10 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<ExitCode> {
     let deployments = Deployments::new(arguments, &settings);
     let result = match (arguments.nodes, find_program("etcd")) {
         (1, _) => Box::pin(run_in_process(vec![settings], &telemetry, deployments)).await,
-        (_, Some(etcd)) if settings.store.etcd.endpoints.is_empty() => {
+        (_, Some(etcd)) if !settings.store.etcd.is_used() => {
             run_processes(arguments, &settings, &flags, Some(&etcd), deployments).await
         }
-        (_, _) if !settings.store.etcd.endpoints.is_empty() => {
+        (_, _) if settings.store.etcd.is_used() => {
             run_processes(arguments, &settings, &flags, None, deployments).await
         }
         (nodes, _) => {

@@ -116,7 +116,7 @@ pub(crate) fn identity(settings: &Settings) -> Result<Identity, StartError> {
 
 pub(crate) async fn store(settings: &Settings) -> Result<Arc<dyn Store>, StartError> {
     let history = History::open(&settings.node.data_dir).await;
-    if settings.store.etcd.endpoints.is_empty() {
+    if !settings.store.etcd.is_used() {
         let path = settings.node.data_dir.join("store.redb");
         let opened = tokio::task::spawn_blocking(move || EmbeddedStore::open(path)).await;
         let store = opened.map_err(|error| StartError::Cluster(error.to_string()))??;

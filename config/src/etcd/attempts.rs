@@ -8,7 +8,7 @@ use protocol::Effect;
 use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{Fault, FaultKind, Member, Members, refused};
+use super::{Clients, Fault, FaultKind, Member, Members, refused};
 use crate::store::Error;
 
 /// The pauses between rounds in which all members failed.
@@ -19,6 +19,9 @@ const ROUND_BACKOFF: Backoff =
 #[derive(Debug)]
 pub struct Attempts<'a> {
     members: &'a Members,
+    /// The clients as of the last attempt.
+    clients: Arc<Clients>,
+    /// With `tried` added, the index of the next member.
     index: usize,
     tried: usize,
     /// Attempts in a row that found no server to connect to.
@@ -68,9 +71,11 @@ fn rounded(time: Duration) -> Duration {
 
 impl<'a> Attempts<'a> {
     pub(super) fn new(members: &'a Members, time: Duration) -> Self {
+        let clients = members.clients.load_full();
         Self {
             members,
-            index: members.preferred(),
+            index: clients.preferred.load(Ordering::Relaxed),
+            clients,
             tried: 0,
             unconnected: 0,
             tokens_refused: 0,
@@ -82,7 +87,8 @@ impl<'a> Attempts<'a> {
 
     /// The next member to try; `None` when the time is up.
     pub async fn next(&mut self) -> Option<Attempt> {
-        let count = self.members.all.len();
+        self.follow_reload();
+        let count = self.clients.all.len();
         let (round, position) = (self.tried / count, self.tried % count);
         if position == 0 && round > 0 {
             let pause = ROUND_BACKOFF.pause_at(u32::try_from(round - 1).unwrap_or(u32::MAX));
@@ -93,7 +99,7 @@ impl<'a> Attempts<'a> {
         if left.is_zero() || self.unconnected >= 2 * count {
             return None;
         }
-        let member = Arc::clone(self.members.at(self.index + self.tried));
+        let member = Arc::clone(&self.clients.all[(self.index + self.tried) % count]);
         self.tried += 1;
         // A member that hangs must leave time for each of the others.
         let share = self.time / u32::try_from(count).unwrap_or(u32::MAX);
@@ -103,11 +109,23 @@ impl<'a> Attempts<'a> {
         })
     }
 
+    /// Continues with the preferred one of the new clients, if they were replaced.
+    fn follow_reload(&mut self) {
+        let current = self.members.clients.load();
+        if !Arc::ptr_eq(&current, &self.clients) {
+            let count = current.all.len();
+            self.index = current.preferred.load(Ordering::Relaxed) + count - self.tried % count;
+            self.unconnected = 0;
+            self.tokens_refused = 0;
+            self.clients = Arc::clone(&current);
+        }
+    }
+
     /// Records that the last tried member answered. The next operation begins with it.
     pub fn answered(&self) {
         self.members.record_answer();
-        self.members.preferred.store(
-            (self.index + self.tried - 1) % self.members.all.len(),
+        self.clients.preferred.store(
+            (self.index + self.tried - 1) % self.clients.all.len(),
             Ordering::Relaxed,
         );
     }
@@ -133,7 +151,7 @@ impl<'a> Attempts<'a> {
         }
         // One new token for each member is enough: when those are refused as well, further ones will be, too.
         let is_exhausted =
-            attempt.member.user.is_none() || self.tokens_refused > self.members.all.len();
+            attempt.member.user.is_none() || self.tokens_refused > self.clients.all.len();
         if kind.is_final() || (kind == FaultKind::Token && is_exhausted) {
             return Err(refused(format!("{}: {why}", attempt.member.url)));
         }

@@ -48,7 +48,7 @@ impl Members {
     /// # Errors
     /// When no endpoint lists the members in time, as without a quorum.
     pub async fn health(&self, time: Duration) -> Result<Vec<MemberHealth>, Error> {
-        let endpoints = &self.all;
+        let endpoints = self.all();
         let lists = endpoints.iter().map(|member| Box::pin(list(member)));
         let listed = match timeout(time, select_ok(lists)).await {
             Ok(Ok((listed, _))) => listed,

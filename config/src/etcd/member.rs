@@ -4,6 +4,7 @@ use std::sync::Once;
 
 use etcd_client::{Client, ClusterClient, KvClient, LeaseClient, MaintenanceClient, WatchClient};
 use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use super::fault::is_authentication_off;
 use crate::settings::Secret;
@@ -21,6 +22,7 @@ pub struct Member {
     pub(super) user: Option<(String, Secret)>,
     /// Whether the client has a token, or needs none. It renews one that expired by itself.
     pub(super) authenticated: Mutex<bool>,
+    pub(super) retired: CancellationToken,
 }
 
 impl std::fmt::Debug for Member {
@@ -75,6 +77,11 @@ impl Member {
     pub async fn watches(&self) -> Result<WatchClient, etcd_client::Error> {
         self.authenticate().await?;
         Ok(self.watch.clone())
+    }
+
+    /// Resolves when new operations no longer use this client: its endpoint left the list, or the certificates changed.
+    pub(crate) async fn retired(&self) {
+        self.retired.cancelled().await;
     }
 
     /// Gets a token. When authentication is off in etcd, none is used, as in etcd's own client. When it is turned on later, etcd

@@ -14,8 +14,10 @@ impl Members {
     /// # Errors
     /// When none answers in time.
     pub async fn announced_urls(&self, timeout: Duration) -> Result<Vec<Vec<String>>, Error> {
-        let requests = self.all.iter().map(|member| Box::pin(ask(member)));
-        match tokio::time::timeout(timeout, select_ok(requests)).await {
+        let members = self.all();
+        let requests = members.iter().map(|member| Box::pin(ask(member)));
+        let answer = tokio::time::timeout(timeout, select_ok(requests)).await;
+        match answer {
             Ok(Ok((urls, _))) => Ok(urls),
             Ok(Err(error)) => Err(refused(error.to_string())),
             Err(_) => Err(refused(format!("no member answered within {timeout:?}"))),

@@ -123,9 +123,10 @@ impl QueueBackend {
 impl QueueSettings {
     /// The configured backend, or the default for the config store.
     pub fn backend_for(&self, store: &StoreSettings) -> QueueBackend {
-        let default = match store.etcd.endpoints.is_empty() {
-            true => QueueBackend::Embedded,
-            false => QueueBackend::Etcd,
+        let default = if store.etcd.is_used() {
+            QueueBackend::Etcd
+        } else {
+            QueueBackend::Embedded
         };
         self.backend.unwrap_or(default)
     }
@@ -141,7 +142,7 @@ impl QueueSettings {
 
     pub(super) fn check(&self, store: &StoreSettings) -> Result<(), Error> {
         require(
-            self.backend != Some(QueueBackend::Etcd) || !store.etcd.endpoints.is_empty(),
+            self.backend != Some(QueueBackend::Etcd) || store.etcd.is_used(),
             "queue.backend",
             "\"etcd\"",
             "embedded, jetstream or memory, or store.etcd.endpoints to be set",

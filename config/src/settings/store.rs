@@ -1,11 +1,13 @@
 //! `[store]`: the config store.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::error::{NOT_SET, above_zero, is_host_and_port, require};
 use super::field::section;
-use super::{Error, Secret};
+use super::{Error, Origin, Secret};
+
+const ENDPOINTS_FILE: &str = "store.etcd.endpoints_file";
 
 section! {
     /// The config store: etcd if it has endpoints, otherwise the embedded store of this node.
@@ -18,15 +20,17 @@ section! {
 section! {
     /// etcd, shared by the nodes of a cluster.
     pub struct EtcdSettings {
-        /// Client URLs of the etcd members. Without them, the node uses its embedded store.
+        /// Client URLs of the etcd members. Without them or `endpoints_file`, the node uses its embedded store.
         pub endpoints: Vec<String> = Vec::new(),
+        /// File with the client URLs, one per line, instead of `endpoints`. Changes need no restart; after one, the node tries the first URL first.
+        pub endpoints_file: Option<PathBuf> = None,
         /// Prefix of all keys, before the cluster's ID.
         pub prefix: String = "hearth".into(),
         /// User name, if etcd requires one.
         pub user: Option<String> = None,
         /// Password of the user.
         pub password: Option<Secret> = None,
-        /// CA certificate of `https` endpoints, in PEM format.
+        /// CA certificate of `https` endpoints, in PEM format. Changes of this file, `cert_file` and `key_file` need no restart.
         pub ca_file: Option<PathBuf> = None,
         /// Client certificate, in PEM format. Requires `key_file`.
         pub cert_file: Option<PathBuf> = None,
@@ -54,6 +58,27 @@ impl StoreSettings {
 }
 
 impl EtcdSettings {
+    /// Whether etcd is the config store.
+    pub fn is_used(&self) -> bool {
+        !self.endpoints.is_empty() || self.endpoints_file.is_some()
+    }
+
+    /// Parses and checks the text of `endpoints_file`.
+    pub(crate) fn parse_endpoints(&self, file: &Path, text: &str) -> Result<Vec<String>, Error> {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        let endpoints: Vec<_> = lines.map(str::to_owned).collect();
+        let expected = "one URL per line";
+        let checked = require(!endpoints.is_empty(), ENDPOINTS_FILE, "empty", expected)
+            .and_then(|()| self.check_endpoints(ENDPOINTS_FILE, &endpoints));
+        match checked {
+            Ok(()) => Ok(endpoints),
+            Err(error) if error.key == ENDPOINTS_FILE => {
+                Err(error.given_by(Origin::File(file.to_owned())))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     fn check(&self) -> Result<(), Error> {
         above_zero!("store.etcd", self: operation_timeout, watch_progress_interval, watch_silence_max, backoff_max);
         let show = humantime::format_duration(self.watch_silence_max);
@@ -64,13 +89,13 @@ impl EtcdSettings {
             show,
             longer,
         )?;
-        let url = "a URL such as http://10.0.0.1:2379";
-        for endpoint in &self.endpoints {
+        if let Some(file) = &self.endpoints_file {
+            let expected = "only one of store.etcd.endpoints and store.etcd.endpoints_file";
             require(
-                is_endpoint(endpoint),
-                "store.etcd.endpoints",
-                format!("{:?}", protocol::redact_url(endpoint)),
-                url,
+                self.endpoints.is_empty(),
+                ENDPOINTS_FILE,
+                file.display(),
+                expected,
             )?;
         }
         let prefix = "a string without white space and without '/' at either end";
@@ -98,27 +123,27 @@ impl EtcdSettings {
             (None, Some(_)) => return Err(Error::new("store.etcd.cert_file", NOT_SET, both)),
             _ => {}
         }
-        let uses_tls = self.ca_file.is_some() || self.cert_file.is_some();
-        if self.ca_file.is_none()
-            && self
-                .endpoints
-                .iter()
-                .any(|endpoint| endpoint.starts_with("https://"))
-        {
+        self.check_endpoints("store.etcd.endpoints", &self.endpoints)
+    }
+
+    fn check_endpoints(&self, key: &str, endpoints: &[String]) -> Result<(), Error> {
+        let url = "a URL such as http://10.0.0.1:2379";
+        for endpoint in endpoints {
+            let shown = format!("{:?}", protocol::redact_url(endpoint));
+            require(is_endpoint(endpoint), key, shown, url)?;
+        }
+        let is_https = |endpoint: &String| endpoint.starts_with("https://");
+        if self.ca_file.is_none() && endpoints.iter().any(is_https) {
             let expected = "the file with the CA certificate of the https endpoints";
             return Err(Error::new("store.etcd.ca_file", NOT_SET, expected));
         }
-        if let Some(plain) = self
-            .endpoints
+        let uses_tls = self.ca_file.is_some() || self.cert_file.is_some();
+        if let Some(plain) = endpoints
             .iter()
-            .find(|endpoint| uses_tls && !endpoint.starts_with("https://"))
+            .find(|endpoint| uses_tls && !is_https(endpoint))
         {
             let expected = "only https endpoints, because store.etcd.ca_file or cert_file is set";
-            return Err(Error::new(
-                "store.etcd.endpoints",
-                format!("{plain:?}"),
-                expected,
-            ));
+            return Err(Error::new(key, format!("{plain:?}"), expected));
         }
         Ok(())
     }

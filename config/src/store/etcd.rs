@@ -62,7 +62,7 @@ impl EtcdStore {
     /// [`EtcdStore::check_access`] checks whether etcd lets this node in.
     ///
     /// # Errors
-    /// When there is no endpoint, or a file of the TLS settings cannot be read.
+    /// When there is no endpoint, or a file of the settings is unreadable or invalid.
     pub async fn connect(settings: &EtcdSettings, cluster_id: &str) -> Result<Self, Error> {
         Self::connect_with_history(settings, cluster_id, History::default()).await
     }

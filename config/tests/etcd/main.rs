@@ -24,6 +24,7 @@ mod access;
 mod growth;
 mod history;
 mod members;
+mod reload;
 mod silence;
 mod sizes;
 mod tls;

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use cluster::Membership;
 use cluster::membership::Members;
 use config::Settings;
-use config::settings::{AuthMode, QueueBackend};
+use config::settings::{AuthMode, MachineSettings, QueueBackend};
 use futures_util::future::join_all;
 use providers_local::{BlockedDestinations, ClusterEndpoints};
 use queue::Queue;
@@ -33,9 +33,11 @@ struct Server {
 
 #[derive(Debug)]
 struct Cluster {
-    /// The servers that the settings name.
+    /// The seeds and the servers of NATS that the settings name.
     configured: Vec<Server>,
     etcd: Option<config::etcd::Members>,
+    /// The ports that are blocked at each node, besides its peer port.
+    machine_ports: Vec<u16>,
     queue: Weak<dyn Queue>,
     members: watch::Receiver<Arc<Members>>,
 }
@@ -49,11 +51,12 @@ pub(crate) async fn blocked_destinations(
     let etcd = &settings.store.etcd;
     let cluster = Cluster {
         configured: configured_servers(settings),
-        etcd: if etcd.endpoints.is_empty() {
-            None
-        } else {
+        etcd: if etcd.is_used() {
             Some(config::etcd::Members::new(etcd).await?)
+        } else {
+            None
         },
+        machine_ports: machine_ports(&settings.machine),
         queue: Arc::downgrade(queue),
         members: membership.members(),
     };
@@ -68,6 +71,7 @@ impl ClusterEndpoints for Cluster {
     async fn look_up(&self) -> Vec<SocketAddr> {
         let mut servers: BTreeSet<_> = self.configured.iter().cloned().collect();
         if let Some(etcd) = &self.etcd {
+            servers.extend(etcd.all().iter().map(|member| Server::at(&[&member.url])));
             match etcd.announced_urls(LOOKUP_TIMEOUT).await {
                 Ok(members) => servers.extend(members.iter().map(|urls| Server::at(urls))),
                 Err(error) => tracing::debug!(%error, "etcd members not listed for the firewall"),
@@ -82,7 +86,7 @@ impl ClusterEndpoints for Cluster {
         let peers = members.values().flat_map(|member| {
             let (peer, state) = (member.peer.address, &member.state);
             let addresses = [peer, state.functions_address, state.config_address];
-            addresses.map(|address| SocketAddr::new(address.ip(), peer.port()))
+            node_endpoints(&addresses, peer.port(), &self.machine_ports)
         });
         resolved.into_iter().flatten().chain(peers).collect()
     }
@@ -120,14 +124,39 @@ impl Server {
 }
 
 fn configured_servers(settings: &Settings) -> Vec<Server> {
-    let urls = settings.store.etcd.endpoints.iter();
-    let urls = urls.chain(&settings.cluster.seeds);
+    let urls = settings.cluster.seeds.iter();
     let mut servers: Vec<_> = urls.map(|url| Server::at(&[url])).collect();
     if settings.queue.backend_for(&settings.store) == QueueBackend::JetStream {
         let urls = settings.queue.jetstream.servers.iter();
         servers.extend(urls.map(|url| Server::nats(url)));
     }
     servers
+}
+
+fn machine_ports(machine: &MachineSettings) -> Vec<u16> {
+    if machine.managed {
+        vec![
+            machine.port,
+            machine.etcd_client_port,
+            machine.etcd_peer_port,
+        ]
+    } else {
+        Vec::new()
+    }
+}
+
+/// Each of the ports at each address of a node.
+fn node_endpoints(
+    addresses: &[SocketAddr],
+    peer_port: u16,
+    machine_ports: &[u16],
+) -> BTreeSet<SocketAddr> {
+    let mut endpoints = BTreeSet::new();
+    for address in addresses {
+        let ports = machine_ports.iter().copied().chain([peer_port]);
+        endpoints.extend(ports.map(|port| SocketAddr::new(address.ip(), port)));
+    }
+    endpoints
 }
 
 fn parse_url(text: &str) -> Option<Url> {
@@ -158,6 +187,20 @@ mod tests {
         let endpoints = server.endpoints().await;
         let texts: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
         texts.join(" ")
+    }
+
+    #[test]
+    fn ports_of_a_managed_machine_are_blocked_beside_the_peer_port() {
+        let addresses = [SocketAddr::from(([192, 0, 2, 1], 3000))];
+        for (managed, expected) in [(false, vec![7400]), (true, vec![7400, 7401, 7402, 7403])] {
+            let machine = MachineSettings {
+                managed,
+                ..MachineSettings::default()
+            };
+            let endpoints = node_endpoints(&addresses, 7400, &machine_ports(&machine));
+            let ports: Vec<_> = endpoints.iter().map(SocketAddr::port).collect();
+            assert_eq!(ports, expected);
+        }
     }
 
     #[tokio::test]

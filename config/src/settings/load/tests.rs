@@ -8,6 +8,7 @@ use super::*;
 use crate::settings::Secret;
 
 mod as_written;
+mod etcd;
 mod placement;
 mod sign_up;
 

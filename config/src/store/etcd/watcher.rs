@@ -2,8 +2,10 @@
 //!
 //! It continues after the last revision that it reported. When etcd no longer has the changes after that one (it compacted them,
 //! or its history is another one), all records are read again and reported as a [`WatchEvent::Reset`]. A silent server is asked
-//! for a progress message; without an answer, the watch moves on to the next member.
+//! for a progress message; without an answer, the watch moves on to the next member. It also leaves a member whose client was
+//! replaced or removed.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,6 +78,8 @@ enum StreamEnd {
     ReceiverDropped,
     /// The next changes are not available any more.
     HistoryLost(String),
+    /// The member's client was replaced or removed.
+    Retired,
     /// The server failed, went silent or refused.
     Server(String),
 }
@@ -109,8 +113,9 @@ impl Watcher {
         let mut index = cluster.members.preferred();
         loop {
             let member = cluster.members.at(index);
-            match self.follow(member).await {
+            match self.follow(&member).await {
                 StreamEnd::ReceiverDropped => return,
+                StreamEnd::Retired => index = cluster.members.preferred(),
                 StreamEnd::HistoryLost(why) => {
                     tracing::info!(
                         why,
@@ -133,7 +138,12 @@ impl Watcher {
     /// Follows one member as long as it answers.
     async fn follow(&mut self, member: &Member) -> StreamEnd {
         let silence_max = self.timeouts.silence_max;
-        let stream = match timeout(silence_max, self.open(member)).await {
+        let mut retired = pin!(member.retired());
+        let opened = tokio::select! {
+            () = &mut retired => return StreamEnd::Retired,
+            opened = timeout(silence_max, self.open(member)) => opened,
+        };
+        let stream = match opened {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
                 let fault = Fault::of(&error);
@@ -160,6 +170,7 @@ impl Watcher {
             let response = tokio::select! {
                 biased;
                 () = self.cluster.history.ended(self.epoch) => return StreamEnd::HistoryLost("etcd has another history".to_owned()),
+                () = &mut retired => return StreamEnd::Retired,
                 response = message(&mut responses) => match response {
                     Ok(response) => response,
                     Err(why) => return StreamEnd::Server(why),

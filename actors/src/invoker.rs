@@ -156,7 +156,7 @@ pub struct Parts {
     pub outputs: Outputs,
     /// Whether the node drains.
     pub is_draining: Arc<AtomicBool>,
-    /// Until when gossip may not have reported all peers, as this node has just started; `None` without seeds.
+    /// Until when gossip may not have reported all peers, as this node has just started; `None` if it looks for none.
     pub joined_by: Option<Instant>,
     /// Connects spans with trace context.
     pub propagate: Option<Arc<dyn Propagate>>,

@@ -42,7 +42,7 @@ use crate::secrets::SecretResolver;
 use crate::serving::Serving;
 use crate::view::{self, View};
 
-/// How long after its start a node with seeds may not know all its peers; gossip settles within 1.3 s.
+/// How long after its start a node of a cluster may not know all its peers; gossip settles within 1.3 s.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The dependencies of a node's control plane; the caller chooses the backends.
@@ -335,7 +335,8 @@ impl Startup {
             in_flight: self.in_flight.clone(),
             outputs: parts.outputs.clone(),
             is_draining: Arc::clone(self.actor_table.draining()),
-            joined_by: (!settings.cluster.seeds.is_empty()).then(|| Instant::now() + JOIN_TIMEOUT),
+            joined_by: (settings.discovers_peers() || !settings.cluster.seeds.is_empty())
+                .then(|| Instant::now() + JOIN_TIMEOUT),
             propagate: parts.propagate.clone(),
             tasks: TaskTracker::new(),
         })

@@ -13,6 +13,7 @@ pub struct Builder {
     has_nats_trio: bool,
     is_auth_required: bool,
     is_tapped: bool,
+    omits_seeds: bool,
     detects_processors: bool,
     etcd_host: Option<String>,
     ports: Option<Ports>,
@@ -86,6 +87,13 @@ impl Builder {
     #[must_use]
     pub fn tapped(mut self) -> Self {
         self.is_tapped = true;
+        self
+    }
+
+    /// Starts the first nodes without seeds. Those that are added later get some.
+    #[must_use]
+    pub fn without_seeds(mut self) -> Self {
+        self.omits_seeds = true;
         self
     }
 
@@ -184,7 +192,12 @@ impl Builder {
                 launch.advertised = Some(tap::ADVERTISED);
             }
         }
-        let seeds: Vec<_> = launches.iter().take(3).map(Launch::peer_address).collect();
+        let count = if self.omits_seeds { 0 } else { 3 };
+        let seeds: Vec<_> = launches
+            .iter()
+            .take(count)
+            .map(Launch::peer_address)
+            .collect();
         for launch in &mut launches {
             launch.seeds = seeds.clone();
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_tests::node::hearth;
-use cluster_tests::{NodeOptions, Record, Sandbox, until};
+use cluster_tests::{Node, NodeOptions, Record, Sandbox, until};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,6 +66,39 @@ async fn a_late_node_joins_through_one_seed_and_serves() {
     let answer = late.invoke("hello", json!({})).await;
     assert_eq!(answer.route.as_deref(), Some("forwarded"), "{answer:?}");
     assert_eq!(answer.node.as_deref(), Some("n1"), "{answer:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_without_seeds_find_each_other() {
+    let mut sandbox = Sandbox::builder().nodes(3).without_seeds().start().await;
+    let (nodes, bound) = (sandbox.nodes(), Duration::from_secs(10));
+    let file = |node: &Node| node.data_dir().join("peers.json");
+    until("each node remembers a peer", bound, || async {
+        nodes.iter().all(|node| file(node).exists())
+    })
+    .await;
+
+    // All restart while etcd is down, and n3 has lost its file. No other node knows it any more.
+    sandbox.etcd().kill9();
+    nodes.iter().for_each(Node::kill9);
+    std::fs::remove_file(file(&nodes[2])).expect("remove a file");
+    for (node, peer) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
+        let only = json!([peer.peer_address()]).to_string();
+        std::fs::write(file(node), only).expect("write a file");
+    }
+    nodes.iter().for_each(Node::restart);
+    until("n1 and n2 meet without etcd", bound, || async {
+        nodes[0].alive().await == ["n1", "n2"] && nodes[2].alive().await == ["n3"]
+    })
+    .await;
+
+    sandbox.etcd_mut().replace(None).await;
+    sandbox.wait_settled().await;
+    let prefix = format!("hearth/{}/peers/", sandbox.id());
+    until("all are announced in the wiped etcd", bound, || async {
+        sandbox.etcd().get_all(&prefix).await.len() == 3
+    })
+    .await;
 }
 
 /// All nodes read the same file here, so the command needs no help between its steps.

@@ -24,7 +24,7 @@ section! {
         /// Interval at which the node checks the secrets file for changes, which need no restart.
         #[serde(with = "humantime_serde")]
         pub secret_reload_interval: Duration = Duration::from_secs(2),
-        /// Addresses of peers, `HOST:PORT`, through which the node joins the cluster.
+        /// Addresses of peers, `HOST:PORT`, through which the node joins the cluster. Optional with etcd and `secret_file`: nodes then find each other in the store.
         pub seeds: Vec<String> = Vec::new(),
         /// Interval between rounds of gossip. With more than 8 nodes, rounds become longer by themselves: up to 4 intervals, but not beyond 800 ms.
         #[serde(with = "humantime_serde")]

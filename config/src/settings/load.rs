@@ -178,6 +178,11 @@ impl Settings {
             .collect()
     }
 
+    /// Whether the node announces itself in the config store, and finds its peers there.
+    pub fn discovers_peers(&self) -> bool {
+        self.store.etcd.is_used() && self.cluster.secret_file.is_some()
+    }
+
     /// Whether anyone on another machine can create an account.
     pub fn exposes_sign_up(&self) -> bool {
         self.auth.sign_up == super::SignUp::Open && !self.listen.functions.ip().is_loopback()

@@ -201,7 +201,7 @@ impl History {
     }
 
     /// Resolves when this epoch has ended.
-    pub(super) async fn ended(&self, epoch: Epoch) {
+    pub async fn ended(&self, epoch: Epoch) {
         let mut current = self.0.epoch.subscribe();
         // Never an error, since `self` has the sender.
         let _ = current.wait_for(|current| *current != epoch).await;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use chitchat::transport::Transport;
 use chitchat::{
     ChitchatConfig, ChitchatId, FailureDetectorConfig, NodeState, ProtocolVersion, spawn_chitchat,
 };
-use config::Keyring;
 use config::settings::ClusterSettings;
+use config::{Keyring, Store};
 use parking_lot::Mutex;
 use protocol::{Generation, NodeId};
 use tokio::sync::{mpsc, watch};
@@ -23,6 +24,7 @@ use crate::hint::Hint;
 use crate::identity::Identity;
 use crate::peer::{Fingerprint, Peer};
 
+mod discovery;
 mod gossip;
 #[cfg(any(test, feature = "test-util"))]
 pub mod in_memory;
@@ -36,6 +38,7 @@ mod sealed;
 mod seeds;
 mod throttle;
 
+use discovery::Discovery;
 use gossip::Gossip;
 use keys::Bounds;
 use outbox::Outbox;
@@ -55,7 +58,7 @@ const HEARTBEATS_MAX: usize = 1000;
 /// The failure detector ignores longer gaps between heartbeats: the peer or this node was paused.
 const HEARTBEAT_GAP_MAX: Duration = Duration::from_secs(3);
 
-/// The most addresses of seeds that wait to be contacted.
+/// The most addresses that wait to be contacted.
 const CONTACTS_MAX: usize = 64;
 
 /// The other nodes as gossip reports them: one entry per node, of its highest generation. This node is not included.
@@ -173,7 +176,6 @@ struct Setup<'a> {
     fingerprint: Fingerprint,
     keyring: watch::Receiver<Keyring>,
     local: LocalState,
-    contacts: mpsc::Receiver<SocketAddr>,
     shutdown: CancellationToken,
 }
 
@@ -211,6 +213,9 @@ pub enum Error {
 pub struct Membership {
     members: watch::Receiver<Arc<Members>>,
     local: watch::Sender<LocalState>,
+    /// Takes addresses to gossip with at once.
+    contact: mpsc::Sender<SocketAddr>,
+    has_seeds: bool,
     tasks: TaskTracker,
     stop: CancellationToken,
     failed: CancellationToken,
@@ -238,7 +243,6 @@ impl Membership {
         let listen_address = socket.local_addr().map_err(Error::Socket)?;
         let advertise = fill_port(advertise, listen_address)?;
         let transport = SealedTransport::new(socket, keyring.clone(), &settings.id);
-        let (contact, contacts) = mpsc::channel(CONTACTS_MAX);
         let (node_id, generation) = (identity.node_id(), identity.generation());
         let setup = Setup {
             settings,
@@ -246,7 +250,6 @@ impl Membership {
             fingerprint: identity.fingerprint(),
             keyring,
             local,
-            contacts,
             shutdown,
         };
         let membership = Self::start_on(transport, setup).await?;
@@ -255,8 +258,8 @@ impl Membership {
             listen: listen_address,
             advertise,
         };
-        if !seeds.names.is_empty() {
-            let watch = seeds.watch(membership.members(), contact);
+        if membership.has_seeds {
+            let watch = seeds.watch(membership.members(), membership.contact.clone());
             let stop = membership.stop.clone();
             membership
                 .tasks
@@ -272,7 +275,6 @@ impl Membership {
             fingerprint,
             keyring,
             mut local,
-            contacts,
             shutdown,
         } = setup;
         let advertise = id.gossip_advertise_addr;
@@ -296,6 +298,7 @@ impl Membership {
             .map_err(|error| Error::Start {
                 why: format!("{error:#}"),
             })?;
+        let (contact, contacts) = mpsc::channel(CONTACTS_MAX);
         let (local_sender, local) = watch::channel(local);
         let (stop, failed, tasks) = (
             shutdown.child_token(),
@@ -327,6 +330,8 @@ impl Membership {
         Ok(Self {
             members,
             local: local_sender,
+            contact,
+            has_seeds: !settings.seeds.is_empty(),
             tasks,
             stop,
             failed,
@@ -335,6 +340,25 @@ impl Membership {
             cluster_id: settings.id.clone(),
             delivery_problem: Mutex::default(),
         })
+    }
+
+    /// Announces this node in a store that it shares with its peers. Until gossip stops, contacts the nodes that are announced there,
+    /// and those that it remembers in the data directory.
+    pub fn discover_peers(&self, store: Arc<dyn Store>, node_id: NodeId, data_dir: &Path) {
+        let discovery = Discovery {
+            history: store.history(),
+            store,
+            node_id,
+            advertise: self.advertise,
+            file: data_dir.join(discovery::FILE),
+            members: self.members(),
+            contact: self.contact.clone(),
+            warns_when_alone: !self.has_seeds,
+            known: Mutex::default(),
+        };
+        let run = Box::pin(discovery.run());
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(run));
     }
 
     /// The ids of this node's cluster secrets; it seals with the first.

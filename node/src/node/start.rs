@@ -179,7 +179,7 @@ impl Startup<'_> {
         vault
     }
 
-    /// Starts gossip, and watches the file of the cluster's secret.
+    /// Starts gossip and the search for peers, and watches the file of the cluster's secret.
     async fn join(
         &self,
         socket: UdpSocket,
@@ -198,6 +198,10 @@ impl Startup<'_> {
             shutdown: self.stop.clone(),
         });
         let membership = membership.await.map_err(wire::cluster_error)?;
+        if self.settings.discovers_peers() {
+            let (store, node_id) = (Arc::clone(&self.store), self.identity.node_id().clone());
+            membership.discover_peers(store, node_id, &self.settings.node.data_dir);
+        }
         let watch = Keyring::watch_secret_file(settings.clone(), keyring, self.stop.clone());
         self.tracker.spawn(watch);
         Ok(Arc::new(membership))

@@ -60,6 +60,26 @@ async fn call_on_joining_node_fails_when_no_peer_appears() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_that_finds_peers_in_the_store_waits_for_them() {
+    let provider = FakeProvider::new(Generation(2));
+    provider.make_unavailable();
+    let node = TestNode::start_on(provider, |settings| {
+        settings.store.etcd.endpoints_file = Some("endpoints".into());
+        settings.cluster.secret_file = Some("secret".into());
+    })
+    .await;
+    node.register("echo", json!({})).await;
+    node.peers
+        .script(&node_id("n2"), [PeerStep::reply("from n2")]);
+    let gossip = async {
+        tokio::time::sleep(Duration::from_millis(1_300)).await;
+        node.set_members([member("n2", &[])]).await;
+    };
+    let (outcome, ()) = tokio::join!(call(&node), gossip);
+    assert_eq!(&*outcome.unwrap().node, "n2");
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_without_seeds_does_not_wait_for_peers() {
     let node = node_without_provider().await;
     node.register("echo", json!({})).await;

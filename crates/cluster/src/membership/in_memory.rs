@@ -13,7 +13,7 @@ use chitchat::{ChitchatEnvelope, ChitchatId};
 use config::Keyring;
 use config::settings::ClusterSettings;
 use protocol::Generation;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::sealed::wire_bytes;
@@ -63,7 +63,6 @@ impl InMemoryGossip {
             fingerprint: node.fingerprint,
             keyring: self.keyring.clone(),
             local,
-            contacts: mpsc::channel(1).1,
             shutdown: CancellationToken::new(),
         };
         Membership::start_on(self.transport.clone(), setup).await

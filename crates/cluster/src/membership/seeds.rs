@@ -17,9 +17,9 @@ use super::Members;
 /// How often the seeds are looked up while no peer is alive.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a node is alone before its first warning: the nodes of a cluster do not start at the same moment.
-const FIRST_WARNING_AFTER: Duration = Duration::from_secs(10);
+pub(super) const FIRST_WARNING_AFTER: Duration = Duration::from_secs(10);
 /// The time between two warnings.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a lookup or a connection may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -36,7 +36,7 @@ pub(super) struct Seeds {
 
 /// Why gossip with a seed has not begun.
 #[derive(Debug, thiserror::Error)]
-enum Unreachable {
+pub(super) enum Unreachable {
     #[error("its name does not resolve: {0}")]
     Lookup(io::Error),
     #[error(
@@ -110,7 +110,7 @@ impl Seeds {
 }
 
 /// `None` for a seed that is this node.
-async fn diagnose(found: io::Result<Vec<SocketAddr>>) -> Option<Unreachable> {
+pub(super) async fn diagnose(found: io::Result<Vec<SocketAddr>>) -> Option<Unreachable> {
     let address = match found {
         Ok(addresses) => addresses.into_iter().min_by_key(SocketAddr::is_ipv6)?,
         Err(error) => return Some(Unreachable::Lookup(error)),

@@ -18,3 +18,17 @@ fn list_and_file_of_endpoints_exclude_each_other() {
     let error = load(&[FILE, LIST].concat(), &[], &[]).unwrap_err();
     assert_eq!(error.key, "store.etcd.endpoints_file");
 }
+
+#[test]
+fn peers_are_discovered_with_etcd_and_a_shared_secret() {
+    let secret = "cluster.secret_file = \"secret\"\n";
+    for (lines, expected) in [
+        ([FILE, secret], true),
+        ([LIST, secret], true),
+        ([LIST, ""], false),
+        (["", secret], false),
+    ] {
+        let settings = load(&lines.concat(), &[], &[]).unwrap();
+        assert_eq!(settings.discovers_peers(), expected, "{lines:?}");
+    }
+}

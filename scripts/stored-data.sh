@@ -13,12 +13,8 @@ export PATH="$PWD/target/tools/bin:$PATH"
 release=${1:?usage: scripts/stored-data.sh 1abd78f|497197d [BINARY]}
 binary=${2:-}
 if [ -z "$binary" ]; then
-  old=$PWD/target/stored-data
   scripts/deps.sh build test
-  [ -e "$old/.git" ] || git worktree add --quiet --force --detach "$old" "$release"
-  git -C "$old" checkout --quiet --detach "$release"
-  (cd "$old" && CARGO_TARGET_DIR=$old/target cargo build --workspace --bin hearth)
-  binary=$old/target/debug/hearth
+  binary=$(scripts/old-binary.sh "$release")
 fi
 cargo build --workspace --bin stored_data
 

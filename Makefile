@@ -1,6 +1,6 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build pgo demo check test test-all test-new-etcd test-vm bench chaos fuzz lint audit shellcheck docs examples images image package
+.PHONY: help deps build pgo demo check test test-all test-new-etcd test-vm test-upgrade bench chaos fuzz lint audit shellcheck docs examples images image package
 
 # Where scripts/deps.sh puts the tools that it does not install for the whole system.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -24,6 +24,10 @@ test-all: ## Runs the suite with its long tests, then test-new-etcd and test-vm
 
 test-vm: ## Installs the package in a virtual machine with systemd, cgroups v2 and firewalls: make test-vm HEARTH_BIN=FILE
 	scripts/test-vm.sh
+
+FROM = 497197d
+test-upgrade: ## Upgrades three nodes of an earlier commit under load behind haproxy: make test-upgrade FROM=COMMIT
+	scripts/test-upgrade.sh '$(FROM)'
 
 test-new-etcd: ## Runs the tests of the store and the queue on the etcd of Debian unstable
 	scripts/test-new-etcd.sh

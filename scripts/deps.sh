@@ -4,7 +4,7 @@
 #
 # For a user who cannot become root, the programs of the groups build, demo and check are unpacked into target/tools instead.
 #
-# usage: scripts/deps.sh [build] [demo] [check] [test] [bench] [lint] [compose] [vm]      (no group: the first five)
+# usage: scripts/deps.sh [build] [demo] [check] [test] [bench] [lint] [compose] [vm] [upgrade]      (no group: the first five)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Daemons are found also by somebody whose PATH has no sbin directories.
@@ -154,7 +154,11 @@ for group in "${groups[@]}"; do
       need debian-archive-keyring test -e /usr/share/keyrings/debian-archive-keyring.gpg
       need e2fsprogs has mkfs.ext4
       ;;
-    *) die "no group '$group'; the groups are build, demo, check, test, bench, lint, compose and vm" ;;
+    upgrade)
+      need etcd-server has etcd
+      need haproxy has haproxy
+      ;;
+    *) die "no group '$group'; the groups are build, demo, check, test, bench, lint, compose, vm and upgrade" ;;
   esac
 done
 

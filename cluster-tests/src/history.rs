@@ -17,6 +17,7 @@ mod run;
 pub mod scenario;
 mod size;
 mod subscriber;
+pub mod upgrade;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -17,6 +17,7 @@ pub mod native;
 pub mod node;
 pub mod process;
 pub mod program;
+pub mod proxy;
 pub mod record;
 pub mod sandbox;
 pub mod scene;

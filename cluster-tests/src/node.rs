@@ -33,6 +33,8 @@ pub struct NodeOptions {
     pub data_dir: Option<PathBuf>,
     /// A command that runs the node, such as a profiler with its arguments.
     pub wrapper: Vec<String>,
+    /// The `hearth` to run; by default that under test.
+    pub binary: Option<PathBuf>,
 }
 
 /// The network namespace of a node, and its addresses there.
@@ -61,6 +63,7 @@ pub(crate) struct Launch {
     pub(crate) token: Option<(String, PathBuf)>,
     pub(crate) place: Option<Place>,
     pub(crate) wrapper: Vec<String>,
+    pub(crate) binary: Option<PathBuf>,
     /// The advertised address for peers, if it is not the one that the node listens on.
     pub(crate) advertised: Option<IpAddr>,
     pub(crate) ports: NodePorts,
@@ -69,9 +72,9 @@ pub(crate) struct Launch {
 /// The ports of a node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NodePorts {
-    functions: u16,
-    events: u16,
-    config: u16,
+    pub(crate) functions: u16,
+    pub(crate) events: u16,
+    pub(crate) config: u16,
     pub(crate) peer: u16,
 }
 
@@ -236,6 +239,23 @@ impl Node {
         log.lines().skip(skipped).collect::<Vec<_>>().join("\n")
     }
 
+    pub(crate) fn ports(&self) -> NodePorts {
+        self.0.launch.ports
+    }
+
+    /// A handle for requests only, which go to the ports of a proxy.
+    pub(crate) fn through_proxy(&self, name: &str, ports: NodePorts) -> Self {
+        Self(Arc::new(Inner {
+            launch: Launch {
+                name: name.to_owned(),
+                ports,
+                ..self.0.launch.clone()
+            },
+            client: self.0.client.clone(),
+            process: Mutex::new(self.process()),
+        }))
+    }
+
     pub(crate) fn process(&self) -> Arc<Process> {
         self.0.process.lock().clone()
     }
@@ -278,15 +298,16 @@ impl Launch {
             .iter()
             .flat_map(|place| ["ip", "netns", "exec", &place.namespace]);
         let mut words = namespace.chain(self.wrapper.iter().map(String::as_str));
+        let binary = self.binary.clone().unwrap_or_else(binary);
         let mut command = match words.next() {
-            None => hearth(),
+            None => Command::new(binary),
             Some(program) => {
                 let mut command = Command::new(program);
-                command.args(words).arg(binary());
-                without_settings(&mut command);
+                command.args(words).arg(binary);
                 command
             }
         };
+        without_settings(&mut command);
         let client_host = match &self.place {
             None => Ipv4Addr::LOCALHOST,
             Some(_) => Ipv4Addr::UNSPECIFIED,
@@ -373,7 +394,7 @@ fn without_settings(command: &mut Command) {
     }
 }
 
-fn binary() -> PathBuf {
+pub(crate) fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("HEARTH_BIN") {
         let path = PathBuf::from(path);
         assert!(

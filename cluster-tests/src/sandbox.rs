@@ -385,6 +385,7 @@ impl Sandbox {
             token: self.token.clone(),
             place: options.place,
             wrapper: options.wrapper,
+            binary: options.binary,
             advertised: None,
             ports: NodePorts::take(&self.ports),
         }

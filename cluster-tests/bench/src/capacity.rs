@@ -14,7 +14,7 @@ use super::cell::Payload;
 use super::cores::Cores;
 use super::function::{self, Upstream};
 use super::load::{self, Sample, Shape, Subject};
-use super::proxies::{self, Proxy};
+use super::proxies::Proxy;
 use super::report::{Report, Row, Target};
 use super::selection::Selection;
 use super::{median, nodes, progress};
@@ -206,7 +206,7 @@ impl Reference {
             servers.push(Upstream::start_command(command, dir.path(), &ports).await);
         }
         let addresses: Vec<_> = servers.iter().map(Upstream::address).collect();
-        let command = machines[0].command(&proxies::daemon("haproxy"));
+        let command = machines[0].command(&cluster_tests::proxy::daemon("haproxy"));
         let proxy = Proxy::haproxy_leastconn(command, dir.path(), &ports, &addresses).await?;
         Ok(Self {
             proxy,

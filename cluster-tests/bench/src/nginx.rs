@@ -7,8 +7,7 @@ use std::process::Command;
 use anyhow::Context;
 use cluster_tests::ports::Ports;
 use cluster_tests::process::Process;
-
-use super::proxies::{daemon, wait_listening};
+use cluster_tests::proxy::{daemon, wait_listening};
 
 /// Two nginx, each a worker without a master process: `back` proxies to the function, `front` to `back` over TLS.
 #[derive(Debug)]

@@ -3,11 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use cluster_tests::ports::Ports;
 use cluster_tests::process::Process;
-use cluster_tests::wait::until;
+use cluster_tests::proxy::{daemon, start_haproxy, wait_listening};
 
 /// Where `scripts/bench.sh` builds it.
 const PINGORA: &str = concat!(
@@ -46,7 +45,7 @@ impl Proxy {
     }
 
     async fn start_haproxy(
-        mut command: Command,
+        command: Command,
         dir: &Path,
         ports: &Ports,
         backend_lines: &[String],
@@ -67,15 +66,7 @@ listen bench
   {backend}
 "
         );
-        let file = dir.join("haproxy.cfg");
-        std::fs::write(&file, configuration)?;
-        command.args(["-db", "-f"]).arg(file);
-        let process = Process::spawn(
-            "haproxy (install it with make deps)",
-            command,
-            &dir.join("haproxy.log"),
-        );
-        wait_listening(&process, address).await;
+        let process = start_haproxy(command, dir, &configuration, address).await?;
         Ok(Self {
             address,
             _process: process,
@@ -103,28 +94,4 @@ listen bench
 fn server_line(address: SocketAddr) -> String {
     let port = address.port();
     format!("server function-{port} {address} pool-max-conn 256 pool-purge-delay 1h")
-}
-
-/// Waits until a proxy accepts connections.
-pub(super) async fn wait_listening(process: &Process, address: SocketAddr) {
-    until("the proxy listens", Duration::from_secs(60), || async {
-        let status = process.status();
-        assert!(
-            status.is_none(),
-            "the proxy ended: {status:?}\n{}",
-            process.log()
-        );
-        tokio::net::TcpStream::connect(address).await.is_ok()
-    })
-    .await;
-}
-
-/// The program of a daemon. On Debian it is in a directory that only root has in its PATH.
-pub(super) fn daemon(name: &str) -> String {
-    let debian = format!("/usr/sbin/{name}");
-    if Path::new(&debian).exists() {
-        debian
-    } else {
-        name.to_owned()
-    }
 }

@@ -304,7 +304,7 @@ async fn start_callers(sandbox: &Sandbox, fault: Fault, ledger: &Arc<Ledger>) ->
 }
 
 /// Registers the webhook as a function, and subscribes it to its events.
-async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, mood: Mood) {
+pub(super) async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, mood: Mood) {
     let url = format!("http://{}/", subscriber.address);
     let record = Record::http(mood.name(), &url);
     let record = match mood {

@@ -171,7 +171,7 @@ async fn submit_job(node: &Node, number: usize) -> Option<String> {
 }
 
 /// Emits a CloudEvent.
-async fn emit(node: &Node, event_type: &str, id: &str) -> Result<Answer, Lost> {
+pub(super) async fn emit(node: &Node, event_type: &str, id: &str) -> Result<Answer, Lost> {
     let request = node.request(Method::POST, &node.events_url("/"));
     let attributes = [
         ("ce-specversion", "1.0"),

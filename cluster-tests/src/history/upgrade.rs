@@ -1,0 +1,276 @@
+//! Upgrades three nodes one by one, while clients call functions and emit events through haproxy.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::time::{Instant, interval};
+use tokio_util::sync::CancellationToken;
+
+use super::run::subscribe;
+use super::subscriber::{Mood, Subscriber};
+use super::writers::emit;
+use super::{Broken, EmitResult, Findings, Ledger, Line, now_ms};
+use crate::load::{self, Call, Load, Targets};
+use crate::node::{self, Node, NodeOptions};
+use crate::proxy::LoadBalancer;
+use crate::record::Record;
+use crate::sandbox::Sandbox;
+use crate::wait::outage;
+
+const NODES: usize = 3;
+
+/// The functions, and the milliseconds of a call. Long calls outlast `node.drain_delay`, so some run when the listeners close.
+const FUNCTIONS: [(&str, u64); 3] = [("short", 25), ("medium", 200), ("long", 2_500)];
+
+const CALLERS_PER_FUNCTION: usize = 6;
+
+const WRITERS: usize = 5;
+
+/// The time between two events of a writer.
+const EVENT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long the cluster serves with each number of upgraded nodes.
+const STAGE: Duration = Duration::from_secs(10);
+
+/// How long a node may take to drain or to get ready, and the last events to be delivered.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Failures of each kind that are reported in detail.
+const DETAILS_MAX: usize = 5;
+
+/// What clients and the subscriber saw during an upgrade.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    calls: Vec<Call>,
+    /// The results of the emits that did not get 202.
+    failed_emits: Vec<String>,
+    findings: Findings,
+    /// The directory with all logs and data, if the upgrade failed.
+    kept: Option<PathBuf>,
+}
+
+impl Outcome {
+    /// Whether every request succeeded and every event was delivered. Delivery is at least once, so duplicates are allowed.
+    pub fn is_ok(&self) -> bool {
+        self.calls.iter().all(Call::is_ok)
+            && self.failed_emits.is_empty()
+            && self.findings.count(Broken::Lost) == 0
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let failed_calls = load::failures(&self.calls);
+        for (name, count) in [
+            ("calls", self.calls.len()),
+            ("failed calls", failed_calls.len()),
+            ("accepted events", self.findings.accepted),
+            ("failed emits", self.failed_emits.len()),
+            ("delivered events", self.findings.delivered),
+            ("lost events", self.findings.count(Broken::Lost)),
+            ("duplicated events", self.findings.duplicates),
+        ] {
+            writeln!(f, "{name:<18}{count:>7}")?;
+        }
+        for call in failed_calls.iter().take(DETAILS_MAX) {
+            writeln!(f, "failed call: {:?}", call.outcome)?;
+        }
+        for result in self.failed_emits.iter().take(DETAILS_MAX) {
+            writeln!(f, "failed emit: {result}")?;
+        }
+        let broken = self.findings.broken.iter();
+        let lost = broken.filter(|(what, _)| *what == Broken::Lost);
+        for (_, event) in lost.take(DETAILS_MAX) {
+            writeln!(f, "lost event: {event}")?;
+        }
+        if let Some(dir) = &self.kept {
+            writeln!(f, "all logs and data are kept in {}", dir.display())?;
+        }
+        Ok(())
+    }
+}
+
+/// Upgrades a cluster from the `hearth` at the absolute path `old` to that under test, and reports each step to `progress`.
+///
+/// # Errors
+/// When a file cannot be written.
+///
+/// # Panics
+/// When a node does not start, does not drain, or does not find its peers.
+pub async fn run(old: &Path, progress: fn(&str)) -> anyhow::Result<Outcome> {
+    let new = node::binary().canonicalize()?;
+    // The nodes start through this link. Once it is changed, a restart is an upgrade.
+    let dir = tempfile::tempdir()?;
+    let installed = dir.path().join("hearth");
+    symlink(old, &installed)?;
+    let mut sandbox = Box::pin(start_cluster(&installed)).await;
+    std::fs::remove_file(&installed)?;
+    symlink(&new, &installed)?;
+    progress(&format!("{NODES} nodes run {}", old.display()));
+
+    let ledger = Arc::new(Ledger::open(&sandbox.dir().join("history")));
+    let host = Ipv4Addr::LOCALHOST.into();
+    let subscriber = Subscriber::start(host, Mood::Steady, 0, Arc::clone(&ledger)).await;
+    Box::pin(subscribe(&sandbox, &subscriber, Mood::Steady)).await;
+    let balancer = LoadBalancer::start(&sandbox).await?;
+    let entry = &balancer.entry;
+
+    let loads = FUNCTIONS.map(|(id, ms)| {
+        let targets = Targets::Each(vec![entry.clone()]);
+        let payload = move |_: u64| json!({ "ms": ms });
+        Load::start(targets, CALLERS_PER_FUNCTION, id, payload)
+    });
+    let stop = CancellationToken::new();
+    let writers = (0..WRITERS).map(|writer| emit_events(entry, writer, &ledger, &stop));
+    let upgrade = Box::pin(async {
+        outage(STAGE).await;
+        for node in sandbox.nodes() {
+            restart(&node).await;
+            progress(&format!("{} runs {}", node.name(), new.display()));
+            outage(STAGE).await;
+            sandbox.wait_settled().await;
+        }
+        stop.cancel();
+    });
+    let (failed_emits, ()) = tokio::join!(join_all(writers), upgrade);
+    let calls = join_all(loads.map(Load::stop)).await;
+    let findings = Box::pin(wait_delivered(&sandbox.nodes(), &ledger)).await;
+
+    let mut outcome = Outcome {
+        calls: calls.into_iter().flatten().collect(),
+        failed_emits: failed_emits.into_iter().flatten().collect(),
+        findings,
+        kept: None,
+    };
+    if !outcome.is_ok() {
+        sandbox.preserve_logs();
+        outcome.kept = Some(sandbox.dir().to_owned());
+    }
+    Ok(outcome)
+}
+
+/// Starts etcd and the nodes, and registers the functions.
+async fn start_cluster(binary: &Path) -> Sandbox {
+    let mut builder = Sandbox::builder()
+        .auth_required()
+        // The subscriber is on loopback.
+        .env("HEARTH_OUTBOUND__ALLOW", "127.0.0.1")
+        // Earlier nodes refuse `node.processors`, as any setting that they do not know.
+        .detect_processors();
+    for _ in 0..NODES {
+        builder = builder.node(NodeOptions {
+            binary: Some(binary.to_owned()),
+            ..NodeOptions::default()
+        });
+    }
+    let sandbox = builder.start().await;
+    for (id, _) in FUNCTIONS {
+        let record = Record::process(id, "sleep").concurrency(64);
+        sandbox.register(&record).await;
+    }
+    sandbox
+}
+
+/// Drains a node, starts it on the same data directory, and waits until it is ready.
+async fn restart(node: &Node) {
+    node.term();
+    let status = node.exited(WAIT_MAX).await;
+    assert!(status.success(), "{} ended with {status}", node.name());
+    node.restart();
+    node.wait_ready(WAIT_MAX).await;
+}
+
+/// Emits events at a fixed rate until `stop`, and repeats none. Returns the results other than 202.
+async fn emit_events(
+    entry: &Node,
+    writer: usize,
+    ledger: &Ledger,
+    stop: &CancellationToken,
+) -> Vec<String> {
+    let mut failures = Vec::new();
+    let mut ticks = interval(EVENT_INTERVAL);
+    let mut number = 0_u64;
+    while !stop.is_cancelled() {
+        ticks.tick().await;
+        number += 1;
+        let id = format!("e-{writer}-{number}");
+        let result = emit(entry, "tick", &id).await;
+        let told = if result.as_ref().is_ok_and(|answer| answer.status == 202) {
+            EmitResult::Accepted
+        } else {
+            failures.push(format!("{result:?}"));
+            EmitResult::Unknown
+        };
+        let at_ms = Some(now_ms());
+        ledger.note(&Line::Emit { id, told, at_ms });
+    }
+    failures
+}
+
+/// Waits until no delivery is queued and no event is missing, or for [`WAIT_MAX`]. A dead letter counts as lost.
+async fn wait_delivered(nodes: &[Node], ledger: &Ledger) -> Findings {
+    let give_up = Instant::now() + WAIT_MAX;
+    loop {
+        let mut backlog = 0.0_f64;
+        for node in nodes {
+            backlog += node.metric("gateway_events_backlog", "").await;
+        }
+        let findings = ledger.read().evaluate();
+        let is_waiting = backlog > 0.0 || findings.count(Broken::Lost) > 0;
+        if !is_waiting || Instant::now() > give_up {
+            return findings;
+        }
+        outage(Duration::from_millis(200)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Lost;
+
+    fn with_finding(broken: Broken) -> Outcome {
+        let mut outcome = Outcome::default();
+        outcome.findings.breaks(broken, "e-1", "steady");
+        outcome
+    }
+
+    #[test]
+    fn lost_event_fails_upgrade_but_duplicate_does_not() {
+        let lost = with_finding(Broken::Lost);
+        assert!(!lost.is_ok());
+        assert!(lost.to_string().contains("lost event: e-1 for steady"));
+        assert!(with_finding(Broken::Repeated).is_ok());
+    }
+
+    #[test]
+    fn failed_request_fails_upgrade() {
+        let call = Call {
+            target: "haproxy".to_owned(),
+            begun: Instant::now(),
+            ended: Instant::now(),
+            outcome: Err(Lost {
+                is_refused: false,
+                what: "connection reset".to_owned(),
+                elapsed: Duration::ZERO,
+            }),
+        };
+        let failed_call = Outcome {
+            calls: vec![call],
+            ..Outcome::default()
+        };
+        assert!(!failed_call.is_ok());
+        assert!(failed_call.to_string().contains("connection reset"));
+        let failed_emit = Outcome {
+            failed_emits: vec!["503".to_owned()],
+            ..Outcome::default()
+        };
+        assert!(!failed_emit.is_ok());
+    }
+}

@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Upgrades three nodes of an earlier commit one by one, under load behind haproxy. Fails if a request fails or an event is lost.
+#
+# usage: [OLD_BINARY=FILE] [HEARTH_BIN=FILE] scripts/test-upgrade.sh COMMIT
+#
+# OLD_BINARY is used instead of a build of COMMIT, and HEARTH_BIN instead of a build of this checkout.
+set -euo pipefail
+export AWS_EC2_METADATA_DISABLED=true
+
+commit=${1:?usage: [OLD_BINARY=FILE] [HEARTH_BIN=FILE] scripts/test-upgrade.sh COMMIT}
+for name in OLD_BINARY HEARTH_BIN; do
+  file=${!name:-}
+  if [ -z "$file" ]; then
+    unset "$name"
+  elif [ -f "$file" ] && [ -x "$file" ]; then
+    export "$name=$(realpath -- "$file")"
+  else
+    echo "test-upgrade: $name is '$file', expected an executable file" >&2
+    exit 64
+  fi
+done
+cd "$(dirname "$0")/.."
+export PATH="$PWD/target/tools/bin:$PATH"
+
+old=${OLD_BINARY:-$(scripts/old-binary.sh "$commit")}
+scripts/deps.sh build upgrade
+programs=(--bin upgrade)
+[ -n "${HEARTH_BIN:-}" ] || programs+=(--bin hearth)
+cargo build --workspace "${programs[@]}"
+[ -n "${HEARTH_TEST_EXAMPLES:-}" ] || scripts/examples.sh sleep
+"${CARGO_TARGET_DIR:-target}/debug/upgrade" "$old"

@@ -29,6 +29,7 @@ pub mod limits;
 pub mod memory;
 mod record;
 mod retention;
+pub mod transfer;
 
 pub use backlog::Backlog;
 pub use books::{Audit, Books, Change, Counters};

@@ -29,6 +29,7 @@ use crate::delivery::log_throttle::LogThrottle;
 
 mod audit;
 mod disk;
+mod export;
 mod index;
 mod journal;
 mod read;
@@ -49,6 +50,7 @@ use replay::Replay;
 use reserve::Reserve;
 use writer::{Job, OnDisk, Shared, Writer, closed};
 
+pub use export::export;
 pub use journal::OpenError;
 
 /// The largest batch that is accepted, in bytes.

@@ -38,6 +38,7 @@ mod cluster_view;
 mod dead;
 mod handover;
 mod held;
+mod import;
 mod keys;
 mod maintenance;
 mod search;
@@ -50,6 +51,7 @@ mod writer;
 
 pub use super::FailureDetector;
 use held::{Batch, BatchEntry};
+pub use import::import;
 use keys::Keys;
 use shared::{Job, Shared, unavailable};
 use transaction::{Changes, Op};

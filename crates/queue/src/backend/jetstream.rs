@@ -42,6 +42,7 @@ mod connect;
 mod dead;
 mod handover;
 mod held;
+mod import;
 mod persist;
 mod reserve;
 mod run;
@@ -53,6 +54,7 @@ mod trim;
 
 use api::{Api, Failed};
 use held::HeldDeliveries;
+pub use import::import;
 use persist::Lost;
 use session::Sessions;
 use streams::Names;

@@ -46,20 +46,20 @@ impl FailureDetector for DeadNodes {
 }
 
 /// A cluster whose nodes are queues of this process.
-struct Cluster {
+pub(crate) struct Cluster {
     settings: EtcdSettings,
     deaths: Arc<DeadNodes>,
 }
 
 impl Cluster {
-    fn on(etcd: &Etcd) -> Self {
+    pub(crate) fn on(etcd: &Etcd) -> Self {
         Self {
             settings: settings([etcd.url()]),
             deaths: Arc::default(),
         }
     }
 
-    async fn node(&self, name: &str) -> EtcdQueue {
+    pub(crate) async fn node(&self, name: &str) -> EtcdQueue {
         self.node_with(options(name)).await
     }
 

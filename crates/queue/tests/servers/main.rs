@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 mod etcd;
 mod jetstream;
 mod system;
+mod transfer;
 
 /// How long something that must happen may take, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);

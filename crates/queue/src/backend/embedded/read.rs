@@ -105,7 +105,7 @@ impl IndexedDlqEntry {
         })
     }
 
-    fn read_or_log(self, shared: &Shared) -> Option<DlqEntry> {
+    pub(super) fn read_or_log(self, shared: &Shared) -> Option<DlqEntry> {
         let read = self.read(shared).or_else(|error| {
             // It may have been moved, and its segment removed, since it was looked up.
             let index = shared.index.lock();
@@ -142,7 +142,7 @@ impl IndexedDlqEntry {
 
 /// Reads these deliveries, each record once. Other waiting deliveries of these records are usually leased next, so they are cached as
 /// far as there is room.
-fn read_all(
+pub(super) fn read_all(
     shared: &Shared,
     mut wanted: Vec<(Place, DeliveryId)>,
 ) -> HashMap<DeliveryId, Result<Arc<Delivery>, Unreadable>> {

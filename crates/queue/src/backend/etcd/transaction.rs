@@ -107,7 +107,7 @@ impl Op {
         }
     }
 
-    fn request(&self, lease: i64) -> TxnOp {
+    pub(super) fn request(&self, lease: i64) -> TxnOp {
         match self {
             Self::Put(key, value) => TxnOp::put(key.as_str(), value.as_slice(), None),
             Self::PutForNow(key, value) => {

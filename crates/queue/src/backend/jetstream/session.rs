@@ -248,7 +248,7 @@ impl Sessions {
 }
 
 /// The name of a node's session.
-fn name(node: &NodeId, generation: Generation) -> String {
+pub(super) fn name(node: &NodeId, generation: Generation) -> String {
     // A dot would separate the tokens of a subject.
     format!("{}+{generation}", node.as_str().replace('.', "="))
 }

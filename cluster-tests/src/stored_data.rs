@@ -144,17 +144,38 @@ impl Fixture<'_> {
     /// # Panics
     /// When it does not get ready.
     pub async fn start_node(self, cluster: &Sandbox) -> Node {
+        self.start_node_with(cluster, None).await
+    }
+
+    /// Like [`Fixture::start_node`], with the URL of another store than that of the sandbox.
+    ///
+    /// # Panics
+    /// When it does not get ready.
+    pub async fn start_node_with(self, cluster: &Sandbox, store_url: Option<String>) -> Node {
         let secret_file = cluster.dir().join("stored-secret");
         std::fs::write(&secret_file, CLUSTER_SECRET).expect("write the cluster's secret");
         let text = |path: &Path| path.to_str().expect("a path of text").to_owned();
         let node = cluster.add_node(NodeOptions {
             secret_file: Some(secret_file),
             data_dir: Some(data_dir(cluster)),
+            store_url,
             env: vec![("TMPDIR".to_owned(), text(cluster.dir()))],
             ..NodeOptions::default()
         });
         cluster.wait_settled().await;
         node
+    }
+
+    /// Waits until no other test uses this data, and keeps others waiting until the result is dropped. Two nodes with it would share
+    /// the names of their bridges and containers.
+    ///
+    /// # Panics
+    /// When it cannot be read.
+    pub fn lock(self) -> std::fs::File {
+        let file = std::fs::File::open(self.dir().join("expected.json"));
+        let file = file.expect("open the stored responses");
+        file.lock().expect("lock the stored responses");
+        file
     }
 
     /// Reads the responses of the old node.
@@ -257,7 +278,8 @@ pub fn collect_command() -> [String; 3] {
     ["sh".to_owned(), "-c".to_owned(), script]
 }
 
-fn data_dir(cluster: &Sandbox) -> PathBuf {
+/// The data directory of the node.
+pub fn data_dir(cluster: &Sandbox) -> PathBuf {
     cluster.dir().join("stored")
 }
 

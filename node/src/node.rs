@@ -73,6 +73,9 @@ pub enum StartError {
     /// The queue of events cannot be opened.
     #[error("{0}")]
     Queue(String),
+    /// The records or the queue of a single node cannot be moved to etcd.
+    #[error("moving this node's data to etcd failed, and the next start tries again: {0}")]
+    MoveToEtcd(String),
     /// The native runtime is required and cannot be used.
     #[error(
         "containers.runtime is \"native\", which cannot be used: {0}. With \"engine\", Docker or Podman runs the containers"

@@ -37,6 +37,7 @@ mod containers;
 #[cfg(feature = "http")]
 mod destinations;
 mod firewall;
+mod move_to_etcd;
 #[cfg(feature = "http")]
 mod outbound;
 mod queue;
@@ -49,6 +50,7 @@ pub(crate) use aws::{AwsClient, Messages, Sqs, aws_client};
 #[cfg(feature = "http")]
 pub(crate) use destinations::destinations;
 pub(crate) use firewall::blocked_destinations;
+pub(crate) use move_to_etcd::move_to_etcd;
 #[cfg(feature = "http")]
 pub(crate) use outbound::{OutboundPolicy, outbound};
 pub(crate) use queue::{QueueParts, queue, queue_limits};

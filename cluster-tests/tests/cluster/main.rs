@@ -24,6 +24,7 @@ mod limits;
 mod many_records;
 mod membership;
 mod misbehaving;
+mod move_to_etcd;
 mod node_loss;
 mod queue_etcd;
 mod queue_nats;

@@ -9,8 +9,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::api::{client, send};
-use cluster_tests::stored_data::{Backend, Credentials, FIRST_RELEASE, Fixture, received_dir};
-use cluster_tests::{Answer, Does, Node, Webhook, native, until};
+use cluster_tests::stored_data::{
+    Backend, Credentials, Expected, FIRST_RELEASE, Fixture, data_dir, received_dir,
+};
+use cluster_tests::{Answer, Does, Etcd, Node, Sandbox, Webhook, native, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -37,16 +39,64 @@ async fn etcd_keys_with_code_open_whole() {
     check_stored_data("497197d", Backend::Etcd).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn data_folder_with_code_moves_to_etcd_whole() {
+    let fixture = Fixture {
+        release: "497197d",
+        backend: Backend::Embedded,
+    };
+    let _lock = fixture.lock();
+    let cluster = restored_cluster(fixture).await;
+    let (node, _etcd) = start_on_etcd(fixture, &cluster).await;
+    assert!(node.data_dir().join("store.redb.before-etcd").exists());
+    let mut expected = fixture.expected();
+    for (path, answer) in &mut expected.answers {
+        if path.starts_with("/v1/dead-letters") {
+            remove_positions(answer);
+        }
+    }
+    check_node(fixture, &expected, &node, &received_dir(&cluster)).await;
+}
+
+/// Does what `hearth cluster init` does to the data directory and the settings of a single node, and starts the node.
+async fn start_on_etcd(fixture: Fixture<'_>, cluster: &Sandbox) -> (Node, Etcd) {
+    let etcd = Etcd::temporary().await;
+    std::fs::write(data_dir(cluster).join("move-to-etcd"), "").expect("write the marker");
+    let node = fixture.start_node_with(cluster, Some(etcd.url())).await;
+    (node, etcd)
+}
+
+/// Removes the positions of dead letters, which belong to one queue.
+fn remove_positions(answer: &mut Value) {
+    match answer {
+        Value::Object(fields) => {
+            fields.remove("position");
+            fields.values_mut().for_each(remove_positions);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_positions),
+        _ => {}
+    }
+}
+
 async fn check_stored_data(release: &str, backend: Backend) {
     let fixture = Fixture { release, backend };
-    let expected = fixture.expected();
+    let _lock = fixture.lock();
+    let cluster = restored_cluster(fixture).await;
+    let node = fixture.start_node(&cluster).await;
+    check_node(fixture, &fixture.expected(), &node, &received_dir(&cluster)).await;
+}
+
+/// A cluster with the stored data, and without nodes.
+async fn restored_cluster(fixture: Fixture<'_>) -> Sandbox {
     let cluster = fixture.cluster().start().await;
     fixture.restore(&cluster).await;
     // The function `collect` fails until this directory exists.
-    let received = received_dir(&cluster);
-    std::fs::create_dir(&received).expect("make a directory");
-    let node = fixture.start_node(&cluster).await;
+    std::fs::create_dir(received_dir(&cluster)).expect("make a directory");
+    cluster
+}
 
+/// Checks that a node has all the stored data.
+async fn check_node(fixture: Fixture<'_>, expected: &Expected, node: &Node, received: &Path) {
     let mut differences = Vec::new();
     for (path, before) in &expected.answers {
         let now = node.config(Method::GET, path, None).await;
@@ -58,13 +108,13 @@ async fn check_stored_data(release: &str, backend: Backend) {
         "{differences:#?}"
     );
 
-    credentials_work(&node, &expected.user).await;
-    functions_run_as_before(&node).await;
-    waiting_execution_ends_once(&node, &expected.waiting).await;
-    queued_events_come_once(&node, &received, &expected.queued).await;
-    dead_letter_is_delivered_again(&node, &expected.dead_letter).await;
+    credentials_work(node, &expected.user).await;
+    functions_run_as_before(node).await;
+    waiting_execution_ends_once(node, &expected.waiting).await;
+    queued_events_come_once(node, received, &expected.queued).await;
+    dead_letter_is_delivered_again(node, &expected.dead_letter).await;
     if fixture.has_code() {
-        stored_code_runs(&node).await;
+        stored_code_runs(node).await;
         node.kill9();
         native::remove_all(&node.data_dir(), &fixture.cluster_id());
     }

@@ -134,6 +134,18 @@ impl History {
         Ok(self.epoch())
     }
 
+    /// Takes the store's history for the known one, and saves that. For a store to which this node has copied all its records.
+    ///
+    /// # Errors
+    /// When the store does not answer in time.
+    pub async fn adopt(&self, store: &dyn Store) -> Result<(), Error> {
+        self.0.known.lock().await.checkpoint = None;
+        self.verify(store).await?;
+        let (mut saved, mut failures) = (Saved::default(), FailureLog::default());
+        self.save(&mut saved, &mut failures).await;
+        Ok(())
+    }
+
     /// Compares with the store regularly and saves the result, for the last time at `stop`.
     pub async fn run(self, store: Arc<dyn Store>, stop: CancellationToken) {
         let (mut saved, mut failures) = (Saved::default(), FailureLog::default());

@@ -8,6 +8,7 @@ pub mod persistent_map;
 pub mod quotas;
 pub mod registry;
 pub mod snapshot;
+pub mod transfer;
 
 mod aliases;
 mod archives;

@@ -78,6 +78,7 @@ impl Node {
             Some(store) => store,
             None => wire::store(settings).await?,
         };
+        Box::pin(wire::move_to_etcd(settings, &identity, &*store)).await?;
         let startup = Startup {
             settings,
             identity: &identity,

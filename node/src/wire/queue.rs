@@ -9,6 +9,7 @@ use config::Settings;
 use config::settings::{QueueBackend, QueueSettings};
 use metrics::Counter;
 use protocol::{Generation, NodeId};
+use queue::backend::transfer::{self, Export};
 use queue::backend::{Counters, FailureDetector, Limits, embedded, etcd, memory};
 use queue::{EmbeddedQueue, EtcdQueue, MemoryQueue, Queue};
 use tokio::sync::watch;
@@ -47,6 +48,38 @@ pub(crate) async fn queue(parts: QueueParts<'_>) -> Result<Arc<dyn Queue>, Start
         QueueBackend::Embedded => on_disk(settings).await,
         QueueBackend::Etcd => in_etcd(&parts).await,
         QueueBackend::JetStream => in_nats(&parts).await,
+    }
+}
+
+/// Reads the content of the embedded queue.
+pub(super) async fn export_embedded(settings: &Settings) -> Result<Export, transfer::Error> {
+    let options = embedded_options(&settings.queue);
+    let path = settings.node.data_dir.join("queue");
+    let read = tokio::task::spawn_blocking(move || embedded::export(&path, options)).await;
+    read.map_err(|error| transfer::Error::Failed(error.to_string()))?
+}
+
+/// Writes the content of the embedded queue to the shared queue that the settings select, before that is opened.
+pub(super) async fn import(
+    settings: &Settings,
+    identity: &Identity,
+    members: &config::etcd::Members,
+    export: &Export,
+) -> Result<(), transfer::Error> {
+    match settings.queue.backend_for(&settings.store) {
+        QueueBackend::Etcd => {
+            let (cluster_id, node) = (&settings.cluster.id, identity.node_id());
+            etcd::import(members, &settings.store.etcd, cluster_id, node, export).await
+        }
+        #[cfg(feature = "jetstream")]
+        QueueBackend::JetStream => {
+            let options = nats_options(settings, identity);
+            queue::backend::jetstream::import(&options, export).await
+        }
+        backend => Err(transfer::Error::Failed(format!(
+            "setting queue.backend is {}, expected a shared queue that this hearth was built with",
+            backend.as_str()
+        ))),
     }
 }
 
@@ -139,20 +172,25 @@ async fn in_etcd(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
 }
 
 #[cfg(feature = "jetstream")]
-async fn in_nats(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
-    use queue::backend::jetstream::{JetStreamQueue, Meters, Options};
-
-    let settings = &parts.settings.queue;
-    let options = Options {
+fn nats_options(settings: &Settings, identity: &Identity) -> queue::backend::jetstream::Options {
+    let (cluster, settings) = (settings.cluster.id.clone(), &settings.queue);
+    queue::backend::jetstream::Options {
         limits: queue_limits(settings),
         settings: settings.jetstream.clone(),
-        cluster: parts.settings.cluster.id.clone(),
-        node: parts.identity.node_id().clone(),
-        generation: parts.identity.generation(),
+        cluster,
+        node: identity.node_id().clone(),
+        generation: identity.generation(),
         dead_len_max: settings.dead_len_max,
         dead_bytes_max: settings.dead_bytes_max.as_u64(),
         dead_age_max: settings.dead_age_max,
-    };
+    }
+}
+
+#[cfg(feature = "jetstream")]
+async fn in_nats(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
+    use queue::backend::jetstream::{JetStreamQueue, Meters};
+
+    let options = nats_options(parts.settings, parts.identity);
     let meters = Meters {
         backlog: metrics::gauge!("gateway_events_backlog"),
         dead: metrics::gauge!("hearth_dead_letters"),

@@ -246,6 +246,7 @@ fn loaded(state: &cluster::LocalState) -> api::ClusterNode {
         id: String::new(),
         generation: 0,
         peer_address: String::new(),
+        addresses: state.urls.as_deref().cloned(),
         state: String::new(),
         version: state.version.clone(),
         in_flight: state.load.in_flight,

@@ -1,5 +1,6 @@
 //! A node of Hearth: connects the crates, starts them, and stops them in order.
 
+pub mod addresses;
 pub mod args;
 #[cfg(feature = "aws")]
 pub mod aws_account;

@@ -61,7 +61,9 @@ fn main() -> ExitCode {
 async fn run(arguments: Arguments) -> ExitCode {
     match arguments.command {
         Command::Operator(command) => {
-            let options = arguments.options;
+            let options = arguments
+                .options
+                .with_local_settings(node::addresses::local_settings);
             #[cfg(feature = "aws")]
             let options = options.with_aws(node::aws_account::connect);
             cli::run(options, command).await

@@ -194,6 +194,7 @@ impl Plugins {
 /// The gossiped state of this node until its actors update it. It has no capacity yet, which its maximum of 0 shows. Callers
 /// without another node for a function wait for the update, whereas they would skip a node that reports itself full.
 pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) -> LocalState {
+    let listeners = [addresses.functions, addresses.events, addresses.config];
     LocalState {
         name: settings.node.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -201,6 +202,7 @@ pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) ->
         features: protocol::Feature::supported(),
         functions_address: addresses.functions,
         config_address: addresses.config,
+        urls: Some(Arc::new(crate::addresses::advertised(settings, listeners))),
         zone: settings.node.zone.clone(),
         labels: settings.node.labels.clone(),
         is_draining: false,

@@ -16,9 +16,11 @@ use crate::schedule::ScheduleRecord;
 use crate::subscription::Subscription;
 use crate::version::{Alias, PublishedVersion, Target};
 
+mod addresses;
 mod owned;
 mod scaling;
 
+pub use addresses::{ClusterAddresses, NodeAddresses};
 pub use owned::{FunctionCreated, FunctionDeleted, OwnedFunction, OwnedFunctionDetail};
 pub use scaling::{
     FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,
@@ -374,6 +376,9 @@ pub struct ClusterNode {
     pub generation: u64,
     /// The address peers reach it at.
     pub peer_address: String,
+    /// The addresses of its APIs; absent if it is of an earlier version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<NodeAddresses>,
     /// `alive`, `draining`, `silent` (misses probes) or `dead`.
     pub state: String,
     /// Hearth's version.

@@ -73,3 +73,33 @@ async fn flag_overrides_variable_and_variable_overrides_context() {
     let expected = "message: Function invoked successfully\nresult: \"[1,";
     assert!(result.starts_with(expected), "{result}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_with_one_address_works_on_after_that_node_is_killed() {
+    let sandbox = Sandbox::builder().nodes(2).auth_required().start().await;
+    sandbox.wait_settled().await;
+    let credentials = sandbox.dir().join("credentials.json");
+    let run = async |line: &str| run(&credentials, &[], line).await;
+    let password = sandbox.dir().join("password");
+    std::fs::write(&password, "password123").expect("write a file");
+    let user = format!("ada@example.com --password-file {}", password.display());
+    let (first, second) = (sandbox.node(0), sandbox.node(1));
+
+    run(&format!(
+        "--api {} user sign-up {user}",
+        first.config_url("")
+    ))
+    .await;
+    run(&format!("context add c --api {}", first.config_url(""))).await;
+    run("context use c").await;
+    run(&format!("login {user}")).await;
+    let shown = run("context show").await;
+    for url in [first.events_url(""), second.config_url("")] {
+        assert!(shown.contains(&url), "{url}: {shown}");
+    }
+
+    first.kill9();
+    first.exited(WAIT_MAX).await;
+    assert!(run("key create ci --scope read").await.starts_with("hk_"));
+    run("function list").await;
+}

@@ -224,6 +224,43 @@ async fn certificate_is_replaced_without_losing_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn commands_find_the_local_node_by_its_settings_file() {
+    let authority = Authority::new();
+    let ports = Ports::reserve();
+    let mut lines = vec!["docker.host = 'unix:///nonexistent'".to_owned()];
+    for listener in ["functions", "events", "config", "peer"] {
+        lines.push(format!("listen.{listener} = '127.0.0.1:{}'", ports.take()));
+    }
+    for (key, name) in [
+        ("node.data_dir", "data"),
+        ("tls.cert_file", "node.pem"),
+        ("tls.key_file", "node.key"),
+    ] {
+        lines.push(format!("{key} = '{}'", authority.file(name).display()));
+    }
+    std::fs::write(authority.file("node.toml"), lines.join("\n")).expect("write a file");
+    std::fs::write(authority.file("password"), "password123").expect("write a file");
+    let command = |line: &str| {
+        let mut command = hearth();
+        command
+            .args(line.split(' '))
+            .env("HEARTH_SETTINGS_FILE", authority.file("node.toml"))
+            .env("XDG_CONFIG_HOME", authority.file("home"));
+        command
+    };
+    let _node = Process::spawn("n1", command("node"), &authority.file("log"));
+    let password = authority.file("password");
+    let recover = format!(
+        "admin recover ada@example.com --password-file {}",
+        password.display()
+    );
+    for line in ["ready --wait 20s", "cluster", recover.as_str()] {
+        let output = command(line).output().expect("run it");
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn command_line_trusts_configured_authority() {
     let authority = Authority::new();
     let ports = Ports::reserve();

@@ -3,23 +3,32 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
+use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, Response};
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use url::Url;
 
 use crate::failure::{Exit, Failure};
-use crate::options::{Options, Warnings};
+use crate::options::{CONFIG_PORT, EVENTS_PORT, FUNCTIONS_PORT, Options, Warnings};
 
 mod address;
 mod answer;
 mod authority;
+mod discovery;
+mod failover;
+mod pinned;
 mod token;
 
 pub(crate) use answer::{Answer, LOG_IN_HINT};
+pub(crate) use authority::{Certificates, Trust};
+pub(crate) use discovery::{discover, with_default_port};
+pub(crate) use failover::{Nodes, may_replace};
 
 /// An address that accepts no connection within this time is down or wrong.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same if there is another node to try. It allows for one lost packet.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The slowest request is a registration, where the node resolves an image for at most 10 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest response that is read, because it is held in memory: a quarter of the largest payload that a record can allow.
@@ -31,19 +40,23 @@ const WARNING: &str = "x-hearth-warning";
 /// hyper's message for a response that does not begin with `HTTP/`, such as the alert of a TLS server.
 const NOT_HTTP: &str = "invalid HTTP version parsed";
 
-/// A client for one API of one node.
+/// A client for one API of a cluster.
 #[derive(Debug)]
 pub(crate) struct Api {
     http: reqwest::Client,
-    base: Url,
+    /// The address that the user named.
+    named: Url,
+    nodes: Nodes,
     endpoint: Endpoint,
     has_token: bool,
     timeout: Option<Duration>,
     warnings: Warnings,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Endpoint {
+/// One of the APIs of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Endpoint {
     Config,
     Functions,
     Events,
@@ -120,6 +133,20 @@ impl<'a> Call<'a> {
         self.timeout = timeout;
         self
     }
+
+    fn url(&self, base: &Url) -> Url {
+        let mut url = base.clone();
+        url.path_segments_mut()
+            .expect("Options accepts only http and https URLs, which have a path")
+            .pop_if_empty()
+            .extend(self.path);
+        if let Some(segment) = self.escaped {
+            let path = format!("{}/{segment}", url.path());
+            url.set_path(&path);
+        }
+        url.set_query(self.query);
+        url
+    }
 }
 
 impl Endpoint {
@@ -133,9 +160,9 @@ impl Endpoint {
 
     fn default_port(self) -> u16 {
         match self {
-            Self::Config => 4001,
-            Self::Functions => 3000,
-            Self::Events => 4000,
+            Self::Config => CONFIG_PORT,
+            Self::Functions => FUNCTIONS_PORT,
+            Self::Events => EVENTS_PORT,
         }
     }
 
@@ -191,6 +218,11 @@ impl Api {
     }
 
     fn new(options: &Options, endpoint: Endpoint, base: &Url) -> Result<Self, Failure> {
+        if let Some(failure) = &options.discovery_failure
+            && options.assumed.contains(&endpoint)
+        {
+            return Err(Failure::clone(failure));
+        }
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         let login = options.login.as_ref().filter(|login| match endpoint {
@@ -206,20 +238,36 @@ impl Api {
         if let Some(credential) = credential {
             headers.insert(AUTHORIZATION, credential);
         }
+        let nodes = match endpoint {
+            Endpoint::Functions if options.selected_functions_api.is_some() => Nodes::default(),
+            Endpoint::Events if options.selected_events_api.is_some() => Nodes::default(),
+            _ => options.nodes.clone(),
+        };
+        let bases = nodes.bases(endpoint, base);
+        let connect_timeout = match (bases.len(), options.timeout) {
+            (1, _) => CONNECT_TIMEOUT,
+            (_, Some(limit)) => FAILOVER_TIMEOUT.min(limit / 2),
+            (_, None) => FAILOVER_TIMEOUT,
+        };
         let mut builder = reqwest::Client::builder()
             .user_agent(concat!("hearth/", env!("CARGO_PKG_VERSION")))
             .default_headers(headers)
-            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_timeout(connect_timeout)
             // An invocation may run for hours. Only keepalive detects that the node's machine has gone.
             .tcp_keepalive(Duration::from_secs(15))
             // The APIs never redirect, and a token must not be sent to the target of another server's redirect.
             .redirect(reqwest::redirect::Policy::none());
-        match &options.ca_file {
-            Some(path) => builder = builder.tls_certs_only(authority::read(path)?),
+        builder = match (&options.ca_file, &options.trust) {
+            (Some(path), _) => Certificates::read(path)?.trust(builder),
             // Otherwise reqwest loads the trust roots for `http` too, and fails on a system that has none.
-            None if base.scheme() == "http" => builder = builder.tls_certs_only([]),
-            None => {}
-        }
+            _ if bases.iter().all(|base| base.scheme() == "http") => builder.tls_certs_only([]),
+            (None, Trust::System) => builder,
+            (None, Trust::Authority(authority)) => authority.trust(builder),
+            (None, Trust::Pinned(own)) => {
+                builder.tls_backend_preconfigured(pinned::client_config(own))
+            }
+            (None, Trust::Unverified) => builder.tls_danger_accept_invalid_certs(true),
+        };
         if is_loopback(base) {
             builder = builder.no_proxy();
         }
@@ -232,7 +280,8 @@ impl Api {
         })?;
         Ok(Self {
             http,
-            base: base.clone(),
+            named: base.clone(),
+            nodes,
             endpoint,
             has_token,
             timeout: options.timeout,
@@ -246,14 +295,21 @@ impl Api {
     /// When the response is not complete in time, or comes from another of Hearth's APIs.
     pub(crate) async fn call(&self, call: Call<'_>) -> Result<Answer, Failure> {
         let limit = self.timeout.unwrap_or(call.timeout);
-        let asked = format!("{} {}", call.method, self.url(&call));
+        let method = call.method.clone();
         let exchange = async {
             let response = self.send(call).await?;
-            self.read(response, asked).await
+            self.read(response, &method).await
         };
         match timeout(limit, exchange).await {
             Ok(answer) => answer,
-            Err(_) => Err(self.no_answer_within(limit)),
+            Err(_) => {
+                let failure = self.no_answer_within(limit);
+                if method == Method::GET {
+                    // A frozen node accepts connections, and would hold up every later command.
+                    self.nodes.demote(self.endpoint, &self.base());
+                }
+                Err(failure)
+            }
         }
     }
 
@@ -268,13 +324,13 @@ impl Api {
     /// When no response begins in time, or its status is not 2xx.
     pub(crate) async fn open(&self, call: Call<'_>) -> Result<Response, Failure> {
         let limit = self.timeout.unwrap_or(call.timeout);
-        let asked = format!("{} {}", call.method, self.url(&call));
+        let method = call.method.clone();
         let exchange = async {
             let response = self.send(call).await?;
             if response.status().is_success() {
                 return Ok(response);
             }
-            Err(self.read(response, asked).await?.failure())
+            Err(self.read(response, &method).await?.failure())
         };
         match timeout(limit, exchange).await {
             Ok(response) => response,
@@ -297,14 +353,14 @@ impl Api {
         limit: Duration,
     ) -> Result<Option<Bytes>, Failure> {
         match timeout(limit, response.chunk()).await {
-            Ok(chunk) => chunk.map_err(|error| self.lost(&error)),
+            Ok(chunk) => chunk.map_err(|error| self.lost(&self.base(), &error)),
             Err(_) => Err(self.no_answer_within(limit)),
         }
     }
 
     /// The failure of a connection that broke during a response.
-    fn lost(&self, error: &reqwest::Error) -> Failure {
-        let (name, base) = (self.endpoint.name(), &self.base);
+    fn lost(&self, base: &Url, error: &reqwest::Error) -> Failure {
+        let name = self.endpoint.name();
         Failure::new(
             Exit::Unreachable,
             format!(
@@ -316,7 +372,7 @@ impl Api {
 
     /// The failure of an API that did not respond in time.
     pub(crate) fn no_answer(&self) -> Failure {
-        let (name, base) = (self.endpoint.name(), &self.base);
+        let (name, base) = (self.endpoint.name(), self.base());
         Failure::new(
             Exit::Unreachable,
             format!("no response from the {name} at {base}"),
@@ -335,43 +391,16 @@ impl Api {
         )
     }
 
-    fn url(&self, call: &Call<'_>) -> Url {
-        let mut url = self.base.clone();
-        url.path_segments_mut()
-            .expect("Options accepts only http and https URLs, which have a path")
-            .pop_if_empty()
-            .extend(call.path);
-        if let Some(segment) = call.escaped {
-            let path = format!("{}/{segment}", url.path());
-            url.set_path(&path);
-        }
-        url.set_query(call.query);
-        url
-    }
-
-    async fn send(&self, call: Call<'_>) -> Result<Response, Failure> {
-        let mut request = self.http.request(call.method.clone(), self.url(&call));
-        if let Some((content_type, body)) = call.body {
-            request = request.header(CONTENT_TYPE, content_type).body(body);
-        }
-        for (name, value) in call.headers {
-            request = request.header(name, value);
-        }
-        let response = request.send().await;
-        let response = response.map_err(|error| self.unreachable(&error))?;
-        for warning in response.headers().get_all(WARNING) {
-            if let Ok(text) = warning.to_str() {
-                self.warnings.add(text);
-            }
-        }
-        Ok(response)
-    }
-
-    async fn read(&self, mut response: Response, asked: String) -> Result<Answer, Failure> {
+    async fn read(&self, mut response: Response, method: &Method) -> Result<Answer, Failure> {
+        let asked = format!("{method} {}", response.url());
         let status = response.status();
         let headers = std::mem::take(response.headers_mut());
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| self.lost(&error))? {
+        while let Some(chunk) = response
+            .chunk()
+            .await
+            .map_err(|error| self.lost(&self.base(), &error))?
+        {
             if body.len() + chunk.len() > ANSWER_BYTES_MAX {
                 let message = format!("{asked} returned more than {ANSWER_BYTES_MAX} bytes");
                 return Err(Failure::new(Exit::Failed, message));
@@ -386,13 +415,13 @@ impl Api {
             endpoint: self.endpoint,
             has_token: self.has_token,
         };
-        answer.check_api(&self.base)?;
+        answer.check_api(&self.base())?;
         Ok(answer)
     }
 
-    fn unreachable(&self, error: &reqwest::Error) -> Failure {
+    fn unreachable(&self, base: &Url, error: &reqwest::Error) -> Failure {
         if cause(error) == NOT_HTTP {
-            let (name, base) = (self.endpoint.name(), &self.base);
+            let name = self.endpoint.name();
             let message = format!("{base} does not respond with HTTP, so it is not the {name}");
             return Failure::new(Exit::Unreachable, message)
                 .hint("it may be a node's port for peers, or a proxy that needs an https:// URL")
@@ -400,10 +429,10 @@ impl Api {
         }
         if !error.is_connect() {
             return self
-                .lost(error)
+                .lost(base, error)
                 .hint("the request may have been carried out; check before you send it again");
         }
-        let (name, base, option) = (self.endpoint.name(), &self.base, self.endpoint.option());
+        let (name, option) = (self.endpoint.name(), self.endpoint.option());
         Failure::new(
             Exit::Unreachable,
             format!("cannot reach the {name} at {base}: {}", cause(error)),
@@ -435,6 +464,12 @@ pub(crate) fn is_loopback(url: &Url) -> bool {
         Some(url::Host::Ipv6(address)) => address.is_loopback(),
         None => false,
     }
+}
+
+/// Whether both URLs have the same host, with `localhost` for 127.0.0.1.
+pub(crate) fn is_same_host(left: &Url, right: &Url) -> bool {
+    let is_local = |url: &Url| matches!(url.host_str(), Some("localhost" | "127.0.0.1"));
+    left.host() == right.host() || (is_local(left) && is_local(right))
 }
 
 #[cfg(test)]

@@ -7,11 +7,12 @@ use protocol::Space;
 
 use crate::admin::{self, AdminCommand};
 use crate::alias::{self, AliasArgs, AliasCommand};
+use crate::api::{self, Endpoint, Nodes};
 use crate::backup::{self, ExportArgs, ImportArgs};
 use crate::build::{self, BuildArgs};
 use crate::cluster::{self, ClusterArgs};
 use crate::console::{Console, with_process_streams};
-use crate::context::{self, ContextCommand};
+use crate::context::{self, ContextCommand, Refresh};
 use crate::credentials;
 use crate::dead_letter::{self, DeadLetterCommand};
 use crate::emit::{self, EmitArgs};
@@ -23,6 +24,7 @@ use crate::function::logs::LogsArgs;
 use crate::function::{self, FunctionArgs, FunctionCommand};
 use crate::image::{self, ImageCommand};
 use crate::key::{self, KeyCommand};
+use crate::local;
 use crate::login::{self, LoginArgs};
 use crate::migrate::{self, MigrateCommand};
 use crate::new::{self, NewArgs};
@@ -209,12 +211,7 @@ pub(crate) async fn execute(options: &Options, command: &Command, console: &mut 
 
 /// Runs a subcommand, which prints text or JSON.
 async fn execute_as_text(options: &Options, command: &Command, console: &mut Console<'_>) -> u8 {
-    let outcome = match select_cluster(options, command) {
-        Ok(options) => perform_as_user(&options, command, console)
-            .await
-            .map_err(|failure| context::name_source(&options, failure)),
-        Err(failure) => Err(failure),
-    };
+    let outcome = Box::pin(perform_in_cluster(options, command, console)).await;
     for warning in options.warnings.take() {
         // If the stream is closed, nobody can read the warning.
         let _ = writeln!(console.err, "warning: {warning}");
@@ -225,19 +222,61 @@ async fn execute_as_text(options: &Options, command: &Command, console: &mut Con
     }
 }
 
-/// Adds the addresses of the APIs to the options, and the context that they are from.
-fn select_cluster(options: &Options, command: &Command) -> Result<Options, Failure> {
-    // These commands send no requests, and must work with any contexts.
-    let needs_none = matches!(
+async fn perform_in_cluster(
+    options: &Options,
+    command: &Command,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let mut options = Box::pin(select_cluster(options, command)).await?;
+    Box::pin(locate_api(&mut options, command)).await;
+    let outcome = Box::pin(perform_as_user(&options, command, console)).await;
+    outcome.map_err(|failure| context::name_source(&options, options.local.explain(failure)))
+}
+
+/// Adds the addresses of the APIs to the options, and the context or the local node that they are from.
+async fn select_cluster(options: &Options, command: &Command) -> Result<Options, Failure> {
+    // These commands use no cluster, and must work with any contexts.
+    if matches!(
         command,
         Command::New(_) | Command::Build(_) | Command::Context(_) | Command::Simulate(_)
-    );
-    let context = if needs_none {
-        None
-    } else {
-        context::selected(options)?
+    ) {
+        return Ok(options.with_context(None));
+    }
+    let mut options = options.with_context(context::selected(options)?);
+    local::select(&mut options).await;
+    if matches!(command, Command::Admin(AdminCommand::Recover(_))) && options.selected_api.is_none()
+    {
+        // Another node has another data directory.
+        options.nodes = Nodes::default();
+    }
+    Ok(options)
+}
+
+/// Finds the address of the functions API or the events API, if the command needs one that is only assumed.
+async fn locate_api(options: &mut Options, command: &Command) {
+    if options.assumed.contains(&Endpoint::Functions)
+        && uses_login(command)
+        && options.token_file.is_none()
+        && let Some(url) = credentials::functions_api_of_login(options)
+    {
+        options.set_url(Endpoint::Functions, url);
+    }
+    let needed = match command {
+        Command::Emit(_) => Endpoint::Events,
+        Command::Login(_)
+        | Command::Invoke(_)
+        | Command::Function(FunctionCommand::Invoke(_))
+        | Command::Up(_)
+        | Command::Migrate(_)
+        | Command::User(_)
+        | Command::Key(_)
+        | Command::Admin(AdminCommand::Init(_) | AdminCommand::Recover(_)) => Endpoint::Functions,
+        _ => Endpoint::Config,
     };
-    Ok(options.with_context(context))
+    if options.assumed.contains(&needed) {
+        let outcome = api::discover(options).await;
+        options.discovery_failure = outcome.err().map(Box::new);
+    }
 }
 
 async fn perform_as_user(
@@ -245,8 +284,18 @@ async fn perform_as_user(
     command: &Command,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let options = log_in(options, command).await?;
-    let outcome = perform(&options, command, console).await;
+    let mut options = log_in(options, command).await?;
+    let outcome = Box::pin(perform(&options, command, console)).await;
+    let refresh = match command {
+        _ if outcome.is_err() => Refresh::Never,
+        Command::Login(_) | Command::Cluster(_) => Refresh::Now,
+        _ => Refresh::IfDue,
+    };
+    if outcome.is_ok() && matches!(command, Command::Login(_)) && options.context.is_some() {
+        let login = Box::pin(credentials::find(&options)).await;
+        options.login = login.ok().flatten();
+    }
+    Box::pin(context::update(&options, refresh)).await;
     outcome.map_err(|failure| {
         let failure = own_space(&options, failure);
         if uses_login(command) {
@@ -273,7 +322,7 @@ fn uses_login(command: &Command) -> bool {
     )
 }
 
-/// Adds the stored login to the options, if the command needs one, and the space of its requests.
+/// Adds the stored login or else the token of the local node to the options, if the command needs one, and the space of its requests.
 async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure> {
     let login = if !uses_login(command) || options.token_file.is_some() {
         None
@@ -282,8 +331,13 @@ async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure
     };
     let default = login.as_ref().and_then(|login| login.space.as_ref());
     let space = options.selected_space.as_ref().or(default).cloned();
+    let mut token_file = options.token_file.clone();
+    if uses_login(command) && login.is_none() && token_file.is_none() {
+        token_file = options.local.token_file();
+    }
     Ok(Options {
         space: space.unwrap_or_else(Space::default_space),
+        token_file,
         login,
         ..options.clone()
     })
@@ -331,7 +385,7 @@ async fn perform(
         Command::Login(args) => login::login(options, args, console).await,
         Command::Logout => login::logout(options, console).await,
         Command::Simulate(args) => simulate::run(options, args, console),
-        Command::Context(command) => context::run(options, command, console),
+        Command::Context(command) => context::run(options, command, console).await,
         Command::User(command) => user::run(options, command, console).await,
         Command::Key(command) => key::run(options, command, console).await,
         Command::Admin(command) => admin::run(options, command, console).await,

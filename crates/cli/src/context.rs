@@ -4,27 +4,30 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use url::Url;
 
+use crate::api::Certificates;
 use crate::console::Console;
 use crate::credentials;
 use crate::failure::Failure;
-use crate::options::{EVENTS_PORT, FUNCTIONS_PORT, Options};
+use crate::options::Options;
 use crate::table::table;
 
+mod authority;
 mod store;
 #[cfg(test)]
 mod tests;
+mod update;
 
-pub(crate) use store::{Context, SelectedContext, name_source, selected};
+pub(crate) use store::{Context, Node, SelectedContext, name_source, selected};
 use store::{Contexts, LockedContexts, file, read_if_present};
+pub(crate) use update::{Refresh, update};
 
 const NAME_CHARS_MAX: usize = 64;
 
 const EXAMPLES: &str = "\
 Examples:
-  # The functions API and the events API are on the same host, with ports 3000 and 4000.
-  hearth context add staging --api https://staging.example.com:4001 --space team
+  # One address is enough: the context learns the other APIs and nodes from the cluster.
+  hearth context add staging --api https://staging.example.com:4001 --ca-file ca.pem --space team
   hearth context use staging
   hearth login ada@example.com
   # Another context for one command.
@@ -33,7 +36,7 @@ Examples:
 /// Subcommands of `hearth context`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ContextCommand {
-    /// Add a context with the addresses, CA file and space of the options for API requests, or replace one with `--update`
+    /// Add a context with the addresses, CA certificates and space of the options for API requests, or replace one with `--update`
     #[command(after_help = EXAMPLES)]
     Add(AddArgs),
 
@@ -60,6 +63,10 @@ pub struct AddArgs {
     /// Replace the context with this name
     #[arg(long)]
     update: bool,
+
+    /// Fetch the cluster's authority from the node, and trust it if it has this hash, which `hearth cluster init` prints
+    #[arg(long, value_name = "sha256:HEX", value_parser = authority::hash)]
+    ca_hash: Option<String>,
 }
 
 /// Arguments of `hearth context use`.
@@ -107,13 +114,13 @@ struct Shown<'a> {
 ///
 /// # Errors
 /// When the file of the contexts cannot be used, or does not have the context.
-pub(crate) fn run(
+pub(crate) async fn run(
     options: &Options,
     command: &ContextCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     match command {
-        ContextCommand::Add(args) => add(options, args, console),
+        ContextCommand::Add(args) => Box::pin(add(options, args, console)).await,
         ContextCommand::Use(args) => select(options, args, console),
         ContextCommand::List => list(options, console),
         ContextCommand::Show(args) => show(options, args, console),
@@ -121,22 +128,33 @@ pub(crate) fn run(
     }
 }
 
-fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Result<(), Failure> {
+async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Result<(), Failure> {
     let name = &args.name;
     let Some(api) = &options.selected_api else {
         let message = format!("the context {name} needs the address of a config API");
         return Err(Failure::usage(message).hint("specify it with --api URL"));
     };
-    let beside = |selected: &Option<Url>, port| match selected {
-        Some(url) => url.clone(),
-        None => on_same_host(api, port),
+    let (ca_file, authority) = match (&args.ca_hash, &options.ca_file) {
+        (Some(_), _) if options.explicit.has("ca_file") => {
+            return Err(Failure::usage(
+                "--ca-hash and --ca-file are both set, expected one of them",
+            ));
+        }
+        (Some(hash), _) => (None, Some(authority::fetch(options, hash).await?)),
+        (None, Some(file)) => (Some(absolute(file)?), Some(Certificates::read(file)?)),
+        (None, None) => (None, None),
     };
     let context = Context {
         api: api.clone(),
-        functions_api: beside(&options.selected_functions_api, FUNCTIONS_PORT),
-        events_api: beside(&options.selected_events_api, EVENTS_PORT),
-        ca_file: options.ca_file.as_deref().map(absolute).transpose()?,
+        functions_api: options.functions_api.clone(),
+        events_api: options.events_api.clone(),
+        ca_file,
+        authority,
         space: options.selected_space.clone(),
+        assumed: options.assumed.clone(),
+        nodes: Vec::new(),
+        last_node: None,
+        refreshed_at_ms: None,
     };
     let mut held = LockedContexts::open(options)?;
     if args.update {
@@ -231,6 +249,11 @@ fn show(options: &Options, args: &ShowArgs, console: &mut Console<'_>) -> Result
     let context = shown.context;
     let ca_file = context.ca_file.as_ref();
     let space = context.space.as_ref();
+    let authority = context.authority.as_ref().map(|authority| {
+        let several = || "several certificates".to_owned();
+        authority.hash().unwrap_or_else(several)
+    });
+    let nodes: Vec<_> = context.nodes.iter().map(|node| node.api.as_str()).collect();
     let rows = [
         ["name", name].map(str::to_owned),
         ["api".to_owned(), context.api.to_string()],
@@ -245,6 +268,8 @@ fn show(options: &Options, args: &ShowArgs, console: &mut Console<'_>) -> Result
                 .map(|path| path.display().to_string())
                 .unwrap_or_default(),
         ],
+        ["authority".to_owned(), authority.unwrap_or_default()],
+        ["nodes".to_owned(), nodes.join(" ")],
         [
             "space".to_owned(),
             space.map(ToString::to_string).unwrap_or_default(),
@@ -295,15 +320,6 @@ fn shown<'a>(
 fn print_json(value: &impl Serialize, console: &mut Console<'_>) -> Result<(), Failure> {
     let text = serde_json::to_string(value).map_err(std::io::Error::other)?;
     Ok(console.json(&text)?)
-}
-
-/// The address of another API of the same node, with the port that it has by default.
-fn on_same_host(api: &Url, port: u16) -> Url {
-    let mut url = api.clone();
-    url.set_path("/");
-    url.set_port(Some(port))
-        .expect("Options accepts only http and https URLs with a host, which can have a port");
-    url
 }
 
 /// The file in any working directory.

@@ -1,4 +1,5 @@
-//! The logins of this user, in a file that only the user can read. A token is sent only to the addresses that it was issued for.
+//! The logins of this user, in a file that only the user can read. A token is sent only to the addresses that it was issued for, and
+//! to the nodes of a context with these addresses.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -10,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use url::Url;
 
-use crate::api::{Api, Call, LOG_IN_HINT};
+use crate::api::{Api, Call, LOG_IN_HINT, is_same_host};
 use crate::failure::{Exit, Failure};
-use crate::options::Options;
+use crate::options::{Options, base_url};
 use crate::user_file::{FileLock, UserFile};
 
 /// A token that expires within this time is refreshed before it is used.
@@ -73,7 +74,7 @@ impl Login {
     /// Whether the login was issued for this events API: a login does not store its URL, so the host and scheme decide.
     pub(crate) fn is_for_events(&self, base: &Url) -> bool {
         let functions = Url::parse(&self.functions_api);
-        functions.is_ok_and(|url| url.scheme() == base.scheme() && url.host() == base.host())
+        functions.is_ok_and(|url| url.scheme() == base.scheme() && is_same_host(&url, base))
     }
 
     /// Creates a login with the default space `default`.
@@ -134,6 +135,20 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
     };
     held.put(options, Some(login.clone()))?;
     Ok(Some(login))
+}
+
+/// The functions API of the latest login at the config API of the options, if both are on one host.
+pub(crate) fn functions_api_of_login(options: &Options) -> Option<Url> {
+    let stored: Logins = file(options)?.read().ok()?;
+    let named = &options.api;
+    stored.logins.iter().rev().find_map(|login| {
+        let api = base_url(&login.api).ok()?;
+        let functions_api = base_url(&login.functions_api).ok()?;
+        let is_named = is_same_host(&api, named)
+            && (api.scheme(), api.port(), api.path())
+                == (named.scheme(), named.port(), named.path());
+        (is_named && is_same_host(&functions_api, named)).then_some(functions_api)
+    })
 }
 
 /// Stores a login, in place of the previous one.

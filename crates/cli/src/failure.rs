@@ -14,7 +14,7 @@ Exit codes:
   77  Not authorised: the token is missing, invalid or has no permission";
 
 /// Why the command exits with a code other than 0.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Failure {
     /// The kind of failure, which gives the exit code.
     pub(crate) exit: Exit,

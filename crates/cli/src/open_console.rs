@@ -34,10 +34,9 @@ pub(crate) async fn run(
     args: &ConsoleArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    Api::config(options)?
-        .call(Call::get(&["v1", "status"]))
-        .await?;
-    let mut url = format!("{}/console/", options.api.origin().ascii_serialization());
+    let api = Api::config(options)?;
+    api.call(Call::get(&["v1", "status"])).await?;
+    let mut url = format!("{}/console/", api.base().origin().ascii_serialization());
     if let Some(space) = &options.selected_space {
         url = format!("{url}#/overview?space={space}");
     }

@@ -1,6 +1,7 @@
 //! Options of every subcommand: the context, the addresses of the APIs, the credentials, and the output format.
 //!
-//! A value comes from the command line, from an environment variable, from the context, or from the defaults, in this order.
+//! A value comes from the command line, from an environment variable, from the context, from the settings of the node on this machine,
+//! or from the defaults, in this order.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,8 +12,11 @@ use parking_lot::Mutex;
 use protocol::Space;
 use url::Url;
 
+use crate::api::{Endpoint, Nodes, Trust, is_same_host, with_default_port};
 use crate::context::{Context, SelectedContext};
 use crate::credentials::Login;
+use crate::failure::Failure;
+use crate::local::LocalSettings;
 use crate::output::OutputFormat;
 use crate::scope::{self, ExplicitOptions};
 
@@ -44,7 +48,7 @@ pub struct Options {
     )]
     pub(crate) context_name: Option<String>,
 
-    /// URL of the config API of any node, which manages functions, events and the cluster [default: http://127.0.0.1:4001]
+    /// URL of the config API of any node, which manages functions, events and the cluster; without it and a context, that of the node whose settings are in `HEARTH_SETTINGS_FILE` or `/etc/hearth/node.toml` [default: http://127.0.0.1:4001]
     #[arg(
         long = "api",
         global = true,
@@ -56,7 +60,7 @@ pub struct Options {
     )]
     pub(crate) selected_api: Option<Url>,
 
-    /// URL of the functions API of any node, which runs invocations and manages accounts [default: http://127.0.0.1:3000]
+    /// URL of the functions API of any node, which runs invocations and manages accounts; without it, the node of `--api` is asked for it [default: http://127.0.0.1:3000]
     #[arg(
         long = "functions-api",
         global = true,
@@ -68,7 +72,7 @@ pub struct Options {
     )]
     pub(crate) selected_functions_api: Option<Url>,
 
-    /// URL of the events API of any node, which `hearth emit` uses [default: http://127.0.0.1:4000]
+    /// URL of the events API of any node, which `hearth emit` uses; without it, the node of `--api` is asked for it [default: http://127.0.0.1:4000]
     #[arg(
         long = "events-api",
         global = true,
@@ -149,6 +153,30 @@ pub struct Options {
     #[arg(skip = local(EVENTS_PORT))]
     pub(crate) events_api: Url,
 
+    /// The APIs whose address only has the default port, until the node has been asked
+    #[arg(skip)]
+    pub(crate) assumed: Vec<Endpoint>,
+
+    /// Why the node could not be asked. The first use of such an API reports it, so that errors in the input come first
+    #[arg(skip)]
+    pub(crate) discovery_failure: Option<Box<Failure>>,
+
+    /// The nodes of the context, which serve requests for its addresses
+    #[arg(skip)]
+    pub(crate) nodes: Nodes,
+
+    /// How nodes are verified without `ca_file`
+    #[arg(skip)]
+    pub(crate) trust: Trust,
+
+    /// Reads the settings of the node on this machine, if the program can
+    #[arg(skip)]
+    pub(crate) read_local_settings: Option<fn() -> LocalSettings>,
+
+    /// These settings, if the command uses them
+    #[arg(skip)]
+    pub(crate) local: LocalSettings,
+
     /// Opens an AWS account, if the program can
     #[arg(skip)]
     pub(crate) connect_account: Option<crate::ConnectAccount>,
@@ -180,6 +208,15 @@ impl Options {
         }
     }
 
+    /// Lets commands without an address or a context use the node on this machine. Only they call `read`.
+    #[must_use]
+    pub fn with_local_settings(self, read: fn() -> LocalSettings) -> Self {
+        Self {
+            read_local_settings: Some(read),
+            ..self
+        }
+    }
+
     /// The space of `--space`. That of `HEARTH_SPACE` or of a context is only a default for commands that need a space.
     pub(crate) fn explicit_space(&self) -> Option<&Space> {
         self.selected_space
@@ -190,31 +227,88 @@ impl Options {
     /// Returns the options with the addresses of the requests: the selected ones, those of the context, or the defaults. The context also
     /// gives the space and the CA certificates, unless they are selected.
     pub(crate) fn with_context(&self, context: Option<SelectedContext>) -> Self {
-        let given = context.as_ref().map(|context| &context.record);
-        let url = |selected: &Option<Url>, default: &Url, of: fn(&Context) -> &Url| {
-            let selected = selected.as_ref().or_else(|| given.map(of));
-            selected.unwrap_or(default).clone()
-        };
-        let selected_space = self.selected_space.as_ref();
-        let ca_file = self.ca_file.as_ref();
+        let mut options = self.clone();
+        let record = context.as_ref().map(|context| &context.record);
+        if let Some(record) = record {
+            options.apply_context(record);
+        }
+        if let Some(api) = &self.selected_api {
+            options.apply_api(api, record);
+        }
+        if let Some(url) = &self.selected_functions_api {
+            options.set_url(Endpoint::Functions, url.clone());
+        }
+        if let Some(url) = &self.selected_events_api {
+            options.set_url(Endpoint::Events, url.clone());
+        }
+        options.context = context;
+        options
+    }
+
+    /// Whether an option or a variable gives the address of any API.
+    pub(crate) fn has_selected_address(&self) -> bool {
+        self.selected_api.is_some()
+            || self.selected_functions_api.is_some()
+            || self.selected_events_api.is_some()
+    }
+
+    /// Sets the address of an API, which is then no longer assumed.
+    pub(crate) fn set_url(&mut self, endpoint: Endpoint, url: Url) {
+        self.assumed.retain(|assumed| *assumed != endpoint);
+        match endpoint {
+            Endpoint::Config => self.api = url,
+            Endpoint::Functions => self.functions_api = url,
+            Endpoint::Events => self.events_api = url,
+        }
+    }
+
+    /// The options for requests without a credential, to the current node only.
+    pub(crate) fn anonymous(&self) -> Self {
         Self {
-            api: url(&self.selected_api, &self.api, |context| &context.api),
-            functions_api: url(
-                &self.selected_functions_api,
-                &self.functions_api,
-                |context| &context.functions_api,
-            ),
-            events_api: url(&self.selected_events_api, &self.events_api, |context| {
-                &context.events_api
-            }),
-            selected_space: selected_space
-                .or_else(|| given.and_then(|context| context.space.as_ref()))
-                .cloned(),
-            ca_file: ca_file
-                .or_else(|| given.and_then(|context| context.ca_file.as_ref()))
-                .cloned(),
-            context,
+            token_file: None,
+            login: None,
+            nodes: Nodes::new(self.nodes.first().into_iter().collect()),
             ..self.clone()
+        }
+    }
+
+    fn apply_context(&mut self, record: &Context) {
+        self.api.clone_from(&record.api);
+        self.functions_api.clone_from(&record.functions_api);
+        self.events_api.clone_from(&record.events_api);
+        self.assumed.clone_from(&record.assumed);
+        self.nodes = Nodes::new(record.nodes_in_order());
+        if self.selected_space.is_none() {
+            self.selected_space.clone_from(&record.space);
+        }
+        if self.ca_file.is_none() {
+            match &record.authority {
+                Some(authority) => self.trust = Trust::Authority(authority.clone()),
+                None => self.ca_file.clone_from(&record.ca_file),
+            }
+        }
+    }
+
+    fn apply_api(&mut self, api: &Url, context: Option<&Context>) {
+        let known = context.map(Context::nodes_in_order).unwrap_or_default();
+        if let Some(node) = known.into_iter().find(|node| node.api == *api) {
+            // The addresses stay those of the context, for which its login is stored.
+            self.nodes = Nodes::new(vec![node]);
+            return;
+        }
+        self.nodes = Nodes::default();
+        self.api.clone_from(api);
+        let is_overruled = self.explicit.has("context_name") && !self.explicit.has("selected_api");
+        match context {
+            Some(context) if context.api == *api => {}
+            Some(context) if is_overruled || is_same_host(&context.api, api) => {
+                self.assumed.clear()
+            }
+            _ => {
+                self.functions_api = with_default_port(api, Endpoint::Functions);
+                self.events_api = with_default_port(api, Endpoint::Events);
+                self.assumed = vec![Endpoint::Functions, Endpoint::Events];
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! For tests: a server with canned responses that records its requests, and functions that run a command against it.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::sync::{Arc, Once};
 use std::thread;
 use std::time::Duration;
@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use crate::command::{Command, execute};
 use crate::console::Console;
 use crate::options::Options;
+
+pub(crate) mod node;
 
 /// The command line of the binary, without the subcommands that run a node.
 #[derive(Debug, Parser)]
@@ -66,11 +68,22 @@ pub(crate) fn run_against(url: &str, line: &str, input: &str, is_terminal: bool)
 
 /// Runs a command line as it is.
 pub(crate) fn run_line(line: &str, input: &str, is_terminal: bool) -> Outcome {
+    run_adjusted(line, input, is_terminal, |_| {})
+}
+
+/// Runs a command line after a change of its options.
+pub(crate) fn run_adjusted(
+    line: &str,
+    input: &str,
+    is_terminal: bool,
+    adjust: impl FnOnce(&mut Options),
+) -> Outcome {
     install_provider();
     let Hearth {
         mut options,
         command,
     } = parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+    adjust(&mut options);
     // The user who runs the tests may be logged in and have contexts.
     let nowhere = || std::env::temp_dir().join("hearth-cli-test-without-config/credentials.json");
     options.credentials_file.get_or_insert_with(nowhere);
@@ -180,7 +193,7 @@ impl Server {
     }
 }
 
-fn read_request(stream: &TcpStream) -> Option<Request> {
+fn read_request(stream: impl Read) -> Option<Request> {
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     reader

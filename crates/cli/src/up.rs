@@ -36,7 +36,7 @@ Examples:
   hearth up --process
   hearth up --payload '{\"name\": \"Ada\"}'
   # For a remote cluster, which is sent the layers that it lacks.
-  hearth up --api https://node1.example.com:4001 --functions-api https://node1.example.com:3000
+  hearth up --api https://node1.example.com:4001
   # The nodes pull the image from a registry instead.
   hearth up --push registry.example.com/team/hello --api https://node1.example.com:4001 --no-invoke
 

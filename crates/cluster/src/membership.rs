@@ -94,6 +94,8 @@ pub struct LocalState {
     pub functions_address: SocketAddr,
     /// The address of its config API.
     pub config_address: SocketAddr,
+    /// The URLs at which clients reach its APIs; `None` if it is of a version that does not say.
+    pub urls: Option<Arc<protocol::api::NodeAddresses>>,
     /// Whether it drains and accepts no new work.
     pub is_draining: bool,
     /// Whether it is about to drain: it still takes calls, while its peers start instances that replace its own.

@@ -20,6 +20,7 @@ use utoipa_axum::routes;
 
 mod access;
 mod activity;
+mod addresses;
 mod aliases;
 mod archives;
 mod attention;
@@ -57,6 +58,8 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
     let routes = OpenApiRouter::new()
         .routes(routes!(health::status))
         .routes(routes!(health::ready))
+        .routes(routes!(addresses::own))
+        .routes(routes!(addresses::all))
         .routes(routes!(view::cluster))
         .routes(routes!(view::metrics))
         .routes(routes!(view::actors))

@@ -14,13 +14,14 @@ use support::files::NewFile;
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
+use crate::local::SERVICE_DATA_DIR;
 use crate::options::Options;
 use crate::password::PasswordArgs;
 use crate::user::print_message;
 
 pub(super) const AFTER_HELP: &str = "\
-Run it on the machine of a node while the node runs, as root or as the node's user. --functions-api must name that node, not a load \
-balancer. The account is created if it is missing, and becomes an admin without limits. Its sessions end, and the keys of a member are revoked.";
+Run it on the machine of a node while the node runs, as root or as the node's user. It finds the node by its settings file; an address or a \
+context must name that node, not a load balancer. The account is created if it is missing, and becomes an admin without limits. Its sessions end, and the keys of a member are revoked.";
 
 /// A file that every node has in its data directory.
 const NODE_ID_FILE: &str = "node-id";
@@ -32,15 +33,14 @@ pub struct RecoverArgs {
     #[arg(value_name = "EMAIL")]
     email: String,
 
-    /// Data directory of the node
+    /// Data directory of the node [default: that of the node's settings file, otherwise /var/lib/hearth]
     #[arg(
         long,
         value_name = "DIR",
         env = "HEARTH_NODE__DATA_DIR",
-        hide_env_values = true,
-        default_value = "/var/lib/hearth"
+        hide_env_values = true
     )]
-    data_dir: PathBuf,
+    data_dir: Option<PathBuf>,
 
     #[command(flatten)]
     password: PasswordArgs,
@@ -56,7 +56,9 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::functions(options)?;
-    let dir = &args.data_dir;
+    let of_settings = options.local.node().map(|node| node.data_dir.as_path());
+    let dir = args.data_dir.as_deref().or(of_settings);
+    let dir = dir.unwrap_or_else(|| Path::new(SERVICE_DATA_DIR));
     let node = fs::metadata(dir.join(NODE_ID_FILE)).map_err(|error| unusable(dir, &error))?;
     let password = args.password.read_new(console)?;
     let token = format!(
@@ -74,7 +76,7 @@ pub(super) async fn run(
     let _ = fs::remove_file(file);
     let answer = answer?;
     if answer.status == StatusCode::FORBIDDEN {
-        let (url, dir) = (&options.functions_api, dir.display());
+        let (url, dir) = (api.base(), dir.display());
         let message = format!("the node at {url} did not find the token in {dir}");
         let hint = "name one node with both --functions-api URL and --data-dir DIR";
         return Err(Failure::new(Exit::Unauthorised, message).hint(hint));

@@ -35,6 +35,7 @@ pub(super) fn check(options: &Options, endpoint: Endpoint) -> Result<(), Failure
         return Ok(());
     }
     if options.explicit.has("context_name")
+        && used.is_selected
         && let Some(of_context) = used.of_context.filter(|of_context| *of_context != url)
     {
         let message = format!("--context has the address {of_context}, but {variable} is {url}");

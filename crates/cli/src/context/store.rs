@@ -8,6 +8,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use url::Url;
 
+use crate::api::{Certificates, Endpoint};
 use crate::credentials;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, base_url};
@@ -26,12 +27,39 @@ pub(crate) struct Context {
     /// The events API.
     #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
     pub(crate) events_api: Url,
-    /// The CA certificates to trust.
+    /// The file of the CA certificates. It is read only if there is no `authority`, as in contexts of earlier versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ca_file: Option<PathBuf>,
+    /// The CA certificates to trust.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) authority: Option<Certificates>,
     /// The default space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) space: Option<Space>,
+    /// The APIs whose address only has the default port, until the node has been asked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) assumed: Vec<Endpoint>,
+    /// The nodes, as the cluster reported them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) nodes: Vec<Node>,
+    /// The config API of the node that commands try first, after another one has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_node: Option<String>,
+    /// When the cluster was last asked for its nodes and its authority.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) refreshed_at_ms: Option<u64>,
+}
+
+/// The addresses of one node: [`protocol::api::NodeAddresses`], checked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Node {
+    #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
+    pub(crate) api: Url,
+    #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
+    pub(crate) functions_api: Url,
+    #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
+    pub(crate) events_api: Url,
 }
 
 /// The content of the file.
@@ -89,9 +117,13 @@ pub(crate) fn name_source(options: &Options, failure: Failure) -> Failure {
         return failure;
     };
     let SelectedContext { name, record, file } = context;
-    let urls = [&record.api, &record.functions_api, &record.events_api];
-    let is_from_context = |url: &&Url| failure.message.contains(url.as_str());
-    if failure.exit == Exit::Unreachable && urls.iter().any(is_from_context) {
+    let own = [&record.api, &record.functions_api, &record.events_api];
+    let nodes = record.nodes.iter();
+    let is_from_context = nodes
+        .flat_map(|node| [&node.api, &node.functions_api, &node.events_api])
+        .chain(own)
+        .any(|url| failure.message.contains(url.as_str()));
+    if failure.exit == Exit::Unreachable && is_from_context {
         let file = file.display();
         return failure.hint(format!(
             "the address is from the context {name} in {file}; select another one with --context NAME or `hearth context use`"
@@ -130,6 +162,35 @@ pub(crate) fn file(options: &Options) -> Result<UserFile, Failure> {
 
 fn read(file: &UserFile) -> Result<Contexts, Failure> {
     file.read()
+}
+
+impl Context {
+    /// The nodes in the order in which commands try them: the last one that responded, the context's own addresses, the others. Empty if
+    /// the cluster has reported none.
+    pub(crate) fn nodes_in_order(&self) -> Vec<Node> {
+        if self.nodes.is_empty() {
+            return Vec::new();
+        }
+        let own = Node {
+            api: self.api.clone(),
+            functions_api: self.functions_api.clone(),
+            events_api: self.events_api.clone(),
+        };
+        let others = self.nodes.iter().filter(|node| node.api != self.api);
+        let mut nodes: Vec<_> = std::iter::once(own).chain(others.cloned()).collect();
+        nodes.sort_by_key(|node| Some(node.api.as_str()) != self.last_node.as_deref());
+        nodes
+    }
+}
+
+impl Node {
+    pub(crate) fn url(&self, endpoint: Endpoint) -> &Url {
+        match endpoint {
+            Endpoint::Config => &self.api,
+            Endpoint::Functions => &self.functions_api,
+            Endpoint::Events => &self.events_api,
+        }
+    }
 }
 
 impl Contexts {

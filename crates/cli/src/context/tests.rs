@@ -3,6 +3,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use super::selected;
+use crate::testing::node::Authority;
 use crate::testing::{Outcome, Server, check_ok, parse, run_line};
 
 const FUNCTIONS: (&str, &[&str], &str) = ("200 OK", &[], r#"{"functions":[]}"#);
@@ -57,14 +58,15 @@ impl Home {
     }
 }
 
-/// Method, path and credential of each request.
+/// Method, path and credential of each request, except those that keep the context current.
 fn requests(server: &Server) -> Vec<String> {
     let requests = server.requests();
     let shown = |request: &crate::testing::Request| {
         let token = request.header("authorization").unwrap_or("-");
         format!("{} {token}", request.line)
     };
-    requests.iter().map(shown).collect()
+    let is_own = |request: &String| !request.contains("/addresses ");
+    requests.iter().map(shown).filter(is_own).collect()
 }
 
 #[test]
@@ -171,6 +173,7 @@ CURRENT  CONTEXT  API                                SPACE  USER
         "functionsApi": "https://node.example:3000/",
         "eventsApi": "https://node.example:4000/",
         "space": "team",
+        "assumed": ["functions", "events"],
     });
     assert_eq!(shown, expected);
     let local = home.succeed("context show local");
@@ -180,10 +183,13 @@ CURRENT  CONTEXT  API                                SPACE  USER
         "context add staging --api http://127.0.0.1:1",
         &["staging already exists", "--update"],
     );
-    home.succeed("context add staging --update --api http://127.0.0.1:1 --ca-file ca.pem");
+    let ca_file = home.0.path().join("ca.pem").display().to_string();
+    let update =
+        format!("context add staging --update --api http://127.0.0.1:1 --ca-file {ca_file}");
+    assert_eq!(home.run(&update).code, 64);
+    fs::write(&ca_file, Authority::new("ca").pem()).unwrap();
+    home.succeed(&update);
     let updated = home.succeed("context show");
-    let ca_file = std::path::absolute("ca.pem").unwrap();
-    let ca_file = ca_file.display().to_string();
     assert!(
         updated.contains(&ca_file) && !updated.contains("team"),
         "{updated}"

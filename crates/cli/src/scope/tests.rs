@@ -150,16 +150,19 @@ fn address_of_another_host_is_not_ignored() {
     let add =
         format!("context add production --api {url} --functions-api {url} --events-api {url}");
     assert_eq!((run(&add).code, run("context use production").code), (0, 0));
-    for (line, missing) in [
-        ("--api http://staging.invalid emit a.b", "--events-api"),
-        ("--api http://staging.invalid invoke f", "--functions-api"),
-        ("--functions-api http://staging.invalid delete f", "--api"),
-    ] {
-        let outcome = run(line);
-        assert!(
-            outcome.code == 64 && outcome.err.contains(&format!("add {missing} URL")),
-            "{outcome:?}"
-        );
+    let outcome = run("--functions-api http://staging.invalid delete f");
+    assert!(
+        outcome.code == 64 && outcome.err.contains("add --api URL"),
+        "{outcome:?}"
+    );
+    let line = format!(
+        "--credentials-file {} --api http://staging.invalid list",
+        file.display()
+    );
+    let options = parse(&line).unwrap().options;
+    let options = options.with_context(crate::context::selected(&options).unwrap());
+    for url in [&options.functions_api, &options.events_api] {
+        assert_eq!(url.host_str(), Some("staging.invalid"));
     }
     assert_eq!(server.requests(), []);
     assert_eq!(run("--api http://localhost:1 key list").code, 0);

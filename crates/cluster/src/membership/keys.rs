@@ -16,9 +16,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use config::settings::SECRETS_MAX;
 use protocol::InstanceKey;
+use protocol::api::NodeAddresses;
 use serde::{Deserialize, Serialize};
 
 use super::{Load, LocalState, Processors};
@@ -42,6 +44,8 @@ const NAME_BYTES_MAX: usize = 128;
 const SECRET_ID_BYTES_MAX: usize = 64;
 /// The longest digest that is sent or accepted.
 const DIGEST_BYTES_MAX: usize = 256;
+/// The longest URL that is accepted from a peer: a host name, with scheme and port.
+const URL_BYTES_MAX: usize = 300;
 /// The length at which the text of a problem is cut.
 const PROBLEM_BYTES_MAX: usize = 400;
 
@@ -64,6 +68,8 @@ struct About {
 struct Addresses {
     functions: SocketAddr,
     config: SocketAddr,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    urls: Option<NodeAddresses>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -123,6 +129,7 @@ pub(super) fn write(
             json(&Addresses {
                 functions: state.functions_address,
                 config: state.config_address,
+                urls: state.urls.as_deref().cloned(),
             }),
         ),
         (
@@ -226,6 +233,7 @@ pub(super) fn read<'a>(
         features: about.features,
         functions_address: addresses.functions,
         config_address: addresses.config,
+        urls: addresses.urls.filter(are_urls).map(Arc::new),
         is_draining: status.draining,
         is_leaving: status.leaving,
         problem: status.problem.as_deref().map(short_line),
@@ -295,6 +303,12 @@ fn read_status(value: &str) -> Option<Status> {
             .iter()
             .all(|id| id.len() <= SECRET_ID_BYTES_MAX);
     is_valid.then_some(status)
+}
+
+fn are_urls(urls: &NodeAddresses) -> bool {
+    [&urls.api, &urls.functions_api, &urls.events_api]
+        .iter()
+        .all(|url| url.len() <= URL_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
 fn is_digest(text: &str) -> bool {

@@ -20,6 +20,7 @@ pub fn local_state(name: &str) -> LocalState {
         features: protocol::Feature::supported(),
         functions_address: address,
         config_address: address,
+        urls: None,
         is_draining: false,
         is_leaving: false,
         problem: None,

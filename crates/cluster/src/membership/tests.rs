@@ -132,6 +132,7 @@ fn state(name: &str) -> LocalState {
         features: protocol::Feature::supported(),
         functions_address: ([127, 0, 0, 1], 3000).into(),
         config_address: ([127, 0, 0, 1], 4001).into(),
+        urls: None,
         is_draining: false,
         is_leaving: false,
         problem: None,

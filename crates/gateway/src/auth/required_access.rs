@@ -95,6 +95,9 @@ fn config_api_access(method: &Method, path: &str) -> RequiredAccess {
         _ if path.starts_with("/docs/") => RequiredAccess::Nothing,
         _ if is_under(path, console::PAGE) => RequiredAccess::Nothing,
         "/v1/spaces" | "/v1/access" => RequiredAccess::Credential,
+        // A client needs the address of the functions API to log in.
+        "/v1/addresses" => RequiredAccess::Nothing,
+        "/v1/cluster/addresses" => RequiredAccess::Credential,
         // The paths from before there were spaces.
         _ if is_under(path, "/v1/functions") || is_under(path, "/v1/subscriptions") => {
             RequiredAccess::Space(Space::default_space(), scope(method))
@@ -264,6 +267,8 @@ mod tests {
         }
         requires("GET /v1/spaces", RequiredAccess::Credential);
         requires("GET /v1/spaces/", RequiredAccess::Credential);
+        requires("GET /v1/addresses", RequiredAccess::Nothing);
+        requires("GET /v1/cluster/addresses", RequiredAccess::Credential);
         requires("GET /v1/spaces/team", space("team", Scope::Read));
         requires("PUT /v1/spaces/team", RequiredAccess::Admin);
         requires("DELETE /v1/spaces/team/", RequiredAccess::Admin);

@@ -15,6 +15,7 @@ fn state() -> LocalState {
         features: protocol::Feature::supported(),
         functions_address: ([127, 0, 0, 1], 3000).into(),
         config_address: ([127, 0, 0, 1], 4001).into(),
+        urls: None,
         is_draining: true,
         is_leaving: true,
         problem: Some("the disk is full".into()),
@@ -58,6 +59,17 @@ fn reread(entries: &BTreeMap<String, String>) -> Option<(LocalState, Fingerprint
 fn state_round_trips() {
     let entries = write(&state(), Fingerprint([7; 32]), ALL);
     assert_eq!(reread(&entries), Some((state(), Fingerprint([7; 32]))));
+}
+
+#[test]
+fn urls_are_read_unless_they_are_too_long() {
+    for (host, is_read) in [("n1".to_owned(), true), ("n".repeat(URL_BYTES_MAX), false)] {
+        let urls = [3000, 4000, 4001].map(|port| format!("https://{host}:{port}"));
+        let mut state = state();
+        state.urls = Some(Arc::new(urls.into()));
+        let (read, _) = reread(&write(&state, Fingerprint([7; 32]), ALL)).unwrap();
+        assert_eq!(read.urls, state.urls.filter(|_| is_read));
+    }
 }
 
 #[test]

@@ -1,0 +1,94 @@
+//! Finds the functions API and the events API of the node whose config API the user named.
+
+use std::time::Duration;
+
+use reqwest::StatusCode;
+use url::Url;
+
+use super::{Api, Call, Endpoint, is_loopback};
+use crate::context::Node;
+use crate::failure::{Exit, Failure};
+use crate::options::{CONFIG_PORT, Options};
+
+/// Longer than the timeout of a connection, whose error says more.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Replaces the assumed addresses of the options with those that the node reports. They stay assumed if it reports none, like an earlier
+/// version.
+///
+/// # Errors
+/// When the address is wrong, so that the default ports may belong to another node.
+pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
+    let api = Api::new(&options.anonymous(), Endpoint::Config, &options.api)?;
+    let call = Call::get(&["v1", "addresses"]).timeout(DISCOVERY_TIMEOUT);
+    let answer = match api.call(call).await {
+        // The port wants TLS.
+        Ok(answer) if answer.status == StatusCode::BAD_REQUEST => return Err(answer.failure()),
+        Ok(answer) => answer,
+        // A firewall may admit clients to the other ports only.
+        Err(failure)
+            if failure.exit == Exit::Unreachable && options.api.port() == Some(CONFIG_PORT) =>
+        {
+            return Ok(());
+        }
+        Err(failure) => return Err(failure),
+    };
+    let Ok(reported) = answer.accept().and_then(|answer| answer.json::<Node>()) else {
+        return Ok(());
+    };
+    for endpoint in std::mem::take(&mut options.assumed) {
+        let url = beside(&options.api, &reported, endpoint);
+        options.set_url(endpoint, url);
+    }
+    Ok(())
+}
+
+/// The address of another API of the same node, with the port that it has by default.
+pub(crate) fn with_default_port(api: &Url, endpoint: Endpoint) -> Url {
+    on_same_host(api, api.scheme(), Some(endpoint.default_port()))
+}
+
+/// The address of another API. The host is always that of `api`, so that no response can send a token elsewhere.
+fn beside(api: &Url, reported: &Node, endpoint: Endpoint) -> Url {
+    let is_direct = reported.api.scheme() == api.scheme() && reported.api.port() == api.port();
+    if !is_direct {
+        // The node does not know the ports of a proxy.
+        return with_default_port(api, endpoint);
+    }
+    let other = reported.url(endpoint);
+    let keeps_tls = api.scheme() == "https" && !is_loopback(api);
+    let scheme = if keeps_tls { "https" } else { other.scheme() };
+    on_same_host(api, scheme, other.port_or_known_default())
+}
+
+fn on_same_host(api: &Url, scheme: &str, port: Option<u16>) -> Url {
+    let mut url = api.clone();
+    url.set_path("/");
+    url.set_scheme(scheme)
+        .and_then(|()| url.set_port(port))
+        .expect("base_url accepts only http and https URLs with a host");
+    url
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_port_and_scheme_are_taken_from_the_node() {
+        for (named, api, functions, expected) in [
+            ("http://a:1", "http://b:1", "http://b:2", "http://a:2/"),
+            ("http://a:1", "http://a:1", "https://a:2", "https://a:2/"),
+            ("https://a:1", "https://a:1", "http://a:2", "https://a:2/"),
+            ("https://a/b", "http://a:1", "http://a:2", "https://a:3000/"),
+        ] {
+            let reported = Node {
+                api: api.parse().unwrap(),
+                functions_api: functions.parse().unwrap(),
+                events_api: functions.parse().unwrap(),
+            };
+            let found = beside(&named.parse().unwrap(), &reported, Endpoint::Functions);
+            assert_eq!(found.as_str(), expected, "{named} {api} {functions}");
+        }
+    }
+}

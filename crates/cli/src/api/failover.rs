@@ -1,0 +1,141 @@
+//! Sends a request to the first node of a context that accepts the connection.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, Response};
+use url::Url;
+
+use super::{Api, Call, Endpoint, WARNING, is_loopback};
+use crate::context::Node;
+use crate::failure::Failure;
+
+/// The nodes that one run of a command may use, in the order in which it tries them. Without any, it uses the addresses of its options.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Nodes(Arc<Mutex<Vec<Node>>>);
+
+impl Nodes {
+    pub(crate) fn new(nodes: Vec<Node>) -> Self {
+        Self(Arc::new(Mutex::new(nodes)))
+    }
+
+    /// The node that is tried first.
+    pub(crate) fn first(&self) -> Option<Node> {
+        self.0.lock().first().cloned()
+    }
+
+    /// The addresses to try for the API that the user knows as `named`; at least one.
+    pub(super) fn bases(&self, endpoint: Endpoint, named: &Url) -> Vec<Url> {
+        let nodes = self.0.lock();
+        let urls = nodes.iter().map(|node| node.url(endpoint));
+        let mut urls: Vec<_> = urls
+            .filter(|url| may_replace(named, url))
+            .cloned()
+            .collect();
+        if urls.is_empty() {
+            urls.push(named.clone());
+        }
+        urls
+    }
+
+    /// Moves the node with this address to the end.
+    pub(super) fn demote(&self, endpoint: Endpoint, base: &Url) {
+        self.0.lock().sort_by_key(|node| node.url(endpoint) == base);
+    }
+}
+
+/// Whether a request for `named` may go to an address that a node reported: it must not lose TLS, and another machine's loopback is not ours.
+pub(crate) fn may_replace(named: &Url, other: &Url) -> bool {
+    (named.scheme() == "http" || other.scheme() == "https")
+        && (is_loopback(named) || !is_loopback(other))
+}
+
+impl Api {
+    /// The address that the next request tries first.
+    pub(crate) fn base(&self) -> Url {
+        self.bases().swap_remove(0)
+    }
+
+    fn bases(&self) -> Vec<Url> {
+        self.nodes.bases(self.endpoint, &self.named)
+    }
+
+    pub(super) async fn send(&self, call: Call<'_>) -> Result<Response, Failure> {
+        let is_stream = matches!(&call.body, Some((_, body)) if body.as_bytes().is_none());
+        if is_stream && self.bases().len() > 1 {
+            // A stream can be sent only once, so a read finds the node.
+            Box::pin(self.send_in_turn(Call::get(&["v1", "status"]))).await?;
+        }
+        Box::pin(self.send_in_turn(call)).await
+    }
+
+    async fn send_in_turn(&self, mut call: Call<'_>) -> Result<Response, Failure> {
+        let bases = self.bases();
+        let mut request = self.http.request(call.method.clone(), call.url(&bases[0]));
+        if let Some((content_type, body)) = call.body.take() {
+            request = request.header(CONTENT_TYPE, content_type).body(body);
+        }
+        for (name, value) in &call.headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.build();
+        let mut next = Some(request.map_err(|error| self.unreachable(&bases[0], &error))?);
+        let mut failures = Vec::new();
+        for base in &bases {
+            let Some(mut request) = next.take() else {
+                break;
+            };
+            next = request.try_clone();
+            *request.url_mut() = call.url(base);
+            match self.http.execute(request).await {
+                Ok(response) => {
+                    self.collect_warnings(&response, base, &failures);
+                    return Ok(response);
+                }
+                // Any other request may have arrived.
+                Err(error) if error.is_connect() || call.method == Method::GET => {
+                    self.nodes.demote(self.endpoint, base);
+                    failures.push(self.unreachable(base, &error));
+                }
+                Err(error) => return Err(self.unreachable(base, &error)),
+            }
+        }
+        let mut first = failures.remove(0);
+        let others = failures.into_iter().map(|other| other.message);
+        first.hints = others.chain(std::mem::take(&mut first.hints)).collect();
+        Err(first)
+    }
+
+    fn collect_warnings(&self, response: &Response, base: &Url, failures: &[Failure]) {
+        for Failure { message, .. } in failures {
+            self.warnings.add(&format!("{message}; using {base}"));
+        }
+        for warning in response.headers().get_all(WARNING) {
+            if let Ok(text) = warning.to_str() {
+                self.warnings.add(text);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reported_address_neither_drops_tls_nor_leads_to_loopback() {
+        for (named, other, expected) in [
+            ("https://a", "https://b", true),
+            ("https://a", "http://b", false),
+            ("http://a", "http://b", true),
+            ("http://a", "https://b", true),
+            ("http://a", "http://127.0.0.1", false),
+            ("https://a", "https://localhost", false),
+            ("http://localhost", "http://127.0.0.2", true),
+        ] {
+            let found = may_replace(&named.parse().unwrap(), &other.parse().unwrap());
+            assert_eq!(found, expected, "{named} {other}");
+        }
+    }
+}

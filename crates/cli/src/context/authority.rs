@@ -1,0 +1,92 @@
+//! Gets the certificate of a cluster's authority from a node: first by its hash, later over a connection that the previous one verifies.
+
+use reqwest::StatusCode;
+use serde::Deserialize;
+
+use crate::api::{Api, Call, Certificates, Trust};
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+const PATH: [&str; 3] = ["v1", "cluster", "authority"];
+
+#[derive(Deserialize)]
+struct Reported {
+    certificate: Certificates,
+}
+
+/// Fetches the authority that has this hash, and checks that it verifies the node.
+///
+/// # Errors
+/// When the node has no authority or another one.
+pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates, Failure> {
+    let url = &options.api;
+    if url.scheme() != "https" {
+        let message = format!("--api is {url}, expected an https:// URL with --ca-hash");
+        return Err(Failure::usage(message));
+    }
+    let api = client(options, Trust::Unverified)?;
+    let answer = api.call(Call::get(&PATH)).await?;
+    // Earlier versions want a token for a path that they do not have.
+    if matches!(
+        answer.status,
+        StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED
+    ) {
+        let message = format!("the cluster at {url} has no authority of its own");
+        return Err(Failure::new(Exit::Failed, message)
+            .hint("specify the certificates to trust with --ca-file FILE"));
+    }
+    let Reported { certificate } = answer.accept()?.json()?;
+    if certificate.hash().as_deref() != Some(hash) {
+        // Without the hash that was found, which a user might copy unchecked.
+        let message = format!("the authority at {url} does not have the hash {hash}");
+        return Err(Failure::new(Exit::Failed, message).hint(
+            "check the address; if `hearth cluster remove` has replaced the authority, use --ca-file with ca.pem of a node",
+        ));
+    }
+    verify(options, &certificate).await?;
+    Ok(certificate)
+}
+
+/// The authority that has replaced the one that the options trust, if there is one.
+pub(super) async fn replacement(options: &Options) -> Option<Certificates> {
+    let Trust::Authority(trusted) = &options.trust else {
+        return None;
+    };
+    // A bundle is the user's own choice, and may also be for proxies.
+    let trusted = trusted.hash()?;
+    let api = Api::config(&options.anonymous()).ok()?;
+    if api.base().scheme() != "https" {
+        return None;
+    }
+    let Reported { certificate } = api.get(&PATH).await.ok()?.json().ok()?;
+    if certificate.hash()? == trusted {
+        return None;
+    }
+    // A proxy in front of the node may have a certificate of another authority.
+    verify(options, &certificate).await.ok()?;
+    Some(certificate)
+}
+
+async fn verify(options: &Options, authority: &Certificates) -> Result<(), Failure> {
+    let api = client(options, Trust::Authority(authority.clone()))?;
+    api.call(Call::get(&["v1", "status"])).await.map(drop)
+}
+
+/// A client for the current node only, without a credential.
+fn client(options: &Options, trust: Trust) -> Result<Api, Failure> {
+    Api::config(&Options {
+        ca_file: None,
+        trust,
+        ..options.anonymous()
+    })
+}
+
+/// Parses `sha256:HEX`.
+pub(super) fn hash(text: &str) -> Result<String, String> {
+    let is_hex = |hex: &str| hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if text.strip_prefix("sha256:").is_some_and(is_hex) {
+        Ok(text.to_ascii_lowercase())
+    } else {
+        Err("expected sha256: and 64 hexadecimal digits".to_owned())
+    }
+}

@@ -1,0 +1,106 @@
+//! Keeps a context current after a command: its addresses, its nodes, the one that responds, and the authority.
+
+use std::time::{Duration, SystemTime};
+
+use protocol::time::unix_ms;
+use reqwest::StatusCode;
+use serde::Deserialize;
+
+use super::authority;
+use super::store::{Context, LockedContexts, Node, SelectedContext};
+use crate::api::{self, Api, Call, Endpoint, may_replace};
+use crate::failure::Failure;
+use crate::options::{Options, Warnings};
+
+/// How long a context is used without asking the cluster for changes, in milliseconds.
+const REFRESH_INTERVAL_MS: u64 = 60_000;
+/// The command has done its work, so each request may delay its exit only briefly.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most nodes that a context keeps, which bounds the attempts of a request.
+const NODES_MAX: usize = 64;
+
+/// Whether to ask the cluster for its nodes and its authority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    Never,
+    /// If that was last done a while ago, or a node has failed.
+    IfDue,
+    Now,
+}
+
+#[derive(Deserialize)]
+struct Listed {
+    nodes: Vec<Node>,
+}
+
+/// Stores what the command has found out about the cluster of its context. A failure leaves the context as it was.
+pub(crate) async fn update(options: &Options, refresh: Refresh) {
+    let selected = options.context.as_ref();
+    let Some(selected) = selected.filter(|_| !options.has_selected_address()) else {
+        return;
+    };
+    let mut options = Options {
+        timeout: Some(REFRESH_TIMEOUT),
+        warnings: Warnings::default(),
+        ..options.clone()
+    };
+    let mut record = selected.record.clone();
+    let current = options.nodes.first();
+    let has_moved = current.as_ref() != record.nodes_in_order().first();
+    if has_moved {
+        record.last_node = current.map(|node| node.api.to_string());
+    }
+    let now_ms = unix_ms(SystemTime::now());
+    let is_fresh = |at_ms: u64| now_ms.abs_diff(at_ms) < REFRESH_INTERVAL_MS;
+    let is_due = has_moved || !record.refreshed_at_ms.is_some_and(is_fresh);
+    if refresh == Refresh::Now || (refresh == Refresh::IfDue && is_due) {
+        record.refreshed_at_ms = Some(now_ms);
+        let _ = refresh_record(&mut options, &mut record).await;
+    }
+    record.functions_api.clone_from(&options.functions_api);
+    record.events_api.clone_from(&options.events_api);
+    record.assumed.clone_from(&options.assumed);
+    if record != selected.record {
+        // The config directory may be read-only.
+        let _ = save(&options, selected, record);
+    }
+}
+
+async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(), Failure> {
+    if let Some(authority) = authority::replacement(options).await {
+        record.authority = Some(authority);
+        record.ca_file = None;
+    }
+    if !options.assumed.is_empty() {
+        api::discover(options).await?;
+    }
+    // A context with nodes never has assumed addresses: only its first node could confirm them.
+    if !options.assumed.is_empty() {
+        return Ok(());
+    }
+    let api = Api::config(options)?;
+    let answer = api.call(Call::get(&["v1", "cluster", "addresses"])).await?;
+    if answer.status == StatusCode::UNAUTHORIZED {
+        // The next command may have a credential.
+        record.refreshed_at_ms = None;
+    }
+    let Listed { mut nodes } = answer.accept()?.json()?;
+    nodes.retain(|node| may_replace(&record.api, node.url(Endpoint::Config)));
+    nodes.truncate(NODES_MAX);
+    record.nodes = nodes;
+    Ok(())
+}
+
+/// Replaces the context, unless another command has changed it meanwhile.
+fn save(options: &Options, selected: &SelectedContext, record: Context) -> Result<(), Failure> {
+    let mut held = LockedContexts::open(options)?;
+    let stored = held.contexts.contexts.get_mut(&selected.name);
+    match stored.filter(|stored| **stored == selected.record) {
+        Some(stored) => *stored = record,
+        None => return Ok(()),
+    }
+    held.save()
+}
+
+#[cfg(test)]
+mod tests;

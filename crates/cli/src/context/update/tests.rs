@@ -1,0 +1,255 @@
+use std::fs;
+use std::net::TcpListener;
+
+use serde_json::{Value, json};
+
+use crate::api::Certificates;
+use crate::testing::node::{Authority, FakeNode};
+use crate::testing::{Outcome, parse, run_line};
+
+const LOGIN: &str = "login a@b.c --password-file -";
+const ADDRESSES: &str = "/v1/cluster/addresses";
+const AUTHORITY: &str = "/v1/cluster/authority";
+
+/// A user's config directory.
+struct Home(tempfile::TempDir);
+
+impl Home {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    /// With a current context of this node.
+    fn with_context(node: &FakeNode, options: &str) -> Self {
+        let home = Self::new();
+        home.succeed(&format!("context add c --api {} {options}", node.url));
+        home.succeed("context use c");
+        home
+    }
+
+    fn run(&self, line: &str) -> Outcome {
+        let file = self.0.path().join("credentials.json");
+        let line = format!("--credentials-file {} {line}", file.display());
+        run_line(&line, "password123", false)
+    }
+
+    #[track_caller]
+    fn succeed(&self, line: &str) -> Outcome {
+        let outcome = self.run(line);
+        assert_eq!(outcome.code, 0, "{line}: {}", outcome.err);
+        outcome
+    }
+
+    fn context(&self) -> Value {
+        serde_json::from_str(&self.succeed("context show --json").out).unwrap()
+    }
+}
+
+fn hash(pem: &str) -> String {
+    Certificates::parse(pem.as_bytes()).unwrap().hash().unwrap()
+}
+
+/// Two nodes, and a user who has logged in through the first.
+fn cluster() -> (FakeNode, FakeNode, Home) {
+    let (first, second) = (FakeNode::start(None), FakeNode::start(None));
+    let nodes = json!({"nodes": [first.addresses(), second.addresses()]});
+    first.respond(ADDRESSES, nodes.clone());
+    second.respond(ADDRESSES, nodes);
+    let home = Home::with_context(&first, "");
+    home.succeed(&format!("--context c {LOGIN}"));
+    first.take_requests();
+    (first, second, home)
+}
+
+#[test]
+fn config_api_alone_leads_to_the_other_apis() {
+    let (config, other) = (FakeNode::start(None), FakeNode::start(None));
+    let mut addresses = other.addresses();
+    addresses["api"] = json!(config.url);
+    config.respond("/v1/addresses", addresses);
+    other.respond("/", json!({}));
+    let home = Home::new();
+    for line in [LOGIN, "user me", "space list", "emit a.b"] {
+        home.succeed(&format!("--api {} {line}", config.url));
+    }
+    let expected = [
+        "GET /v1/addresses -",
+        "GET /v1/spaces Bearer t",
+        "GET /v1/addresses -",
+    ];
+    assert_eq!(config.take_requests(), expected);
+    let expected = [
+        "POST /api/v1/users/login -",
+        "GET /v1/spaces/default/executions?limit=1 Bearer t",
+        "GET /api/v1/users/me Bearer t",
+        "POST / Bearer t",
+    ];
+    assert_eq!(other.take_requests(), expected);
+}
+
+#[test]
+fn wrong_address_is_reported_instead_of_trying_default_ports() {
+    let node = FakeNode::start(None);
+    node.respond("/v1/addresses", Value::Null);
+    let outcome = Home::new().run(&format!("--api {} {LOGIN}", node.url));
+    assert_eq!(outcome.code, 69);
+    let expected = format!("config API at {}", node.url);
+    assert!(outcome.err.contains(&expected), "{}", outcome.err);
+}
+
+#[tokio::test]
+async fn earlier_version_is_taken_to_have_the_default_ports() {
+    crate::testing::install_provider();
+    let node = crate::testing::Server::new(&[("401 Unauthorized", &[], "{}")]);
+    let hearth = parse(&format!("--api {} logout", node.url)).unwrap();
+    let mut options = hearth.options.with_context(None);
+    crate::api::discover(&mut options).await.unwrap();
+    assert_eq!(options.functions_api.port(), Some(3000));
+    assert_eq!(options.events_api.port(), Some(4000));
+
+    let hearth = parse("--api https://node.example:4001 logout").unwrap();
+    let options = hearth.options.with_context(None);
+    assert_eq!(options.functions_api.as_str(), "https://node.example:3000/");
+}
+
+#[test]
+fn login_stays_valid_on_the_next_node_which_is_remembered() {
+    let (first, second, home) = cluster();
+    home.succeed("space list");
+    assert_eq!(first.take_requests(), ["GET /v1/spaces Bearer t"]);
+    let first_url = first.url.clone();
+    drop(first);
+    let moved = home.succeed(LOGIN);
+    assert!(moved.err.contains(&first_url), "{}", moved.err);
+    second.take_requests();
+    assert_eq!(home.succeed("space list").err, "");
+    home.succeed("user me");
+    let expected = ["GET /v1/spaces Bearer t", "GET /api/v1/users/me Bearer t"];
+    assert_eq!(second.take_requests(), expected);
+    let console = home.succeed("console").out;
+    assert!(console.starts_with(&second.url), "{console}");
+
+    let second_url = second.url.clone();
+    drop(second);
+    let outcome = home.run("space list");
+    assert_eq!(outcome.code, 69);
+    for part in [first_url.as_str(), second_url.as_str(), "the context c"] {
+        assert!(outcome.err.contains(part), "{}", outcome.err);
+    }
+}
+
+#[test]
+fn only_a_read_is_repeated_after_it_has_arrived() {
+    let (first, second, home) = cluster();
+    first.respond("/v1/spaces/default/functions/f", Value::Null);
+    let outcome = home.run("function delete f");
+    assert_eq!(outcome.code, 69, "{}", outcome.err);
+    assert_eq!(second.take_requests(), [""; 0]);
+    first.respond("/v1/spaces", Value::Null);
+    home.succeed("space list");
+    assert_eq!(second.take_requests()[0], "GET /v1/spaces Bearer t");
+}
+
+#[test]
+fn upload_goes_to_a_node_that_responds() {
+    let (first, second, home) = cluster();
+    drop(first);
+    second.respond("/v1/images", json!({"images": []}));
+    home.succeed("image import - --json");
+    let expected = ["GET /v1/status Bearer t", "POST /v1/images Bearer t"];
+    assert_eq!(second.take_requests()[..2], expected);
+}
+
+#[test]
+fn named_node_of_the_context_is_used_alone() {
+    let (first, second, home) = cluster();
+    let line = format!("--api {} user me", second.url);
+    home.succeed(&line);
+    assert_eq!(second.take_requests(), ["GET /api/v1/users/me Bearer t"]);
+    drop(second);
+    assert_eq!(home.run(&line).code, 69);
+    assert_eq!(first.take_requests(), [""; 0]);
+}
+
+#[test]
+fn silent_machine_is_skipped_within_the_timeout() {
+    let authority = Authority::new("cluster");
+    let identity = authority.issue("127.0.0.1", None);
+    let (first, last) = (
+        FakeNode::start(Some(&identity)),
+        FakeNode::start(Some(&identity)),
+    );
+    // Nothing accepts its connections, so no handshake ends.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", silent.local_addr().unwrap());
+    let silent_node = json!({"api": url, "functionsApi": url, "eventsApi": url});
+    let plain = FakeNode::start(None);
+    let nodes = json!({"nodes": [silent_node, plain.addresses(), last.addresses()]});
+    first.respond(ADDRESSES, nodes);
+    first.respond(AUTHORITY, json!({"certificate": authority.pem()}));
+    let home = Home::with_context(&first, &format!("--ca-hash {}", hash(&authority.pem())));
+    home.succeed(LOGIN);
+    drop(first);
+    home.succeed("space list --timeout 4s");
+    assert_eq!(last.take_requests()[0], "GET /v1/spaces Bearer t");
+    assert_eq!(plain.take_requests(), [""; 0]);
+}
+
+#[test]
+fn authority_is_trusted_only_with_its_hash() {
+    let (real, other) = (Authority::new("real"), Authority::new("other"));
+    let node = FakeNode::start(Some(&other.issue("127.0.0.1", None)));
+    let home = Home::new();
+    let token = home.0.path().join("token");
+    fs::write(&token, "secret").unwrap();
+    let line = format!(
+        "context add c --api {} --ca-hash {} --token-file {}",
+        node.url,
+        hash(&real.pem()),
+        token.display()
+    );
+    let refuse = |expected: &str| {
+        let outcome = home.run(&line);
+        assert_ne!(outcome.code, 0);
+        assert!(outcome.err.contains(expected), "{}", outcome.err);
+        assert!(!home.0.path().join("contexts.json").exists());
+    };
+    refuse("no authority of its own");
+    for (certificate, expected) in [
+        (other.pem(), "does not have the hash"),
+        ([real.pem(), other.pem()].concat(), "does not have the hash"),
+        (real.pem(), "invalid peer certificate"),
+    ] {
+        node.respond(AUTHORITY, json!({"certificate": certificate}));
+        refuse(expected);
+    }
+    assert_eq!(node.take_requests(), ["GET /v1/cluster/authority -"; 4]);
+    node.present(&real.issue("127.0.0.1", None));
+    home.succeed(&line);
+    home.succeed("--context c space list");
+    assert_eq!(home.run(&line.replace("https:", "http:")).code, 64);
+    assert!(parse("context add c --ca-hash sha256:12").is_err());
+}
+
+#[test]
+fn replaced_authority_is_adopted_and_the_old_one_dropped() {
+    let old = Authority::new("old");
+    let (new, cross_signed) = old.successor("new");
+    let node = FakeNode::start(Some(&old.issue("127.0.0.1", None)));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(file.path(), old.pem()).unwrap();
+    let home = Home::with_context(&node, &format!("--ca-file {}", file.path().display()));
+    drop(file);
+    let trusted = || hash(home.context()["authority"].as_str().unwrap());
+
+    // As behind a proxy: the reported authority does not verify the connection.
+    node.respond(AUTHORITY, json!({"certificate": new.pem()}));
+    home.succeed(LOGIN);
+    assert_eq!(trusted(), hash(&old.pem()));
+
+    node.present(&new.issue("127.0.0.1", Some(cross_signed)));
+    home.succeed(LOGIN);
+    assert_eq!(trusted(), hash(&new.pem()));
+    node.present(&old.issue("127.0.0.1", None));
+    assert_eq!(home.run("space list").code, 69);
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster::membership::Processors;
 use parking_lot::Mutex;
+use protocol::api::DrainProgress;
 use protocol::{Function, FunctionId, Space};
 use providers::Error;
 use tokio::time::Instant;
@@ -24,7 +25,12 @@ struct Shared {
     meter: Arc<dyn ProcessorMeter>,
     /// A copy for the warm path.
     is_saturated: AtomicBool,
+    /// Whether the node shuts down. Never reset.
     is_leaving: AtomicBool,
+    /// Whether an admin has drained the node, also during the handoff.
+    is_marked: AtomicBool,
+    /// Whether `State::drain` is set, for the invoker.
+    is_drained: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -33,6 +39,7 @@ struct State {
     pressure: Pressure,
     processors: Processors,
     fault: Option<Fault>,
+    drain: Option<DrainProgress>,
 }
 
 /// The starts that failed for a reason of the node, since the last one that succeeded.
@@ -51,6 +58,8 @@ impl Condition {
             meter,
             is_saturated: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
+            is_marked: AtomicBool::new(false),
+            is_drained: AtomicBool::new(false),
             state: Mutex::default(),
         }));
         condition.measure(0.0);
@@ -91,7 +100,27 @@ impl Condition {
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
-        self.0.is_leaving.load(Ordering::Relaxed)
+        self.0.is_leaving.load(Ordering::Relaxed) || self.0.is_marked.load(Ordering::Relaxed)
+    }
+
+    /// Like [`Self::begin_leaving`], until [`Self::set_drain`] undoes it.
+    pub(crate) fn mark_for_drain(&self) {
+        self.0.is_marked.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_drain(&self, drain: Option<DrainProgress>) {
+        self.0.is_marked.store(drain.is_some(), Ordering::Relaxed);
+        self.0.is_drained.store(drain.is_some(), Ordering::Relaxed);
+        self.0.state.lock().drain = drain;
+    }
+
+    pub(crate) fn drain(&self) -> Option<DrainProgress> {
+        self.0.state.lock().drain.clone()
+    }
+
+    /// Whether an admin's drain keeps instances off this node.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.0.is_drained.load(Ordering::Relaxed)
     }
 
     /// Notes how the start of an instance ended.

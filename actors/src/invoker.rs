@@ -389,7 +389,7 @@ impl Invoker {
                 attempt.phases.route = None;
                 let last = attempt.last_failure.take().map(|failure| *failure);
                 AttemptOutcome::Failed(
-                    last.unwrap_or_else(|| choose::shed_at(why, registered, &pool)),
+                    last.unwrap_or_else(|| self.shed_here(why, registered, &pool)),
                 )
             }
         }

@@ -27,6 +27,8 @@ pub enum Readiness {
     Loading,
     /// The node admits no new work.
     Draining,
+    /// An admin has drained the node. It forwards the calls that still arrive.
+    Drained,
 }
 
 /// The view's dependencies.
@@ -68,6 +70,7 @@ impl View {
             self.parts.registry.load().is_loaded,
         ) {
             (true, _) => Readiness::Draining,
+            (false, _) if self.parts.announcer.condition.is_drained() => Readiness::Drained,
             (false, true) => Readiness::Ready,
             (false, false) => Readiness::Loading,
         }
@@ -81,11 +84,10 @@ impl View {
         let peers = members.values().map(|member| {
             let route = routes.peers.get(&member.id);
             let is_silent = route.is_some_and(|route| route.health.is_silent());
-            let state = match (member.is_alive, member.state.is_draining, is_silent) {
-                (false, ..) => "dead",
-                (true, _, true) => "silent",
-                (true, true, false) => "draining",
-                (true, false, false) => "alive",
+            let state = match (member.is_alive, is_silent) {
+                (false, _) => "dead",
+                (true, true) => "silent",
+                (true, false) => live_state(&member.state),
             };
             let mut entry = node(member, state, &names);
             if let Some(route) = route {
@@ -206,15 +208,19 @@ impl View {
             id: self.parts.node_id.to_string(),
             generation: self.parts.generation.0,
             peer_address: self.parts.peer_address.to_string(),
-            state: if state.is_draining {
-                "draining"
-            } else {
-                "alive"
-            }
-            .into(),
+            state: live_state(&state).into(),
             hints: hints.collect(),
             ..loaded(&state)
         }
+    }
+}
+
+/// The state of a node that answers.
+fn live_state(state: &cluster::LocalState) -> &'static str {
+    match (state.is_draining, &state.drain) {
+        (false, None) => "alive",
+        (false, Some(drain)) if drain.waiting_for.is_none() => "drained",
+        _ => "draining",
     }
 }
 
@@ -224,6 +230,7 @@ fn node(member: &Member, state: &str, names: &BTreeMap<InstanceKey, String>) -> 
         // The last report of a dead node is out of date.
         delivery_problem: problem.filter(|_| member.is_alive).cloned(),
         problem: member.state.problem.clone().filter(|_| member.is_alive),
+        drain: member.state.drain.clone().filter(|_| member.is_alive),
         name: member.state.name.clone(),
         id: member.id.to_string(),
         generation: member.generation.0,
@@ -259,6 +266,7 @@ fn loaded(state: &cluster::LocalState) -> api::ClusterNode {
         labels: state.labels.clone(),
         processors: processors_of(state),
         problem: state.problem.clone(),
+        drain: state.drain.clone(),
         hints: Vec::new(),
     }
 }

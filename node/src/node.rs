@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use crate::events::Events;
 use crate::wire;
 
+mod drainer;
 mod jobs;
 mod start;
 

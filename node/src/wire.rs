@@ -207,6 +207,7 @@ pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) ->
         labels: settings.node.labels.clone(),
         is_draining: false,
         is_leaving: false,
+        drain: None,
         problem: None,
         processors: cluster::membership::Processors::default(),
         has_engine: false,

@@ -17,10 +17,12 @@ use crate::subscription::Subscription;
 use crate::version::{Alias, PublishedVersion, Target};
 
 mod addresses;
+mod drain;
 mod owned;
 mod scaling;
 
 pub use addresses::{ClusterAddresses, NodeAddresses};
+pub use drain::{DrainProgress, DrainRequested};
 pub use owned::{FunctionCreated, FunctionDeleted, OwnedFunction, OwnedFunctionDetail};
 pub use scaling::{
     FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,
@@ -379,7 +381,7 @@ pub struct ClusterNode {
     /// The addresses of its APIs; absent if it is of an earlier version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addresses: Option<NodeAddresses>,
-    /// `alive`, `draining`, `silent` (misses probes) or `dead`.
+    /// `alive`, `draining`, `drained`, `silent` (misses probes) or `dead`.
     pub state: String,
     /// Hearth's version.
     pub version: String,
@@ -409,6 +411,9 @@ pub struct ClusterNode {
     /// Why it gets less work than its peers; absent if it is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// How far its drain by an admin has come; absent while it takes work, and if it is dead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainProgress>,
     /// What it reports about its most recent instance keys.
     pub hints: Vec<ClusterHint>,
 }

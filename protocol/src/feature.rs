@@ -36,11 +36,13 @@ pub enum Feature {
     QualifiedDelivery,
     /// A function runs only on nodes with certain labels.
     Placement,
+    /// The store marks a node as drained.
+    NodeDrain,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -57,6 +59,7 @@ impl Feature {
         Self::ArnDestinations,
         Self::QualifiedDelivery,
         Self::Placement,
+        Self::NodeDrain,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -78,6 +81,7 @@ impl Feature {
             Self::ArnDestinations => "delivery.arn",
             Self::QualifiedDelivery => "delivery.qualifier",
             Self::Placement => "placement",
+            Self::NodeDrain => "node.drain",
         }
     }
 

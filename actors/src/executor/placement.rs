@@ -41,6 +41,10 @@ impl InstancePlacement for Routes<'_> {
         registered.function.may_run_on(&self.site_reader.labels)
     }
 
+    fn is_drained(&self) -> bool {
+        self.site_reader.condition.is_drained()
+    }
+
     fn keys_of_peers_in_need(&self) -> BTreeSet<InstanceKey> {
         let condition = &self.site_reader.condition;
         let routes = self
@@ -69,7 +73,8 @@ pub(super) async fn report_leaving_peers(routes: Reader<RouteTable>, executor: M
     while changes.changed().await.is_ok() {
         let table = routes.get();
         let mut states = table.peers.values().map(|route| &route.state);
-        let is_awaited = states.any(|state| state.is_leaving && !state.is_draining);
+        let is_awaited =
+            states.any(|state| state.is_leaving && !state.is_draining && state.drain.is_none());
         if is_awaited && !executor.send(Message::PeerLeaves).await {
             return;
         }

@@ -83,6 +83,10 @@ pub(super) trait InstancePlacement {
     fn allows(&self, _registered: &Registered) -> bool {
         true
     }
+    /// Whether an admin has drained this node. Only calls that wait already get instances then.
+    fn is_drained(&self) -> bool {
+        false
+    }
     /// The keys of peers that leave, or that lack processor time while this node has some.
     fn keys_of_peers_in_need(&self) -> BTreeSet<InstanceKey> {
         BTreeSet::new()

@@ -66,6 +66,20 @@ impl Invoker {
         }
     }
 
+    /// The failure for an invocation that entered the cluster here, and that no node takes.
+    pub(super) fn shed_here(
+        &self,
+        why: ShedReason,
+        registered: &Registered,
+        pool: &PoolKind,
+    ) -> Failure {
+        if why == ShedReason::NoSite && self.parts.site_reader.condition.is_drained() {
+            let message = "the node is drained, and no other reachable node can run the function";
+            return refusal(ErrorCode::Draining, Component::Gateway, message).retry_after_ms(1000);
+        }
+        shed_at(why, registered, pool)
+    }
+
     /// The inputs of `pick`: this node, the peers and the request.
     pub(super) fn view(
         &self,
@@ -82,7 +96,7 @@ impl Invoker {
         };
         if detail == Detail::All {
             local.site = site_reader.complete_here(local.site, registered);
-            local.may_wait = pool.may_wait();
+            local.may_wait = pool.may_wait() && !site_reader.condition.is_drained();
         }
         // After enough peers were tried, only this node is left. If that cannot run the function, and free slots were only taken
         // by other calls, a peer's queue is the last try.
@@ -103,7 +117,9 @@ impl Invoker {
                 Detail::FreeSlots => site,
                 Detail::All => complete(site, route, registered),
             };
-            let is_candidate = route.is_usable() && !attempt.refused_by.contains(id);
+            let is_candidate = route.is_usable()
+                && route.state.drain.is_none()
+                && !attempt.refused_by.contains(id);
             is_candidate.then(|| Remote {
                 id: id.clone(),
                 site,

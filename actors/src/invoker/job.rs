@@ -171,6 +171,21 @@ impl Invoker {
         self.jobs.0.lock().running.values().cloned().collect()
     }
 
+    /// The number of the job that started last; later ones get higher numbers.
+    pub fn last_job_number(&self) -> u64 {
+        self.jobs.0.lock().next
+    }
+
+    /// How many jobs with at most this number still run.
+    pub fn running_jobs_up_to(&self, last: u64) -> usize {
+        let table = self.jobs.0.lock();
+        table
+            .running
+            .keys()
+            .filter(|number| **number <= last)
+            .count()
+    }
+
     /// Answers a peer that has a slot for a job of this node; `None` for another query.
     pub(crate) async fn answer_start_query(&self, query: &[u8]) -> Option<Bytes> {
         let ticket = std::str::from_utf8(query.strip_prefix(START_QUERY.as_bytes())?).ok()?;

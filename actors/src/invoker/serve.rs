@@ -129,7 +129,9 @@ impl Invoker {
         version: Option<Version>,
         key: protocol::InstanceKey,
     ) -> Result<Arc<Registered>, Failure> {
-        if self.parts.is_draining.load(Ordering::Acquire) {
+        if self.parts.is_draining.load(Ordering::Acquire)
+            || self.parts.site_reader.condition.is_drained()
+        {
             return Err(refusal(
                 ErrorCode::Draining,
                 Component::Peer,

@@ -86,6 +86,7 @@ impl Announcer {
         LocalState {
             is_draining: self.is_draining.load(Ordering::Acquire),
             is_leaving: self.condition.is_leaving(),
+            drain: self.condition.drain(),
             problem: self.condition.problem(),
             processors: self.condition.processors(),
             has_engine: self.launchers.can_run(Kind::Container),

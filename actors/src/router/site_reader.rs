@@ -67,7 +67,9 @@ impl SiteReader {
         let function = &registered.function;
         let kind = Kind::of(function);
         Site {
-            can_run: self.launchers.can_run(kind) && function.may_run_on(&self.labels),
+            can_run: self.launchers.can_run(kind)
+                && function.may_run_on(&self.labels)
+                && !self.condition.is_drained(),
             has_image: function.image_digest().is_none_or(|digest| {
                 let launch = self.launchers.get(kind);
                 launch.is_some_and(|launch| launch.images().iter().any(|image| image == digest))

@@ -250,13 +250,13 @@ impl PeerRoute {
         !self.state.is_draining && !self.health.is_silent() && !self.health.is_refusing()
     }
 
-    /// Whether it can run a function's type at all, and has the labels of its `placement`.
+    /// Whether it can run a function's type at all, has the labels of its `placement`, and is not drained.
     pub fn can_run(&self, function: &protocol::Function) -> bool {
         let runs_type = match Kind::of(function) {
             Kind::Container => self.state.has_engine,
             Kind::Process => self.state.allows_processes,
         };
-        runs_type && function.may_run_on(&self.state.labels)
+        runs_type && function.may_run_on(&self.state.labels) && self.state.drain.is_none()
     }
 
     /// Whether its engine holds the function's image; true where no image is needed.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use catalog::Reader;
+use protocol::api::DrainProgress;
 use tokio::time::{Instant, sleep_until};
 
 use crate::executor::Pools;
@@ -24,6 +25,27 @@ impl Handoff {
     /// Asks the peers for replacements, and waits until they are ready or the time is over.
     pub async fn run(&self, until: Instant) {
         self.site_reader.condition.begin_leaving();
+        self.wait_for_replacements(until).await;
+    }
+
+    /// Like [`Handoff::run`], for a node that keeps running. [`Handoff::set_drain`] must follow.
+    pub async fn run_reversibly(&self, until: Instant) {
+        self.site_reader.condition.mark_for_drain();
+        self.wait_for_replacements(until).await;
+    }
+
+    /// With a progress, which peers get to see, the node stops its instances as their calls end, forwards new calls, and is not
+    /// ready. With `None` it takes work again.
+    pub fn set_drain(&self, progress: Option<DrainProgress>) {
+        self.site_reader.condition.set_drain(progress);
+    }
+
+    /// The instances of this node that are up, starting or stopping.
+    pub fn instances(&self) -> u32 {
+        self.site_reader.budget.used().instances
+    }
+
+    async fn wait_for_replacements(&self, until: Instant) {
         while let functions @ 1.. = self.unreplaced() {
             if Instant::now() >= until {
                 tracing::warn!(

@@ -1,10 +1,11 @@
-//! SIGTERM drains a node: nothing that was admitted fails.
+//! SIGTERM, or an admin, drains a node: nothing that was admitted fails.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_tests::load::assert_all_ok;
+use cluster_tests::node::hearth;
 use cluster_tests::{Does, Load, Node, Record, Sandbox, Targets, Webhook, until};
 use futures_util::future::{self, join};
 use parking_lot::Mutex;
@@ -81,6 +82,64 @@ async fn draining_node_finishes_requests_and_is_not_ready() {
     let after = peer.invoke("sleep", json!({ "ms": 1 })).await;
     assert!(after.is_ok(), "{after:?}");
     assert_eq!(after.node.as_deref(), Some(peer.name()), "{after:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drained_node_forwards_calls_across_a_restart_until_it_is_undrained() {
+    let sandbox = Sandbox::processes(2).await;
+    let record = Record::process("sleep", "sleep").concurrency(16);
+    let (_, home) = sandbox.register_warm(&record, json!({ "ms": 1 })).await;
+    let peer = sandbox.others(home.name())[0].clone();
+    // Returns the exit code and all output.
+    let run = |words: &[&str]| {
+        let mut command = hearth();
+        command
+            .args(["--api", &peer.config_url(""), "cluster"])
+            .args(words);
+        let output = command.output().expect("run hearth");
+        let printed = [output.stdout, output.stderr].concat();
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&printed).into_owned(),
+        )
+    };
+    let refuses = |words: &[&str], expected: &str| {
+        let (code, printed) = run(words);
+        assert!(code == Some(1) && printed.contains(expected), "{printed}");
+    };
+    refuses(&["drain", "nobody"], home.name());
+    // The only member of etcd has the host of both nodes.
+    refuses(&["drain", home.name()], "would lose etcd's quorum");
+
+    let load = Load::start(
+        Targets::Balanced(sandbox.nodes()),
+        2,
+        "sleep",
+        |_| json!({ "ms": 20 }),
+    );
+    let (code, printed) = run(&["drain", home.name(), "--force", "--wait", "30s"]);
+    assert!(
+        code == Some(0) && printed.contains("is drained"),
+        "{printed}"
+    );
+    assert_all_ok(&load.stop().await);
+    assert!(!home.is_ready().await);
+    assert_eq!(home.instance_ids().await, Ok(Vec::new()));
+    let answer = home.invoke("sleep", json!({ "ms": 1 })).await;
+    assert!(answer.is_ok(), "{answer:?}");
+    assert_eq!(answer.node.as_deref(), Some(peer.name()), "{answer:?}");
+    refuses(&["drain", peer.name()], "alive and not drained");
+
+    home.restart();
+    until("it is drained again", DRAINED, || async {
+        let nodes = home.cluster().await.map(|cluster| cluster.nodes);
+        let mut nodes = nodes.unwrap_or_default().into_iter();
+        nodes.any(|node| node.name == home.name() && node.state == "drained")
+    })
+    .await;
+    assert!(!home.is_ready().await);
+    assert_eq!(run(&["undrain", home.name()]).0, Some(0));
+    sandbox.wait_settled().await;
 }
 
 /// Events that are emitted one after the other, with the responses to their clients.

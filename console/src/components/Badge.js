@@ -3,7 +3,7 @@ import { html } from '../lib/html.js';
 const TONES = Object.entries({
   good: ['live', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded'],
   info: ['frozen', 'queued', 'started', 'running', 'admin'],
-  warn: ['reconnecting', 'draining', 'silent', 'retrying', 'warning'],
+  warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning'],
   bad: ['dead', 'failing', 'failed', 'expired', 'critical'],
 });
 

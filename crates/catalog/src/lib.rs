@@ -4,6 +4,7 @@ pub mod access;
 pub mod attached;
 pub mod backup;
 mod catalog;
+pub mod drains;
 pub mod persistent_map;
 pub mod quotas;
 pub mod registry;

@@ -9,8 +9,10 @@ use crate::failure::Failure;
 use crate::options::Options;
 use crate::table::{short_id, table};
 
+pub(crate) mod drain;
 mod rotate_secret;
 
+use drain::{DrainArgs, UndrainArgs};
 use rotate_secret::RotateSecretArgs;
 
 /// A longer silence of the config store is reported. A shorter one is normal between two requests.
@@ -34,6 +36,11 @@ enum ClusterCommand {
     /// Replace the cluster's secret without a restart
     #[command(after_help = rotate_secret::AFTER_HELP)]
     RotateSecret(RotateSecretArgs),
+    /// Move all work off a node, so that its machine can be switched off
+    #[command(after_help = drain::AFTER_HELP)]
+    Drain(DrainArgs),
+    /// Let a drained node take work again
+    Undrain(UndrainArgs),
 }
 
 /// Prints the cluster's nodes, or runs the subcommand.
@@ -45,8 +52,12 @@ pub(crate) async fn run(
     args: &ClusterArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    if let Some(ClusterCommand::RotateSecret(args)) = &args.command {
-        return rotate_secret::run(options, args, console).await;
+    if let Some(command) = &args.command {
+        return match command {
+            ClusterCommand::RotateSecret(args) => rotate_secret::run(options, args, console).await,
+            ClusterCommand::Drain(args) => drain::run(options, args, console).await,
+            ClusterCommand::Undrain(args) => drain::undrain(options, args, console).await,
+        };
     }
     let answer = Api::config(options)?.get(&["v1", "cluster"]).await?;
     if options.json {
@@ -61,6 +72,9 @@ pub(crate) async fn run(
         }
         if let Some(problem) = &node.delivery_problem {
             console.text(&format!("node {} cannot deliver: {problem}", node.name))?;
+        }
+        if let Some(work) = node.drain.as_ref().and_then(|it| it.waiting_for.as_ref()) {
+            console.text(&format!("node {} waits for {work}", node.name))?;
         }
     }
     if args.verbose {

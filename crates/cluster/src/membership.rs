@@ -100,6 +100,8 @@ pub struct LocalState {
     pub is_draining: bool,
     /// Whether it is about to drain: it still takes calls, while its peers start instances that replace its own.
     pub is_leaving: bool,
+    /// Set while an admin's drain keeps it from running instances. It is also leaving then, but still answers clients.
+    pub drain: Option<protocol::api::DrainProgress>,
     /// Why instances cannot start there now.
     pub problem: Option<String>,
     /// Its `node.zone`.

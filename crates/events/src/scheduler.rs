@@ -92,6 +92,8 @@ pub struct Args {
     pub registry: Reader<Registry>,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
+    /// While it is true, this node claims no slots.
+    pub paused: watch::Receiver<bool>,
     /// Emits the events of schedules.
     pub fire: Arc<dyn Fire>,
     /// The clock of this node, in milliseconds since 1970: [`support::clock::now_ms`] except in tests.
@@ -230,6 +232,7 @@ impl Run {
                 events = follower.next() => events.into_iter().for_each(|event| self.on_event(event)),
                 _ = registry.changed() => self.on_registry(),
                 Ok(()) = self.members.changed() => self.on_members(),
+                Ok(()) = self.args.paused.changed() => {}
                 Some((key, outcome)) = self.ends.recv() => {
                     let now = Instant::now();
                     self.state.on_ended(&key, outcome, now, self.now_ms(now));
@@ -267,6 +270,9 @@ impl Run {
             self.knows_time = true;
             self.state.on_clock(now_ms);
             self.delete_silent_clocks();
+        }
+        if *self.args.paused.borrow() {
+            return wake;
         }
         for attempt in self.state.take(self.args.settings.firing_max, now, now_ms) {
             let (firing, ended) = (Arc::clone(&self.firing), self.ended.clone());

@@ -49,6 +49,8 @@ pub struct Args {
     pub registry: Reader<Registry>,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
+    /// While it is true, this node leaves the mappings to the others.
+    pub paused: watch::Receiver<bool>,
     /// Invokes functions.
     pub node: Arc<dyn Node>,
     /// Calls SQS.
@@ -56,7 +58,7 @@ pub struct Args {
 }
 
 /// The polling of a node. Dropping this does not stop it: use [`EventSources::stop`].
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct EventSources {
     tasks: TaskTracker,
     pollers: TaskTracker,
@@ -86,7 +88,7 @@ impl EventSources {
             args.members.clone(),
             args.settings.event_sources.lease_timeout,
         );
-        tasks.spawn(leases.run(enabled_changes, held, stop.clone()));
+        tasks.spawn(leases.run(enabled_changes, held, args.paused.clone(), stop.clone()));
         let pollers = TaskTracker::new();
         let polling = run_pollers(args, enabled, held_changes, pollers.clone(), abort.clone());
         tasks.spawn(stop.clone().run_until_cancelled_owned(polling));
@@ -105,7 +107,7 @@ impl EventSources {
         self.stop.cancel();
     }
 
-    /// Whether received messages are still being processed after [`EventSources::begin_drain`].
+    /// Whether received messages are still being processed after [`EventSources::begin_drain`], or during a pause.
     pub fn has_batches(&self) -> bool {
         !self.pollers.is_empty()
     }

@@ -29,6 +29,7 @@ mod blobs;
 mod cors;
 mod dead_letter_search;
 mod dead_letters;
+pub(crate) mod drain;
 mod event_steps;
 mod event_types;
 pub(crate) mod executions;
@@ -61,6 +62,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(addresses::own))
         .routes(routes!(addresses::all))
         .routes(routes!(view::cluster))
+        .routes(routes!(drain::drain, drain::undrain))
         .routes(routes!(view::metrics))
         .routes(routes!(view::actors))
         .routes(routes!(view::route))

@@ -298,7 +298,12 @@ impl Surface {
         // A draining node still answers, but asks its clients to send the next request elsewhere, so that no connection is in
         // use when it closes them.
         let is_ending = self.closing.is_cancelled();
-        if is_ending || shared.node.readiness() == Readiness::Draining {
+        if is_ending
+            || matches!(
+                shared.node.readiness(),
+                Readiness::Draining | Readiness::Drained
+            )
+        {
             fields.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         self.meters.count(response.status());

@@ -21,6 +21,7 @@ use crate::{ArchiveRecord, Error, ImageRuntime, ObjectStore, Peers};
 
 mod blobs;
 mod bytecode;
+mod evacuate;
 mod fetch;
 mod images;
 mod peers;

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use vault::Vault;
 
+use super::drainer::{self, Drainer};
 use super::{Node, NodeHandle, StartError};
 use crate::events::{Events, Queues};
 use crate::telemetry::Metrics;
@@ -133,9 +134,22 @@ impl Startup<'_> {
         self.spawn(report_delivery_problems(queue, Arc::clone(&membership)));
         self.spawn(report_processors(control.view.clone()));
         let events = self.start_events(queues, control, &plugins, destinations);
-        let scheduler = self.start_scheduler(control, &membership, &events);
+        let paused = watch::Sender::new(drainer::was_drained(self.settings));
+        let scheduler = self.start_scheduler(control, &membership, &events, paused.subscribe());
         let sqs: Arc<dyn sources::SqsApi> = Arc::new(wire::Sqs(self.aws.clone()));
-        let event_sources = self.start_event_sources(control, &membership, &sqs);
+        let event_sources =
+            self.start_event_sources(control, &membership, &sqs, paused.subscribe());
+        let drainer = Drainer {
+            settings: Arc::clone(self.settings),
+            store: Arc::clone(&self.store),
+            running: running.clone(),
+            members: membership.members(),
+            emitter: Arc::clone(&events.emitter),
+            event_sources: event_sources.clone(),
+            paused,
+        };
+        drainer.restore();
+        self.spawn(Box::pin(drainer.run()));
         let monitor = self.start_monitor(control, &events);
         self.spawn(self.metrics.clone().run_upkeep());
         let edge = self
@@ -314,6 +328,7 @@ impl Startup<'_> {
         control: &Control,
         membership: &Membership,
         events: &Events,
+        paused: watch::Receiver<bool>,
     ) -> Scheduler {
         Scheduler::start(scheduler::Args {
             settings: self.settings.schedules.clone(),
@@ -323,6 +338,7 @@ impl Startup<'_> {
             store: Arc::clone(&self.store),
             registry: control.registry.clone(),
             members: membership.members(),
+            paused,
             fire: Arc::clone(&events.emitter) as _,
             clock: support::clock::now_ms,
         })
@@ -333,6 +349,7 @@ impl Startup<'_> {
         control: &Control,
         membership: &Membership,
         sqs: &Arc<dyn sources::SqsApi>,
+        paused: watch::Receiver<bool>,
     ) -> EventSources {
         EventSources::start(sources::Args {
             settings: Arc::clone(self.settings),
@@ -341,6 +358,7 @@ impl Startup<'_> {
             store: Arc::clone(&self.store),
             registry: control.registry.clone(),
             members: membership.members(),
+            paused,
             node: Arc::new(control.clone()),
             sqs: Arc::clone(sqs),
         })

@@ -173,7 +173,8 @@ impl State {
             }
         }
         let pause = self.dependencies.settings.start_backoff;
-        let is_allowed = placement.allows(&entry.registered);
+        let is_allowed = placement.allows(&entry.registered)
+            && (!placement.is_drained() || pool.waited_since().is_some());
         entry.starts_ahead &= is_allowed;
         if !is_allowed || !entry.may_want_starts(&pool, for_peer) {
             return actions;

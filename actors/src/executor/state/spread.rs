@@ -75,6 +75,9 @@ impl State {
         pool.set_spread(placement.instances(key) > 0);
         let plan = self.plan_of(key, placement);
         let surplus = match placement.allows(&entry.registered) {
+            _ if placement.is_drained() && status.waiters == 0 => {
+                Some((status.open, "the node is drained"))
+            }
             true if plan.is_in_way_of_min
                 && !is_within(entry.spread.made_up_at, MADE_UP_FOR, now) =>
             {

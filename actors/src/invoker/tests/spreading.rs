@@ -1,10 +1,12 @@
 //! Calls and instances follow the load and the health of nodes.
 
+use protocol::api::DrainProgress;
 use tokio_util::task::TaskTracker;
 
 use super::*;
 use crate::router::site_reader::slots_of;
 use crate::router::slots::Counts;
+use crate::view::Readiness;
 
 /// A node with one idle instance of `echo`, which has these further fields.
 async fn warm_node(more: serde_json::Value) -> (TestNode, InstanceKey) {
@@ -185,4 +187,36 @@ async fn reply_does_not_hide_a_call_that_it_has_crossed() {
     assert_eq!(counts(), (0, 2));
     drop(sent);
     assert_eq!(counts(), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn drained_node_stops_its_instances_and_forwards_until_it_is_undrained() {
+    let (node, key) = warm_node(json!({"scaling": {"min": 1, "idleSeconds": 600}})).await;
+    let (handoff, view) = (&node.running.handoff, &node.running.control.view);
+    handoff.set_drain(Some(DrainProgress::default()));
+    assert_eq!(view.readiness(), Readiness::Drained);
+    assert_eq!(view.cluster().nodes[0].state, "drained");
+    until("the node is empty", || handoff.instances() == 0).await;
+    assert_eq!(failure(call(&node).await).code, ErrorCode::Draining);
+
+    node.peers.script(&node_id("n2"), [PeerStep::reply("peer")]);
+    node.set_members([member("n2", &[])]).await;
+    assert!(call(&node).await.unwrap().is_forwarded);
+    assert_eq!(handoff.instances(), 0);
+
+    node.set_members(Vec::<Member>::new()).await;
+    handoff.set_drain(None);
+    assert_eq!(view.readiness(), Readiness::Ready);
+    until("scaling.min is back", || instances(&node, key) == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn drained_peer_gets_no_calls() {
+    let node = TestNode::start().await;
+    let key = node.register("echo", json!({})).await;
+    let mut peer = member("n2", &[(key, 1, 1)]);
+    (peer.state.is_leaving, peer.state.drain) = (true, Some(DrainProgress::default()));
+    node.set_members([peer]).await;
+    assert!(!call(&node).await.unwrap().is_forwarded);
+    assert!(called_peers(&node).is_empty());
 }

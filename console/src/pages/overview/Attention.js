@@ -37,7 +37,7 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
     const url = pageUrl(space, ['cluster']);
     if (node.state !== 'alive') {
       yield {
-        level: node.state === 'draining' ? 'warning' : 'critical',
+        level: ['draining', 'drained'].includes(node.state) ? 'warning' : 'critical',
         text: `Node ${node.name} is ${node.state}`,
         url,
       };

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `about` | JSON: name, version, protocol version, features, certificate fingerprint, zone, labels; constant while the node runs |
 //! | `addresses` | JSON: addresses of its APIs |
-//! | `status` | JSON: leaving, draining, engine, processes, ids of the cluster's secrets, why it cannot deliver or start instances |
+//! | `status` | JSON: leaving, draining, an admin's drain, engine, processes, ids of the cluster's secrets, why it cannot deliver or start instances |
 //! | `load` | JSON: its load and processors |
 //! | `hint:<instance key>` | `<free slots>/<instances>` |
 //! | `frozen:<instance key>` | frozen instances, if any; apart from the hint, which earlier versions could not read with it |
@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use config::settings::SECRETS_MAX;
 use protocol::InstanceKey;
+use protocol::api::DrainProgress;
 use protocol::api::NodeAddresses;
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +84,8 @@ struct Status {
     delivery_problem: Option<String>,
     leaving: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    drain: Option<DrainProgress>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
 
@@ -141,6 +144,7 @@ pub(super) fn write(
                 secrets: state.secrets.clone(),
                 delivery_problem: state.delivery_problem.clone(),
                 leaving: state.is_leaving,
+                drain: state.drain.as_ref().map(short_progress),
                 problem: state.problem.as_deref().map(short_line),
             }),
         ),
@@ -236,6 +240,7 @@ pub(super) fn read<'a>(
         urls: addresses.urls.filter(are_urls).map(Arc::new),
         is_draining: status.draining,
         is_leaving: status.leaving,
+        drain: status.drain.as_ref().map(short_progress),
         problem: status.problem.as_deref().map(short_line),
         zone: about.zone.as_deref().map(short_line),
         labels: about.labels,
@@ -260,6 +265,13 @@ pub(super) fn read<'a>(
         images,
     };
     Some((state, fingerprint))
+}
+
+fn short_progress(progress: &DrainProgress) -> DrainProgress {
+    DrainProgress {
+        revision: progress.revision,
+        waiting_for: progress.waiting_for.as_deref().map(short_line),
+    }
 }
 
 /// The beginning of a text, with spaces for control characters, so that it fits gossip and is safe to print.

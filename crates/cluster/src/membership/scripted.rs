@@ -23,6 +23,7 @@ pub fn local_state(name: &str) -> LocalState {
         urls: None,
         is_draining: false,
         is_leaving: false,
+        drain: None,
         problem: None,
         zone: None,
         labels: BTreeMap::new(),

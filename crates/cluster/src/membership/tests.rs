@@ -135,6 +135,7 @@ fn state(name: &str) -> LocalState {
         urls: None,
         is_draining: false,
         is_leaving: false,
+        drain: None,
         problem: None,
         zone: None,
         labels: BTreeMap::new(),

@@ -227,9 +227,9 @@ impl State {
 
     /// Updates the members.
     pub(super) fn on_members(&mut self, members: &Arc<Members>, now_ms: u64) {
-        let may_fire = members
-            .values()
-            .filter(|member| member.is_alive && !member.state.is_draining);
+        let may_fire = members.values().filter(|member| {
+            member.is_alive && !member.state.is_draining && member.state.drain.is_none()
+        });
         let others: Vec<NodeId> = may_fire.map(|member| member.id.clone()).collect();
         let is_changed = others != self.others || claims_of(&self.members) != claims_of(members);
         self.members = Arc::clone(members);

@@ -79,6 +79,7 @@ struct Cluster {
     store: Arc<MemoryStore>,
     registry: Publisher<Registry>,
     fires: Fires,
+    paused: watch::Sender<bool>,
     nodes: Vec<Scheduler>,
 }
 
@@ -92,6 +93,7 @@ impl Cluster {
             store: Arc::new(MemoryStore::new()),
             registry,
             fires: Fires::default(),
+            paused: watch::Sender::new(false),
             nodes: Vec::new(),
         };
         cluster
@@ -119,6 +121,7 @@ impl Cluster {
             store,
             registry: self.registry.reader(),
             members: receiver,
+            paused: self.paused.subscribe(),
             fire: Arc::new(RecordingFire {
                 node: name,
                 fires: Arc::clone(&self.fires),
@@ -403,6 +406,7 @@ async fn skipped_slot_is_neither_repeated_nor_shown_as_fired() {
         store: Arc::clone(&cluster.store) as Arc<dyn Store>,
         registry: cluster.registry.reader(),
         members: receiver,
+        paused: cluster.paused.subscribe(),
         fire: Arc::clone(&fire) as Arc<dyn Fire>,
         clock: correct,
     });
@@ -412,4 +416,16 @@ async fn skipped_slot_is_neither_repeated_nor_shown_as_fired() {
     let key = format!("{PROGRESS_PREFIX}default/a");
     let stored = cluster.store.get(&key).await.unwrap().unwrap();
     assert_eq!(Progress::read(&stored.value).unwrap().fired, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_node_fires_nothing_until_it_is_resumed() {
+    let cluster = Cluster::start(&[("n1", correct, false)]).await;
+    let count = cluster.fires_evenly(2).await.len();
+    cluster.paused.send_replace(true);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(cluster.fires.lock().len(), count);
+    cluster.paused.send_replace(false);
+    until("a slot is fired", || cluster.fires.lock().len() > count).await;
+    cluster.stop().await;
 }

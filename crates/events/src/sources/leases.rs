@@ -70,11 +70,12 @@ impl Leases {
         }
     }
 
-    /// Publishes which of the enabled mappings this node holds, until it is stopped.
+    /// Publishes which of the enabled mappings this node holds, until it is stopped. While it is paused, it holds none.
     pub(super) async fn run(
         mut self,
         mut enabled: watch::Receiver<Keys>,
         held: watch::Sender<Keys>,
+        mut paused: watch::Receiver<bool>,
         stop: CancellationToken,
     ) {
         loop {
@@ -82,8 +83,17 @@ impl Leases {
             if stop.run_until_cancelled(has_mappings).await != Some(true) {
                 return;
             }
-            stop.run_until_cancelled(self.renew_while_needed(&mut enabled, &held))
-                .await;
+            let is_paused = *paused.borrow_and_update();
+            let pause = self.timeout;
+            tokio::select! {
+                () = stop.cancelled() => {}
+                Ok(()) = paused.changed() => {
+                    held.send_replace(Keys::new());
+                }
+                () = self.renew_while_needed(&mut enabled, &held), if !is_paused => {}
+                // Repeats the deletion: peers never remove the heartbeat of a node that gossips.
+                () = tokio::time::sleep(pause), if is_paused => {}
+            }
             let key = heartbeat_key(&self.node);
             let deleted = tokio::time::timeout(LEAVE_TIMEOUT, self.store.delete(&key, None)).await;
             if !matches!(deleted, Ok(Ok(_))) {

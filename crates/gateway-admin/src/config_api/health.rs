@@ -58,5 +58,9 @@ pub(super) async fn ready(State(shared): State<Arc<Shared>>) -> Result<JsonLine<
             ErrorCode::Draining,
             "the node is draining",
         )),
+        Readiness::Drained => Err(Error::not_ready(
+            ErrorCode::Draining,
+            "the node is drained, until `hearth cluster undrain`",
+        )),
     }
 }

@@ -100,7 +100,7 @@ pub struct QueueDepth {
 pub struct NodeActivity {
     /// Its name.
     pub name: String,
-    /// `alive`, `draining`, `silent` or `dead`.
+    /// `alive`, `draining`, `drained`, `silent` or `dead`.
     pub state: String,
     /// Hearth's version.
     pub version: String,

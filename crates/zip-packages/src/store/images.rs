@@ -252,7 +252,7 @@ impl Packages {
         .await
     }
 
-    async fn read_all<R: DeserializeOwned>(
+    pub(super) async fn read_all<R: DeserializeOwned>(
         &self,
         prefix: &str,
     ) -> Result<Vec<(R, Revision)>, Error> {

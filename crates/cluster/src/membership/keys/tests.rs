@@ -18,6 +18,10 @@ fn state() -> LocalState {
         urls: None,
         is_draining: true,
         is_leaving: true,
+        drain: Some(protocol::api::DrainProgress {
+            revision: 7,
+            waiting_for: Some("2 instances".into()),
+        }),
         problem: Some("the disk is full".into()),
         zone: Some("a".into()),
         labels: BTreeMap::from([("gpu".into(), "yes".into())]),

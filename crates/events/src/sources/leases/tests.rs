@@ -62,6 +62,30 @@ async fn store_is_empty_after_the_last_mapping_is_deleted() {
         own.changed().await.unwrap();
         enabled.send_replace(Keys::new());
     };
-    tokio::join!(one.run(keys, held, CancellationToken::new()), delete);
+    let (_, paused) = watch::channel(false);
+    tokio::join!(
+        one.run(keys, held, paused, CancellationToken::new()),
+        delete
+    );
     assert_eq!(dead.store.list(PREFIX).await.unwrap().entries, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_node_leaves_its_mappings_and_takes_some_after_the_pause() {
+    let ([one, mut two], all) = (two_nodes().await, mappings());
+    let (_enabled, keys) = watch::channel(mappings());
+    let (held, mut own) = watch::channel(Keys::new());
+    let ((pause, paused), stop) = (watch::channel(false), CancellationToken::new());
+    let steps = async {
+        own.wait_for(|keys| !keys.is_empty()).await.unwrap();
+        pause.send_replace(true);
+        own.wait_for(Keys::is_empty).await.unwrap();
+        tokio::time::sleep(TIMEOUT / 10).await;
+        assert_eq!(two.renew(&all).await.unwrap(), all);
+        pause.send_replace(false);
+        // The other node is silent from here on.
+        own.wait_for(|keys| *keys == all).await.unwrap();
+        stop.cancel();
+    };
+    tokio::join!(one.run(keys, held, paused, stop.clone()), steps);
 }

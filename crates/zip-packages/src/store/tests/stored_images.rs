@@ -523,3 +523,36 @@ async fn sweep_reads_no_record_while_nothing_changes() {
     node.import("2").await.unwrap();
     assert!(packages.sweep_images(&mut state).await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn evacuation_gives_archives_and_images_their_copies_on_other_nodes() {
+    let [first, second, third] = nodes(&PackagesSettings::default());
+    first.deploy("1").await;
+    let image = first.import("1").await.unwrap();
+    let provider = json!({"image": "app", "digest": format_digest(image.sha256)});
+    let record =
+        json!({"space": space(), "functionId": "g", "type": "container", "provider": provider});
+    let stored = first
+        .store
+        .put("functions/default/g", record.to_string().into(), None);
+    stored.await.unwrap();
+    let error = first.packages.evacuate(&[]).await.unwrap_err().to_string();
+    assert!(error.contains("no other node can take archive"), "{error}");
+
+    connect_all(&[&first, &second, &third]);
+    let peers: Vec<_> = first.network.peers.lock().keys().cloned().collect();
+    let missing = first.packages.code_missing_from(&peers, false).await;
+    assert_eq!(
+        missing.unwrap(),
+        ["function default/f", "function default/g"]
+    );
+    let missing = first.packages.code_missing_from(&peers, true).await;
+    assert!(missing.unwrap().is_empty());
+
+    first.packages.evacuate(&peers).await.unwrap();
+    for node in [&second, &third] {
+        assert_eq!((node.counts()[0], node.blob_count()), (1, 3));
+    }
+    let missing = first.packages.code_missing_from(&peers, false).await;
+    assert!(missing.unwrap().is_empty());
+}

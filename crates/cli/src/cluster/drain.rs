@@ -1,0 +1,200 @@
+//! `hearth cluster drain` and `undrain`: empties a node for maintenance, and lets it take work again.
+
+use std::time::Duration;
+
+use clap::Args;
+use protocol::api::{Cluster, DrainRequested};
+use reqwest::Method;
+use serde_json::json;
+use tokio::time::{Instant, sleep_until};
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::{Options, duration};
+
+/// How often the command asks whether the node is empty.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) const AFTER_HELP: &str = "\
+The node keeps running, and keeps its member of etcd. Other nodes take over its instances, schedules and SQS mappings, and get copies of its \
+code. It reports that it is not ready, and forwards the calls that still arrive. It stays drained, also across restarts, until `hearth \
+cluster undrain`.
+
+If the node is not empty within --wait, the command exits with code 1 and the drain goes on.";
+
+/// Arguments of `hearth cluster drain`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct DrainArgs {
+    /// Name of the node, as `hearth cluster` shows it
+    node: String,
+
+    /// Time limit for the node to become empty
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
+    wait: Duration,
+
+    /// Drain the node even if it is the last one, or etcd needs it for its quorum
+    #[arg(long)]
+    force: bool,
+}
+
+/// Arguments of `hearth cluster undrain`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct UndrainArgs {
+    /// Name of the node
+    node: String,
+}
+
+/// Drains a node, and says whether its machine may be switched off.
+///
+/// # Errors
+/// Like [`drain_and_wait`].
+pub(super) async fn run(
+    options: &Options,
+    args: &DrainArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let (api, node) = (Api::config(options)?, &args.node);
+    let drained = drain_and_wait(&api, node, args.force, args.wait, console).await?;
+    if options.json {
+        return Ok(console.json(&json!(drained).to_string())?);
+    }
+    Ok(console.text(&match drained.warning {
+        None => format!("node {node} is drained; its machine may be switched off"),
+        Some(warning) => format!("node {node} is drained, but {warning}"),
+    })?)
+}
+
+/// Deletes the drain mark of a node.
+///
+/// # Errors
+/// When the request fails.
+pub(super) async fn undrain(
+    options: &Options,
+    args: &UndrainArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let (api, node) = (Api::config(options)?, args.node.as_str());
+    let path = ["v1", "cluster", "nodes", node, "drain"];
+    api.call(Call::delete(&path)).await?.accept()?;
+    if options.json {
+        return Ok(console.json(&json!({ "node": node }).to_string())?);
+    }
+    Ok(console.text(&format!("node {node} may take work again"))?)
+}
+
+/// Marks a node as drained, and waits until it is empty and other nodes have its code. Prints the progress to standard error.
+///
+/// # Errors
+/// When the drain is refused, the node is dead, or it is not empty within `wait`. In the last two cases it stays marked.
+pub(crate) async fn drain_and_wait(
+    api: &Api,
+    node: &str,
+    force: bool,
+    wait: Duration,
+    console: &mut Console<'_>,
+) -> Result<DrainRequested, Failure> {
+    let path = ["v1", "cluster", "nodes", node, "drain"];
+    let mut call = Call::new(Method::PUT, &path, None);
+    if force {
+        call = call.query("force=true");
+    }
+    let requested: DrainRequested = api.call(call).await?.accept()?.json()?;
+    let (until, mut shown) = (Instant::now() + wait, String::new());
+    loop {
+        let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
+        let Some(work) = waiting_for(&cluster, &requested)? else {
+            return Ok(requested);
+        };
+        if Instant::now() >= until {
+            let wait = humantime::format_duration(wait);
+            let message = format!("node {node} is not empty after {wait}: it waits for {work}");
+            return Err(Failure::new(Exit::Failed, message).hint(format!(
+                "the drain goes on: run this command again, or end it with `hearth cluster undrain {node}`"
+            )));
+        }
+        if work != shown {
+            writeln!(console.err, "node {node} waits for {work}")?;
+            shown = work;
+        }
+        sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
+    }
+}
+
+/// What keeps the node from being empty; `None` once it is.
+fn waiting_for(cluster: &Cluster, requested: &DrainRequested) -> Result<Option<String>, Failure> {
+    let name = &requested.node;
+    let mut nodes = cluster.nodes.iter();
+    let Some(node) = nodes.find(|node| node.name == *name && node.state != "dead") else {
+        let message = format!(
+            "node {name} is dead, so it cannot copy its code to other nodes; it will be drained when it returns"
+        );
+        return Err(Failure::new(Exit::Failed, message));
+    };
+    Ok(match &node.drain {
+        Some(drain) if drain.revision >= requested.revision => drain.waiting_for.clone(),
+        _ => Some("other nodes to take over".to_owned()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::testing::{Server, check_ok};
+
+    const MARKED: &str = r#"{"node":"n2","revision":9}"#;
+
+    fn cluster(state: &str, drain: &Value) -> String {
+        let node = json!({"name": "n2", "id": "a", "generation": 1, "peerAddress": "127.0.0.1:7400", "state": state, "version": "0.1.0",
+            "inFlight": 0, "instances": 0, "memoryUsedMb": 0, "memoryMaxMb": 1, "hints": [], "drain": drain});
+        json!({"cluster": "c", "node": "n1", "revision": 1, "storeStalenessSeconds": 0.0, "nodes": [node]}).to_string()
+    }
+
+    #[test]
+    fn drain_waits_until_the_node_is_empty_for_this_mark() {
+        let earlier = cluster("drained", &json!({"revision": 8}));
+        let empty = cluster("drained", &json!({"revision": 9}));
+        let server = Server::new(&[
+            ("200 OK", &[], MARKED),
+            ("200 OK", &[], &earlier),
+            ("200 OK", &[], &empty),
+        ]);
+        let outcome = server.run("cluster drain n2");
+        check_ok(
+            &outcome,
+            "node n2 is drained; its machine may be switched off\n",
+        );
+        let requests = server.requests();
+        assert_eq!(requests[0].line, "PUT /v1/cluster/nodes/n2/drain");
+        assert_eq!(requests.len(), 3);
+    }
+
+    #[test]
+    fn drain_fails_while_the_node_is_not_empty_or_dead() {
+        let copying = json!({"revision": 9, "waitingFor": "copies of its code"});
+        for (body, expected) in [
+            (
+                cluster("draining", &copying),
+                "not empty after 1ms: it waits for copies of its code",
+            ),
+            (cluster("dead", &Value::Null), "node n2 is dead"),
+        ] {
+            let server = Server::new(&[("200 OK", &[], MARKED), ("200 OK", &[], &body)]);
+            let outcome = server.run("cluster drain n2 --wait 1ms");
+            assert_eq!((outcome.code, outcome.out.as_str()), (1, ""));
+            assert!(outcome.err.contains(expected), "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn forced_drain_repeats_the_refusal() {
+        let marked = r#"{"node":"n2","revision":9,"warning":"etcd needs it"}"#;
+        let empty = cluster("drained", &json!({"revision": 9}));
+        let server = Server::new(&[("200 OK", &[], marked), ("200 OK", &[], &empty)]);
+        let outcome = server.run("cluster drain n2 --force");
+        check_ok(&outcome, "node n2 is drained, but etcd needs it\n");
+        assert!(server.requests()[0].line.ends_with("/drain?force=true"));
+    }
+}

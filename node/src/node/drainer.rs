@@ -1,0 +1,205 @@
+//! Empties the node while the store marks it as drained, and lets it take work again afterwards.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::supervisor::Running;
+use catalog::drains::{PREFIX, mark_key};
+use cluster::Members;
+use config::settings::QueueBackend;
+use config::store::{Change, Follower, Listing, WatchEvent};
+use config::{Revision, Settings, Store};
+use events::{Emitter, EventSources};
+use protocol::NodeId;
+use protocol::api::DrainProgress;
+use support::Backoff;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::HANDOFF_MAX;
+
+/// Exists in the data directory while the node is drained, so that it starts drained before the store has answered.
+const FILE: &str = "drained";
+/// How often the node looks whether its work has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The pauses after code could not be copied.
+const COPY_BACKOFF: Backoff = Backoff::capped(Duration::from_secs(1), Duration::from_secs(30));
+
+/// Follows the drain mark of this node.
+pub(super) struct Drainer {
+    pub(super) settings: Arc<Settings>,
+    pub(super) store: Arc<dyn Store>,
+    pub(super) running: Running,
+    pub(super) members: watch::Receiver<Arc<Members>>,
+    pub(super) emitter: Arc<Emitter>,
+    pub(super) event_sources: EventSources,
+    /// True from the end of the handoff. Pauses the scheduler and the event sources.
+    pub(super) paused: watch::Sender<bool>,
+}
+
+/// Whether the node was drained when it last ran.
+pub(super) fn was_drained(settings: &Settings) -> bool {
+    settings.node.data_dir.join(FILE).exists()
+}
+
+impl Drainer {
+    /// Keeps a node that was drained from taking work until the store says otherwise.
+    pub(super) fn restore(&self) {
+        if self.is_paused() {
+            self.report(Revision(0), Some("the config store".to_owned()));
+        }
+    }
+
+    /// Runs until it is dropped. Each new revision of the mark repeats the checks, so a repeated command gets a current answer.
+    pub(super) async fn run(self) {
+        let key = mark_key(self.settings.node.name.as_str());
+        let (listing, mut follower) = Follower::start(&self.store, PREFIX).await;
+        let mut mark = find_mark(&listing, &key);
+        loop {
+            self.remember(mark.is_some()).await;
+            let known = mark;
+            mark = tokio::select! {
+                next = next_mark(&mut follower, &key, known) => next,
+                never = self.apply(known) => never,
+            };
+        }
+    }
+
+    /// Never returns.
+    async fn apply(&self, mark: Option<Revision>) -> Option<Revision> {
+        match mark {
+            Some(mark) => self.drain(mark).await,
+            None => self.undrain(),
+        }
+        std::future::pending().await
+    }
+
+    async fn drain(&self, mark: Revision) {
+        if !self.is_paused() {
+            tracing::info!("node marked as drained, moving its work to other nodes");
+            let until = Instant::now() + HANDOFF_MAX;
+            self.running.handoff.run_reversibly(until).await;
+        }
+        self.report(mark, Some("load balancers to notice".to_owned()));
+        self.set_paused(true);
+        sleep(self.settings.node.drain_delay).await;
+        // Deliveries go on, and run on other nodes. Waiting for those too might never end.
+        let last_job = self.running.control.invoker.last_job_number();
+        while let Some(work) = self.remaining_work(last_job) {
+            self.report(mark, Some(work));
+            sleep(POLL_INTERVAL).await;
+        }
+        self.report(mark, Some("copies of its code".to_owned()));
+        let mut backoff = COPY_BACKOFF;
+        while let Err(error) = self.copy_code().await {
+            self.report(mark, Some(format!("copies of its code: {error}")));
+            backoff.sleep().await;
+        }
+        self.report(mark, None);
+        tracing::info!("node drained");
+    }
+
+    fn undrain(&self) {
+        self.running.handoff.set_drain(None);
+        if self.set_paused(false) {
+            tracing::info!("node undrained, taking work again");
+        }
+    }
+
+    fn remaining_work(&self, last_job: u64) -> Option<String> {
+        let instances = self.running.handoff.instances();
+        let jobs = self.running.control.invoker.running_jobs_up_to(last_job);
+        // Other nodes take over from a shared queue when this node stops.
+        let queued = match self.settings.queue.backend_for(&self.settings.store) {
+            QueueBackend::Etcd | QueueBackend::JetStream => 0,
+            _ => self.emitter.queue().stats().waiting,
+        };
+        let mut work = Vec::new();
+        work.extend((instances > 0).then(|| format!("instances ({instances})")));
+        work.extend((jobs > 0).then(|| format!("running jobs ({jobs})")));
+        work.extend((queued > 0).then(|| format!("deliveries in its own queue ({queued})")));
+        work.extend(
+            self.event_sources
+                .has_batches()
+                .then(|| "SQS batches".to_owned()),
+        );
+        (!work.is_empty()).then(|| work.join(", "))
+    }
+
+    async fn copy_code(&self) -> Result<(), packages::Error> {
+        let peers = self.staying_peers();
+        match self.running.control.catalog.packages() {
+            Some(packages) => Box::pin(packages.evacuate(&peers)).await,
+            None => Ok(()),
+        }
+    }
+
+    fn staying_peers(&self) -> Vec<NodeId> {
+        let members = Arc::clone(&self.members.borrow());
+        let staying = members.values().filter(|member| {
+            member.is_alive && !member.state.is_leaving && !member.state.is_draining
+        });
+        staying.map(|member| member.id.clone()).collect()
+    }
+
+    fn report(&self, mark: Revision, waiting_for: Option<String>) {
+        self.running.handoff.set_drain(Some(DrainProgress {
+            revision: mark.0,
+            waiting_for,
+        }));
+    }
+
+    fn is_paused(&self) -> bool {
+        *self.paused.borrow()
+    }
+
+    /// Returns whether that changed anything.
+    fn set_paused(&self, is_paused: bool) -> bool {
+        self.paused
+            .send_if_modified(|paused| std::mem::replace(paused, is_paused) != is_paused)
+    }
+
+    async fn remember(&self, is_drained: bool) {
+        let path = self.settings.node.data_dir.join(FILE);
+        let written = if is_drained {
+            tokio::fs::write(&path, "").await
+        } else {
+            tokio::fs::remove_file(&path).await
+        };
+        if let Err(error) = written
+            && error.kind() != ErrorKind::NotFound
+        {
+            tracing::warn!(path = %path.display(), %error, "noting the drain on disk failed");
+        }
+    }
+}
+
+fn find_mark(listing: &Listing, key: &str) -> Option<Revision> {
+    let entry = listing.entries.iter().find(|entry| entry.key == key);
+    entry.map(|entry| entry.revision)
+}
+
+/// Waits until the mark differs from the known one.
+async fn next_mark(
+    follower: &mut Follower,
+    key: &str,
+    known: Option<Revision>,
+) -> Option<Revision> {
+    let mut mark = known;
+    while mark == known {
+        for event in follower.next().await {
+            match event {
+                WatchEvent::Reset(listing) => mark = find_mark(&listing, key),
+                WatchEvent::Changes { changes, .. } => {
+                    match changes.iter().find(|change| change.key() == key) {
+                        Some(Change::Put(entry)) => mark = Some(entry.revision),
+                        Some(Change::Deleted(_)) => mark = None,
+                        None => {}
+                    }
+                }
+            }
+        }
+    }
+    mark
+}

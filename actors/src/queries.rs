@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use catalog::Reader;
-use cluster::PeerClient;
+use cluster::{Peer, PeerClient, peer};
 use protocol::Deadline;
 use tokio::time::Instant;
 
@@ -40,6 +40,20 @@ impl PeerQueries {
     /// Sets the handler, unless there is one. Until then, queries are refused.
     pub fn set_handler(&self, handler: Weak<dyn QueryHandler>) {
         self.handler.get_or_init(|| handler);
+    }
+
+    /// Asks one peer.
+    ///
+    /// # Errors
+    /// When it gives no answer in time, or its version does not know the query.
+    pub async fn ask(
+        &self,
+        peer: &Peer,
+        query: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, peer::Error> {
+        let deadline = Deadline::at((Instant::now() + timeout).into_std());
+        self.client.query(peer, query, deadline).await
     }
 
     /// Asks all peers at once. Returns the name of each with its answer, or with the reason why it gave none.

@@ -1,5 +1,6 @@
 //! Selects the backends. No other module names them.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use protocol::peer::PROTOCOL_VERSION;
 use providers::{AnswerLimits, Launch, Outputs};
 use providers_local::process::{self, Process};
 use providers_local::{Callers, Lambda, SecretDirs};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -77,6 +79,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
     /// What containers must not reach on other machines.
     pub(crate) blocked: providers_local::BlockedDestinations,
+    /// Receives the bridges whose firewall rules could not be set.
+    pub(crate) firewall_failures: watch::Sender<BTreeMap<String, String>>,
     /// Calls AWS with the node's credentials.
     pub(crate) aws: AwsClient,
     /// The URL of the engine if `docker.host` is not set.
@@ -300,6 +304,7 @@ impl Backends<'_> {
             settings: settings.docker.clone(),
             containers: settings.containers.clone(),
             blocked: self.blocked.clone(),
+            firewall_failures: self.firewall_failures.clone(),
             stop_grace: settings.executor.stop_grace,
             answer_limits,
             cluster: settings.cluster.id.clone(),

@@ -18,11 +18,13 @@ use crate::version::{Alias, PublishedVersion, Target};
 
 mod addresses;
 mod drain;
+mod findings;
 mod owned;
 mod scaling;
 
 pub use addresses::{ClusterAddresses, NodeAddresses};
 pub use drain::{DrainProgress, DrainRequested};
+pub use findings::{Finding, Findings, Severity};
 pub use owned::{FunctionCreated, FunctionDeleted, OwnedFunction, OwnedFunctionDetail};
 pub use scaling::{
     FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,

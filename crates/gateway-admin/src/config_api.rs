@@ -34,6 +34,7 @@ mod event_steps;
 mod event_types;
 pub(crate) mod executions;
 mod filter;
+mod findings;
 mod functions;
 mod health;
 mod images;
@@ -78,6 +79,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .merge(blobs::routes())
         .merge(shared_images::routes())
         .routes(routes!(attention::list))
+        .routes(routes!(findings::list))
         .routes(routes!(archives::download, archives::upload))
         .merge(accounts())
         .merge(all_records())

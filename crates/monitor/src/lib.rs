@@ -1,13 +1,14 @@
 //! What the cluster is doing: calls, instances, queues, events and dead letters. Each node keeps its own part in bounded memory,
 //! and the node that is asked merges the parts.
 //!
-//! Invariants: nothing is sent between nodes while nobody asks; readers of the same live data share one query; an answer names the
-//! nodes whose part it lacks.
+//! Invariants: while nobody asks, a node only probes a few peers each minute; readers of the same live data share one query; an
+//! answer names the nodes whose part it lacks.
 
 mod activity;
 pub mod api;
 mod cache;
 pub mod dead_letters;
+mod doctor;
 mod event_steps;
 mod export;
 mod history;
@@ -16,6 +17,7 @@ pub mod matching;
 mod monitor;
 mod query;
 
+pub use doctor::{CHECKS, DoctorArgs};
 pub use export::call_duration_bounds;
 pub use live::STREAMS_MAX;
 pub use monitor::{Monitor, Scope};

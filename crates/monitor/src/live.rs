@@ -44,7 +44,7 @@ impl Live {
         }
     }
 
-    fn tick(&self) -> u32 {
+    pub(crate) fn tick(&self) -> u32 {
         u32::try_from(self.started.elapsed().as_millis() / TICK.as_millis())
             .expect("a node runs for less than 272 years")
     }

@@ -14,6 +14,7 @@ use support::clock::now_ms;
 use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
 
+use crate::doctor::{Doctor, DoctorArgs};
 use crate::export::Exporter;
 use crate::history::History;
 use crate::live::Live;
@@ -35,6 +36,7 @@ pub struct Monitor {
     pub(crate) shares_dead_letters: bool,
     pub(crate) searches: Semaphore,
     pub(crate) live: Live,
+    pub(crate) doctor: Doctor,
     pub(crate) sampled: Mutex<Sampled>,
 }
 
@@ -58,13 +60,19 @@ pub enum Scope {
 
 impl Monitor {
     /// Builds the monitor, which answers the queries of peers from now on.
-    pub fn new(control: Control, emitter: Arc<Emitter>, shares_dead_letters: bool) -> Arc<Self> {
+    pub fn new(
+        control: Control,
+        emitter: Arc<Emitter>,
+        shares_dead_letters: bool,
+        doctor: DoctorArgs,
+    ) -> Arc<Self> {
         let monitor = Arc::new(Self {
             control,
             emitter,
             shares_dead_letters,
             searches: Semaphore::new(SEARCHES_MAX),
             live: Live::new(),
+            doctor: Doctor::new(doctor),
             sampled: Mutex::default(),
         });
         let handler = Arc::downgrade(&monitor);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{HistoryRange, MissingNode};
 use crate::dead_letters::{self, Change, Selection};
-use crate::{Monitor, Scope};
+use crate::{Monitor, Scope, doctor};
 
 /// How long a peer may take to answer from memory.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -36,6 +36,8 @@ pub(crate) enum Query {
         selection: Selection,
         change: Change,
     },
+    Findings,
+    Probe,
 }
 
 /// The answers of the nodes.
@@ -57,6 +59,7 @@ impl Monitor {
             Query::SearchDeadLetters { .. } | Query::ChangeDeadLetters { .. } => {
                 dead_letters::TIME_MAX * 2 + TIMEOUT
             }
+            Query::Findings => doctor::TIME_MAX + TIMEOUT,
             _ => TIMEOUT,
         };
         let query = encode(&query);
@@ -92,6 +95,8 @@ impl QueryHandler for Monitor {
             Query::ChangeDeadLetters { selection, change } => {
                 encode(&self.change_here(&selection, change).await)
             }
+            Query::Findings => encode(&self.findings_here().await),
+            Query::Probe => encode(&self.doctor.answer_probe()),
         })
     }
 }

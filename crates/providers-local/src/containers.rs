@@ -14,6 +14,7 @@ pub(crate) mod registry;
 pub(crate) mod stored;
 pub(crate) mod user;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use config::settings::{ContainersSettings, DockerSettings};
 use packages::Packages;
 use protocol::function::{ContainerProvider, Contract, Provider, SECRETS_VARIABLE};
 use protocol::{Function, Generation, NodeId, Phases};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -39,6 +41,8 @@ pub struct Setup {
     pub containers: ContainersSettings,
     /// What containers must not reach on other machines.
     pub blocked: BlockedDestinations,
+    /// Receives the bridges whose firewall rules could not be set, each with the error.
+    pub firewall_failures: watch::Sender<BTreeMap<String, String>>,
     /// How long an instance gets between the signal to stop and the kill.
     pub stop_grace: Duration,
     /// The size limits and the idle timeout of answers.

@@ -1,5 +1,6 @@
 //! Starts a node, step by step. After a failed step, what the earlier ones made is dropped in reverse order.
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use config::settings::{QueueBackend, Secret};
 use config::{Keyring, Settings, Store};
 use events::{Destinations, EventSources, Executions, Scheduler, scheduler, sources};
 use gateway::{Access, Edge, InnerListener, Listeners};
-use monitor::Monitor;
+use monitor::{DoctorArgs, Monitor};
 use providers_local::Callers;
 use queue::Queue;
 use tokio::sync::watch;
@@ -56,6 +57,7 @@ struct Startup<'a> {
     default_engine: Option<String>,
     base: LocalState,
     store: Arc<dyn Store>,
+    firewall_failures: watch::Sender<BTreeMap<String, String>>,
     stop: CancellationToken,
     tracker: TaskTracker,
 }
@@ -88,6 +90,7 @@ impl Node {
             default_engine: self.default_engine,
             base: wire::local_state(settings, ports.clients.addresses()),
             store,
+            firewall_failures: watch::Sender::default(),
             stop: CancellationToken::new(),
             tracker: TaskTracker::new(),
         };
@@ -150,7 +153,7 @@ impl Startup<'_> {
         };
         drainer.restore();
         self.spawn(Box::pin(drainer.run()));
-        let monitor = self.start_monitor(control, &events);
+        let monitor = self.start_monitor(control, &membership, &events);
         self.spawn(self.metrics.clone().run_upkeep());
         let edge = self
             .edge(ports.clients, control, &events, admin_token, accounts)
@@ -271,6 +274,7 @@ impl Startup<'_> {
             quotas,
             outbound,
             blocked,
+            firewall_failures: self.firewall_failures.clone(),
             aws: self.aws.clone(),
             default_engine: self.default_engine.clone(),
         };
@@ -364,11 +368,26 @@ impl Startup<'_> {
         })
     }
 
-    fn start_monitor(&self, control: &Control, events: &Events) -> Arc<Monitor> {
+    fn start_monitor(
+        &self,
+        control: &Control,
+        membership: &Membership,
+        events: &Events,
+    ) -> Arc<Monitor> {
         let backend = self.settings.queue.backend_for(&self.settings.store);
         let shares_dead_letters = matches!(backend, QueueBackend::Etcd | QueueBackend::JetStream);
         let emitter = Arc::clone(&events.emitter);
-        let monitor = Monitor::new(control.clone(), emitter, shares_dead_letters);
+        let doctor = DoctorArgs {
+            settings: Arc::clone(self.settings),
+            node_id: self.identity.node_id().clone(),
+            version: self.base.version.clone(),
+            address: membership.advertised(),
+            store: Arc::clone(&self.store),
+            members: membership.members(),
+            firewall_failures: self.firewall_failures.subscribe(),
+        };
+        let monitor = Monitor::new(control.clone(), emitter, shares_dead_letters, doctor);
+        self.spawn(Arc::clone(&monitor).run_checks());
         self.spawn(Arc::clone(&monitor).run_sampler());
         monitor
     }

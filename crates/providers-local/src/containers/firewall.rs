@@ -10,13 +10,14 @@ mod frontends;
 mod iptables;
 mod machine;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
@@ -43,6 +44,8 @@ struct Shared {
     host_ports: Vec<u16>,
     cluster: Option<Arc<dyn ClusterEndpoints>>,
     has_warned: AtomicBool,
+    /// The bridges whose rules could not be set, each with the error.
+    failures: watch::Sender<BTreeMap<String, String>>,
     /// The comment that marks this node's rules for Runtime APIs.
     mark: String,
     /// The bridges that have rules about this machine.
@@ -85,6 +88,7 @@ impl Firewall {
             host_ports: host_ports.filter_map(|port| port.parse().ok()).collect(),
             cluster: blocked.cluster.clone().filter(|_| settings.firewall),
             has_warned: AtomicBool::new(false),
+            failures: setup.firewall_failures.clone(),
             mark: format!("hearth-lambda-{}", setup.node.as_str()),
             blocked_bridges: Mutex::default(),
             open_ports: Mutex::default(),
@@ -104,7 +108,7 @@ impl Firewall {
         // The networks of an engine on another machine are there.
         if UdpSocket::bind((gateway, 0)).is_err() {
             if self.0.is_wanted {
-                self.log_failure(bridge, &Error::GatewayNotLocal(gateway));
+                self.report_failure(bridge, &Error::GatewayNotLocal(gateway));
             }
             return;
         }
@@ -131,6 +135,9 @@ impl Firewall {
         state.destinations.update(endpoints, Instant::now());
         let exists = |bridge: &str| nix::net::if_::if_nametoindex(bridge).is_ok();
         state.bridges.retain(|bridge, _| exists(bridge));
+        self.0
+            .failures
+            .send_modify(|failures| failures.retain(|bridge, _| exists(bridge)));
         for (bridge, known) in &mut state.bridges {
             self.maintain(bridge, known, &mut state.destinations).await;
         }
@@ -191,12 +198,17 @@ impl Firewall {
         // Each part is worth having without the other.
         let others = destinations::block(bridge, rules).await;
         let outcome = self.block_machine(bridge).await.and(others);
+        if outcome.is_ok() {
+            self.0
+                .failures
+                .send_if_modified(|failures| failures.remove(bridge).is_some());
+        }
         match &outcome {
             Ok(()) => tracing::info!(
                 bridge,
                 "firewall rules set: containers of this network can reach only the node on this machine"
             ),
-            Err(error) => self.log_failure(bridge, error),
+            Err(error) => self.report_failure(bridge, error),
         }
         outcome.is_ok()
     }
@@ -215,7 +227,10 @@ impl Firewall {
         machine::block_published_ports(bridge).await
     }
 
-    fn log_failure(&self, bridge: &str, error: &Error) {
+    fn report_failure(&self, bridge: &str, error: &Error) {
+        self.0.failures.send_modify(|failures| {
+            failures.insert(bridge.to_owned(), error.to_string());
+        });
         if self.0.has_warned.swap(true, Ordering::Relaxed) {
             tracing::debug!(bridge, %error, "firewall rules for function containers could not be set");
             return;

@@ -145,6 +145,14 @@ pub const METERS: &[Meter] = &[
         &[],
         "1 while the container engine answers",
     ),
+    gauge(
+        "hearth_findings",
+        &[
+            ("check", monitor::CHECKS),
+            ("severity", &["error", "warning"]),
+        ],
+        "problems that this node found in its last run of the checks of `hearth doctor`, which it repeats each minute",
+    ),
     gauge("hearth_processors", &[], "processors of this node"),
     gauge(
         "hearth_processor_pressure",

@@ -1,0 +1,21 @@
+//! The findings of `hearth doctor`.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use gateway_core::{Error, Shared};
+use protocol::api::Findings;
+
+use super::JsonLine;
+
+/// Check all nodes and the cluster, and list the problems with their remedies.
+#[utoipa::path(
+    get,
+    path = "/v1/cluster/findings",
+    operation_id = "list_findings",
+    tag = "config",
+    responses((status = 200, description = "The checks that ran, and what they found", body = Findings)),
+)]
+pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Findings>, Error> {
+    Ok(JsonLine(shared.monitor()?.findings().await))
+}

@@ -1,0 +1,206 @@
+//! The checks of `hearth doctor`. Each node gathers facts, rules turn them into findings, and the node that is asked merges those.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::Members;
+use config::{Settings, Store};
+use parking_lot::Mutex;
+use protocol::NodeId;
+use protocol::api::{Finding, Findings, Severity};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::Monitor;
+use crate::cache::TickCache;
+use crate::query::{Parts, Query};
+
+mod facts;
+mod gather;
+mod machine;
+mod rules;
+
+pub use rules::CHECKS;
+
+/// How often a node runs its checks for the metrics.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The time limit of a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time that gathering takes: at most two probes follow each other.
+pub(crate) const TIME_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
+
+/// What the checks need besides the services of the node.
+#[derive(Debug)]
+pub struct DoctorArgs {
+    /// The node's settings.
+    pub settings: Arc<Settings>,
+    /// The node's ID.
+    pub node_id: NodeId,
+    /// The node's version of Hearth.
+    pub version: String,
+    /// The address at which peers reach the node.
+    pub address: SocketAddr,
+    /// The config store.
+    pub store: Arc<dyn Store>,
+    /// The other nodes.
+    pub members: watch::Receiver<Arc<Members>>,
+    /// The bridges of containers whose firewall rules could not be set, each with the error.
+    pub firewall_failures: watch::Receiver<BTreeMap<String, String>>,
+}
+
+/// The state of the checks.
+#[derive(Debug)]
+pub(crate) struct Doctor {
+    args: DoctorArgs,
+    /// When this node first saw each learner of etcd, by its ID.
+    learners: Mutex<BTreeMap<u64, Instant>>,
+    merged: TickCache<(), Findings>,
+}
+
+impl Doctor {
+    pub(crate) fn new(args: DoctorArgs) -> Self {
+        Self {
+            args,
+            learners: Mutex::default(),
+            merged: TickCache::new(),
+        }
+    }
+}
+
+impl Monitor {
+    /// Runs the checks on all nodes. Callers of the same tick share one run.
+    pub async fn findings(&self) -> Findings {
+        let run = async { merge(self.gather(Query::Findings, self.findings_here()).await) };
+        let tick = self.live.tick();
+        self.doctor.merged.get(tick, (), Box::pin(run)).await
+    }
+
+    /// Keeps the gauge of this node's findings current, until the future is dropped.
+    pub async fn run_checks(self: Arc<Self>) {
+        loop {
+            // First, since a node that has just started knows neither its peers nor the store.
+            tokio::time::sleep(INTERVAL).await;
+            self.findings_here().await;
+        }
+    }
+
+    /// Runs the checks of this node, and sets the gauge.
+    pub(crate) async fn findings_here(&self) -> Findings {
+        let facts = Box::pin(self.doctor.gather(&self.control.queries)).await;
+        let report = rules::apply(&facts);
+        export(&report.findings);
+        report
+    }
+}
+
+fn export(findings: &[Finding]) {
+    for &check in CHECKS {
+        for severity in [Severity::Error, Severity::Warning] {
+            let matching = findings
+                .iter()
+                .filter(|finding| finding.check == check && finding.severity == severity);
+            let count = u32::try_from(matching.count()).unwrap_or(u32::MAX);
+            metrics::gauge!("hearth_findings", "check" => check, "severity" => severity.as_str())
+                .set(f64::from(count));
+        }
+    }
+}
+
+/// Lists identical findings once. One that each of several nodes has about itself becomes one about the cluster.
+fn merge(parts: Parts<Findings>) -> Findings {
+    let mut reporters = BTreeSet::new();
+    let mut checks: BTreeSet<String> = BTreeSet::new();
+    let mut subjects: BTreeMap<Finding, BTreeSet<Option<String>>> = BTreeMap::new();
+    for (reporter, report) in parts.answers {
+        reporters.insert(Some(reporter));
+        checks.extend(report.checks);
+        for mut finding in report.findings {
+            let node = finding.node.take();
+            subjects.entry(finding).or_default().insert(node);
+        }
+    }
+    let mut findings: Vec<_> = parts.missing.iter().map(rules::unreported).collect();
+    for (finding, nodes) in subjects {
+        if reporters.len() > 1 && nodes == reporters {
+            findings.push(finding);
+        } else {
+            findings.extend(nodes.into_iter().map(|node| Finding {
+                node,
+                ..finding.clone()
+            }));
+        }
+    }
+    findings.sort();
+    Findings {
+        checks: checks.into_iter().collect(),
+        findings,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics_exporter_prometheus::PrometheusBuilder;
+
+    use super::*;
+    use crate::api::MissingNode;
+
+    fn finding(check: &str, node: Option<&str>) -> Finding {
+        Finding {
+            severity: Severity::Error,
+            check: check.to_owned(),
+            node: node.map(str::to_owned),
+            problem: "problem".to_owned(),
+            remedy: "remedy".to_owned(),
+        }
+    }
+
+    #[test]
+    fn merge_lists_shared_findings_once_and_names_missing_nodes() {
+        let report = |node: &str, own: &str| {
+            let findings = vec![
+                finding("backup", None),
+                finding("nodes", Some("dead")),
+                finding("sign_up", Some(node)),
+                finding(own, Some(node)),
+            ];
+            let checks = vec!["nodes".to_owned(), own.to_owned()];
+            (node.to_owned(), Findings { checks, findings })
+        };
+        let merged = merge(Parts {
+            answers: vec![report("a", "disk"), report("b", "clock")],
+            missing: vec![MissingNode {
+                node: "c".to_owned(),
+                error: "refused".to_owned(),
+            }],
+        });
+        assert_eq!(merged.checks, ["clock", "disk", "nodes"]);
+        let listed = merged.findings.iter();
+        let listed: Vec<_> = listed
+            .map(|finding| (finding.check.as_str(), finding.node.as_deref()))
+            .collect();
+        let expected = [
+            ("backup", None),
+            ("clock", Some("b")),
+            ("disk", Some("a")),
+            ("nodes", Some("dead")),
+            ("sign_up", None),
+            ("nodes", Some("c")),
+        ];
+        assert_eq!(listed, expected);
+    }
+
+    #[test]
+    fn gauge_returns_to_zero() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let check = |findings: &[Finding], count: u32| {
+            metrics::with_local_recorder(&recorder, || export(findings));
+            let series = format!("{{check=\"disk\",severity=\"error\"}} {count}\n");
+            let text = recorder.handle().render();
+            assert!(text.contains(&series), "{text}");
+        };
+        check(&[finding("disk", None), finding("clock", None)], 1);
+        check(&[], 0);
+    }
+}

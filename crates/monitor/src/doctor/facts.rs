@@ -1,0 +1,113 @@
+//! What a node knows about itself and its view of the cluster, as input of the rules.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use config::Settings;
+use config::etcd::MemberHealth;
+use serde::Deserialize;
+
+#[derive(Debug)]
+pub(super) struct Facts<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) now_ms: u64,
+    /// The versions of the live nodes, this one included.
+    pub(super) versions: BTreeSet<String>,
+    /// The number of different IP addresses of all nodes.
+    pub(super) machines: usize,
+    /// The live peers that this node probed.
+    pub(super) peers: Vec<LivePeer>,
+    pub(super) dead: Vec<DeadPeer>,
+    /// The seeds other than this node, if it knows no peer.
+    pub(super) seeds: Vec<(SocketAddr, Reach)>,
+    /// Why firewall rules of containers are missing.
+    pub(super) firewall_failure: Option<String>,
+    pub(super) disk: Result<Disk, String>,
+    pub(super) certificates: Vec<Certificate>,
+    pub(super) etcd: Etcd,
+    pub(super) backup: Backup,
+}
+
+/// The result of opening a TCP connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    Open,
+    /// Nothing listens there, or a firewall rejects the connection.
+    Refused,
+    /// No answer, or no route.
+    Silent,
+}
+
+#[derive(Debug)]
+pub(super) struct LivePeer {
+    pub(super) name: String,
+    pub(super) address: SocketAddr,
+    pub(super) reach: Reach,
+    /// By how much this node's clock is at least ahead of the peer's; `None` if the peer did not tell its time.
+    pub(super) clock_lead_ms: Option<i64>,
+    /// The peer's `machine.port`, if it is managed.
+    pub(super) join_port: Option<(u16, Reach)>,
+    /// The ports at which the peer runs etcd while it is a member.
+    pub(super) etcd_ports: Vec<(u16, Reach)>,
+}
+
+#[derive(Debug)]
+pub(super) struct DeadPeer {
+    pub(super) name: String,
+    pub(super) address: SocketAddr,
+    pub(super) has_drained: bool,
+    /// Whether its peer port was probed and accepted a TCP connection.
+    pub(super) accepts_tcp: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Disk {
+    pub(super) size_bytes: u64,
+    pub(super) free_bytes: u64,
+    /// `None` if the file system creates inodes as it needs them.
+    pub(super) free_inodes: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Certificate {
+    pub(super) path: PathBuf,
+    /// Its start and end, in milliseconds since 1970.
+    pub(super) validity: Result<(u64, u64), String>,
+}
+
+#[derive(Debug)]
+pub(super) enum Etcd {
+    /// The store is not etcd.
+    Unused,
+    /// It answers this node, which leaves its members to other nodes.
+    Reachable,
+    Unreachable,
+    /// Its members, each with the time for which this node has seen it as a learner.
+    Members(Vec<(MemberHealth, Duration)>),
+}
+
+#[derive(Debug)]
+pub(super) enum Backup {
+    /// The store was not asked, or did not answer.
+    Unknown,
+    Unscheduled,
+    Unreadable(String),
+    Scheduled(BackupStatus),
+}
+
+/// The record `backups/status`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct BackupStatus {
+    pub(super) every_ms: u64,
+    pub(super) last_success_at: Option<u64>,
+    pub(super) last_error: Option<String>,
+    pub(super) destination: String,
+}
+
+/// Whether the nodes run etcd themselves. With `hearth cluster init --etcd`, they are managed but do not.
+pub(super) fn manages_etcd(settings: &Settings) -> bool {
+    settings.machine.managed && settings.store.etcd.endpoints.is_empty()
+}

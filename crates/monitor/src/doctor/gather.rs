@@ -1,0 +1,267 @@
+//! Gathers the facts of a node. Its traffic does not grow with the cluster: it probes a few peers, and a few nodes ask etcd.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::queries::PeerQueries;
+use cluster::{Member, Members};
+use config::etcd::MemberHealth;
+use futures_util::future::join_all;
+use protocol::NodeId;
+use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{Instant, timeout};
+
+use super::facts::{Backup, DeadPeer, Etcd, Facts, LivePeer, Reach, manages_etcd};
+use super::{Doctor, PROBE_TIMEOUT, machine};
+use crate::query::{Query, encode};
+
+/// The most live peers, dead peers and seeds that a node probes. Up to one more node, each probes all others.
+const PROBED_MAX: usize = 8;
+/// The most nodes that ask etcd for its members and the store for the backup.
+const STORE_CHECKERS_MAX: usize = PROBED_MAX + 1;
+/// For the other nodes, etcd is unreachable when their watch has been silent for this long.
+const STALENESS_MAX: Duration = Duration::from_secs(15);
+const BACKUP_STATUS_KEY: &str = "backups/status";
+
+/// What a node tells a peer that probes it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ProbeAnswer {
+    now_ms: Option<u64>,
+    join_port: Option<u16>,
+    etcd_ports: Vec<u16>,
+}
+
+impl Doctor {
+    pub(crate) fn answer_probe(&self) -> ProbeAnswer {
+        let settings = &self.args.settings;
+        let machine = &settings.machine;
+        ProbeAnswer {
+            now_ms: Some(now_ms()),
+            join_port: machine.managed.then_some(machine.port),
+            etcd_ports: if manages_etcd(settings) {
+                vec![machine.etcd_client_port, machine.etcd_peer_port]
+            } else {
+                Vec::new()
+            },
+        }
+    }
+
+    pub(super) async fn gather(&self, queries: &PeerQueries) -> Facts<'_> {
+        let args = &self.args;
+        let members: Arc<Members> = Arc::clone(&args.members.borrow());
+        let (later, earlier) = split_live(&members, &args.node_id);
+        let checks_store = earlier.len() < STORE_CHECKERS_MAX;
+        let live = [later, earlier].concat();
+        let (mut peers, mut dead) = (Vec::new(), Vec::new());
+        for &member in live.iter().take(PROBED_MAX) {
+            // A node that drains closes its ports before its gossip ends.
+            if !member.state.is_draining {
+                peers.push(probe_live(member, queries));
+            }
+        }
+        for member in members.values() {
+            if !member.is_alive && !self.is_replaced(member, &live) {
+                let is_probed = dead.len() < PROBED_MAX;
+                dead.push(probe_dead(member, is_probed));
+            }
+        }
+        let (peers, dead, seeds, (disk, certificates), etcd, backup) = tokio::join!(
+            join_all(peers),
+            join_all(dead),
+            self.probe_seeds(members.is_empty()),
+            machine::read(Arc::clone(&args.settings)),
+            Box::pin(self.ask_etcd(checks_store)),
+            self.read_backup(checks_store),
+        );
+        let mut versions = BTreeSet::from([args.version.clone()]);
+        versions.extend(live.iter().map(|member| member.state.version.clone()));
+        let mut hosts: BTreeSet<IpAddr> = BTreeSet::from([args.address.ip()]);
+        hosts.extend(members.values().map(|member| member.peer.address.ip()));
+        let firewall_failure = args.firewall_failures.borrow().values().next().cloned();
+        Facts {
+            settings: &args.settings,
+            now_ms: now_ms(),
+            versions,
+            machines: hosts.len(),
+            peers,
+            dead,
+            seeds,
+            firewall_failure,
+            disk,
+            certificates,
+            etcd,
+            backup,
+        }
+    }
+
+    /// Whether a live node has taken the name or the address of a dead one.
+    fn is_replaced(&self, dead: &Member, live: &[&Member]) -> bool {
+        let takes_place = |name: &str, address: SocketAddr| {
+            dead.state.name == name || dead.peer.address == address
+        };
+        let mut live = live.iter();
+        takes_place(&self.args.settings.node.name, self.args.address)
+            || live.any(|member| takes_place(&member.state.name, member.peer.address))
+    }
+
+    async fn probe_seeds(&self, is_alone: bool) -> Vec<(SocketAddr, Reach)> {
+        if !is_alone {
+            return Vec::new();
+        }
+        let seeds = self.args.settings.cluster.seeds.iter().take(PROBED_MAX);
+        let mut probes = Vec::new();
+        for seed in seeds {
+            probes.push(self.probe_seed(seed));
+        }
+        let probed = join_all(probes).await;
+        probed.into_iter().flatten().collect()
+    }
+
+    /// `None` if the seed is this node, or has no address.
+    async fn probe_seed(&self, seed: &str) -> Option<(SocketAddr, Reach)> {
+        let lookup = timeout(PROBE_TIMEOUT, lookup_host(seed));
+        let addresses: Vec<SocketAddr> = lookup.await.ok()?.ok()?.collect();
+        let (own, listen) = (self.args.address, self.args.settings.listen.peer);
+        let is_own = addresses.iter().any(|address| {
+            let is_local = address.ip().is_loopback() && address.port() == own.port();
+            *address == own || *address == listen || (is_local && listen.ip().is_unspecified())
+        });
+        if is_own {
+            return None;
+        }
+        let address = addresses.into_iter().min_by_key(SocketAddr::is_ipv6)?;
+        Some((address, connect(address).await))
+    }
+
+    async fn ask_etcd(&self, checks_store: bool) -> Etcd {
+        let store = &self.args.store;
+        let Some(etcd) = store.etcd() else {
+            return Etcd::Unused;
+        };
+        if !checks_store {
+            return if store.staleness() > STALENESS_MAX {
+                Etcd::Unreachable
+            } else {
+                Etcd::Reachable
+            };
+        }
+        match etcd.health(PROBE_TIMEOUT).await {
+            Ok(members) => Etcd::Members(self.time_learners(members)),
+            Err(_) => Etcd::Unreachable,
+        }
+    }
+
+    fn time_learners(&self, members: Vec<MemberHealth>) -> Vec<(MemberHealth, Duration)> {
+        let now = Instant::now();
+        let mut learners = self.learners.lock();
+        let known: BTreeMap<u64, Instant> = std::mem::take(&mut *learners);
+        let timed = members.into_iter().map(|member| {
+            let since = known.get(&member.id).copied().unwrap_or(now);
+            if member.is_learner {
+                learners.insert(member.id, since);
+            }
+            (member, now.duration_since(since))
+        });
+        timed.collect()
+    }
+
+    async fn read_backup(&self, checks_store: bool) -> Backup {
+        if !checks_store {
+            return Backup::Unknown;
+        }
+        match timeout(PROBE_TIMEOUT, self.args.store.get(BACKUP_STATUS_KEY)).await {
+            Ok(Ok(Some(entry))) => match serde_json::from_slice(&entry.value) {
+                Ok(status) => Backup::Scheduled(status),
+                Err(error) => Backup::Unreadable(error.to_string()),
+            },
+            Ok(Ok(None)) => Backup::Unscheduled,
+            Ok(Err(_)) | Err(_) => Backup::Unknown,
+        }
+    }
+}
+
+/// The live peers after and before this node, in the order of their IDs. Each node probes those that follow it in this ring, so
+/// each is probed by as many as it probes.
+fn split_live<'a>(members: &'a Members, own: &NodeId) -> (Vec<&'a Member>, Vec<&'a Member>) {
+    let live = members.values().map(|member| &**member);
+    live.filter(|member| member.is_alive)
+        .partition(|member| member.id > *own)
+}
+
+async fn probe_live(member: &Member, queries: &PeerQueries) -> LivePeer {
+    let address = member.peer.address;
+    let ask = async {
+        let sent_ms = now_ms();
+        let query = encode(&Query::Probe);
+        let answer = queries.ask(&member.peer, query, PROBE_TIMEOUT).await;
+        (sent_ms, answer, now_ms())
+    };
+    // A new connection, since a firewall may let an established one pass.
+    let (reach, (sent_ms, answer, received_ms)) = tokio::join!(connect(address), ask);
+    let answer: ProbeAnswer = answer
+        .ok()
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+        .unwrap_or_default();
+    let (mut join_port, etcd_ports) = tokio::join!(
+        connect_each(address.ip(), answer.join_port.as_slice()),
+        connect_each(address.ip(), &answer.etcd_ports),
+    );
+    LivePeer {
+        name: member.state.name.clone(),
+        address,
+        reach,
+        clock_lead_ms: (answer.now_ms).map(|peer_ms| clock_lead_ms(sent_ms, peer_ms, received_ms)),
+        join_port: join_port.pop(),
+        etcd_ports,
+    }
+}
+
+async fn probe_dead(member: &Member, is_probed: bool) -> DeadPeer {
+    let address = member.peer.address;
+    DeadPeer {
+        name: member.state.name.clone(),
+        address,
+        has_drained: member.state.is_draining,
+        accepts_tcp: is_probed && connect(address).await == Reach::Open,
+    }
+}
+
+async fn connect_each(host: IpAddr, ports: &[u16]) -> Vec<(u16, Reach)> {
+    let mut probes = Vec::new();
+    for &port in ports.iter().take(PROBED_MAX) {
+        probes.push(async move { (port, connect(SocketAddr::new(host, port)).await) });
+    }
+    join_all(probes).await
+}
+
+async fn connect(address: SocketAddr) -> Reach {
+    match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => Reach::Open,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Reach::Refused,
+        Ok(Err(_)) | Err(_) => Reach::Silent,
+    }
+}
+
+/// The peer read its clock at some time during the call, so a slow call cannot make a correct clock look wrong.
+fn clock_lead_ms(sent_ms: u64, peer_ms: u64, received_ms: u64) -> i64 {
+    let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+    signed(sent_ms.saturating_sub(peer_ms)) - signed(peer_ms.saturating_sub(received_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_lead_leaves_out_the_duration_of_the_call() {
+        assert_eq!(clock_lead_ms(5_000, 6_900, 7_000), 0);
+        assert_eq!(clock_lead_ms(5_000, 1_000, 7_000), 4_000);
+        assert_eq!(clock_lead_ms(5_000, 8_000, 7_000), -1_000);
+    }
+}

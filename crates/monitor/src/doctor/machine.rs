@@ -1,0 +1,61 @@
+//! Reads the facts that are on the node's disk.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use config::Settings;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::TIME_MAX;
+use super::facts::{Certificate, Disk};
+
+/// Measures the disk of the data directory, and reads the certificates that the settings name.
+pub(super) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<Certificate>) {
+    let task = spawn_blocking(move || (disk(&settings.node.data_dir), certificates(&settings)));
+    match timeout(TIME_MAX, task).await {
+        Ok(Ok(facts)) => facts,
+        Ok(Err(error)) => (Err(error.to_string()), Vec::new()),
+        Err(_) => (Err(format!("no answer within {TIME_MAX:?}")), Vec::new()),
+    }
+}
+
+fn disk(dir: &Path) -> Result<Disk, String> {
+    let disk = rustix::fs::statvfs(dir).map_err(|error| error.to_string())?;
+    Ok(Disk {
+        size_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        free_inodes: (disk.f_files > 0).then_some(disk.f_favail),
+    })
+}
+
+fn certificates(settings: &Settings) -> Vec<Certificate> {
+    let tls = &settings.tls;
+    let listeners = [tls.functions(), tls.events(), tls.config()];
+    let listeners = listeners.into_iter().flatten();
+    let mut paths: BTreeSet<&Path> = listeners.map(|files| files.certificate).collect();
+    paths.extend(settings.store.etcd.cert_file.as_deref());
+    paths.extend(settings.machine.ca_file.as_deref());
+    let certificates = paths.into_iter().map(|path| Certificate {
+        path: path.to_owned(),
+        validity: validity(path),
+    });
+    certificates.collect()
+}
+
+/// The start and the end of the first certificate in a file, in milliseconds since 1970.
+fn validity(path: &Path) -> Result<(u64, u64), String> {
+    let pem = std::fs::read(path).map_err(|error| error.to_string())?;
+    // The parser's error is left out, because it could repeat a line of a key in the same file.
+    let der = CertificateDer::from_pem_slice(&pem)
+        .map_err(|_| "it has no certificate in PEM format".to_owned())?;
+    let (_, parsed) =
+        x509_parser::parse_x509_certificate(&der).map_err(|error| error.to_string())?;
+    let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
+    let validity = parsed.validity();
+    let (start, end) = (validity.not_before, validity.not_after);
+    Ok((ms(start.timestamp()), ms(end.timestamp())))
+}

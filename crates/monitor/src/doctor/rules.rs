@@ -1,0 +1,130 @@
+//! Turns facts into findings, without I/O. The text of a finding about the cluster is the same on every node, so that it is listed once.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use protocol::api::{Finding, Findings, Severity};
+
+use super::facts::Facts;
+use crate::api::MissingNode;
+
+mod machine;
+mod peers;
+mod store;
+#[cfg(test)]
+mod tests;
+
+/// The names of all checks.
+pub const CHECKS: &[&str] = &[
+    "backup",
+    "certificates",
+    "client_tls",
+    "clock",
+    "disk",
+    "etcd_members",
+    "etcd_quota",
+    "etcd_tls",
+    "firewall",
+    "nodes",
+    "ports",
+    "sign_up",
+    "versions",
+];
+
+/// The problems that a rule found; `None` if the check does not apply, or lacks its facts.
+type Outcome = Option<Vec<Problem>>;
+type Rule = fn(&Facts<'_>) -> Outcome;
+
+/// The rule of each of [`CHECKS`].
+const RULES: [Rule; CHECKS.len()] = [
+    store::backup,
+    machine::certificates,
+    machine::client_tls,
+    peers::clock,
+    machine::disk,
+    store::etcd_members,
+    store::etcd_quota,
+    store::etcd_tls,
+    machine::firewall,
+    peers::nodes,
+    peers::ports,
+    machine::sign_up,
+    peers::versions,
+];
+
+/// The end of the year 9999, the latest time that can be formatted.
+const TIME_MS_MAX: u64 = 253_402_300_799_000;
+
+/// A finding without its check.
+#[derive(Debug)]
+struct Problem {
+    severity: Severity,
+    node: Option<String>,
+    text: String,
+    remedy: String,
+}
+
+pub(super) fn apply(facts: &Facts<'_>) -> Findings {
+    let mut report = Findings::default();
+    for (&check, rule) in CHECKS.iter().zip(RULES) {
+        let Some(problems) = rule(facts) else {
+            continue;
+        };
+        report.checks.push(check.to_owned());
+        let findings = problems.into_iter().map(|it| it.into_finding(check));
+        report.findings.extend(findings);
+    }
+    report
+}
+
+/// The finding about a live node that did not send its own.
+pub(super) fn unreported(missing: &MissingNode) -> Finding {
+    let text = format!("the node was not checked: {}", missing.error);
+    let remedy = "upgrade it if `hearth cluster` shows an earlier version; otherwise run `hearth doctor` on its machine";
+    let problem = Problem::new(Severity::Warning, text, remedy);
+    problem.on(&missing.node).into_finding("nodes")
+}
+
+impl Problem {
+    /// A problem of the cluster.
+    fn new(severity: Severity, text: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            severity,
+            node: None,
+            text: text.into(),
+            remedy: remedy.into(),
+        }
+    }
+
+    /// Makes it the problem of one node.
+    fn on(mut self, node: &str) -> Self {
+        self.node = Some(node.to_owned());
+        self
+    }
+
+    /// Makes it the problem of the node that has these facts.
+    fn here(self, facts: &Facts<'_>) -> Self {
+        self.on(&facts.settings.node.name)
+    }
+
+    fn into_finding(self, check: &str) -> Finding {
+        Finding {
+            severity: self.severity,
+            check: check.to_owned(),
+            node: self.node,
+            problem: self.text,
+            remedy: self.remedy,
+        }
+    }
+}
+
+fn format_time(ms: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MS_MAX));
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+/// How to replace a managed machine.
+fn replace_machine(name: &str) -> String {
+    format!(
+        "run `hearth cluster remove {name}`, and then `hearth cluster join` on a new machine with a token of `hearth cluster token`"
+    )
+}

@@ -1,0 +1,145 @@
+//! The rules about a node's own machine and settings.
+
+use bytesize::ByteSize;
+use config::settings::AuthMode;
+use protocol::api::Severity::{Error, Warning};
+use protocol::time::duration_ms;
+
+use super::{Outcome, Problem, format_time};
+use crate::doctor::facts::{Certificate, Facts};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// The default of `containers.disk_reserve` is a tenth of the disk, and at most this.
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
+/// Less than this counts as full, whatever the reserve.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+const FREE_INODES_MIN: u64 = 1_000;
+
+pub(super) fn disk(facts: &Facts<'_>) -> Outcome {
+    let dir = facts.settings.node.data_dir.display();
+    let found = |severity, state: String, remedy: &str| {
+        let text = format!("the disk of {dir} {state}");
+        Some(vec![Problem::new(severity, text, remedy).here(facts)])
+    };
+    let disk = match &facts.disk {
+        Ok(disk) => disk,
+        Err(error) => {
+            let remedy = "check that node.data_dir exists, and read `dmesg` for errors of the disk";
+            return found(Error, format!("cannot be measured: {error}"), remedy);
+        }
+    };
+    let remedy = "enlarge the disk, or delete files; `hearth image list` and `hearth dead-letter list` show what may be unused";
+    if disk.free_inodes.is_some_and(|free| free < FREE_INODES_MIN) {
+        let state = format!("has fewer than {FREE_INODES_MIN} free inodes");
+        return found(Error, state, remedy);
+    }
+    let default = (disk.size_bytes / 10).min(RESERVE_BYTES_MAX);
+    let setting = facts.settings.containers.disk_reserve;
+    let reserve = setting.map_or(default, |size| size.as_u64());
+    let needed = reserve.max(FREE_BYTES_MIN);
+    if disk.free_bytes >= needed.saturating_mul(2) {
+        return Some(Vec::new());
+    }
+    let severity = if disk.free_bytes < needed {
+        Error
+    } else {
+        Warning
+    };
+    let (free, needed) = (ByteSize::b(disk.free_bytes), ByteSize::b(needed));
+    let state = format!("has {free} free, and the node needs {needed} (containers.disk_reserve)");
+    found(severity, state, remedy)
+}
+
+pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
+    if facts.certificates.is_empty() {
+        return None;
+    }
+    let problems = facts.certificates.iter();
+    let problems = problems.filter_map(|it| certificate(facts, it));
+    Some(problems.collect())
+}
+
+fn certificate(facts: &Facts<'_>, certificate: &Certificate) -> Option<Problem> {
+    let (machine, path) = (&facts.settings.machine, &certificate.path);
+    let renews_itself = machine.managed && path.ends_with("cluster/node.pem");
+    let remedy = if renews_itself {
+        "the node renews it at half of its life; `journalctl -u hearth` says why that failed"
+    } else if machine.ca_file.as_ref() == Some(path) {
+        "the node writes the cluster's authority to machine.ca_file; `hearth cluster remove` replaces the authority"
+    } else {
+        "replace the file and its key; the node reads them again without a restart"
+    };
+    let found = |severity, state: String, remedy: &str| {
+        let text = format!("the certificate {} {state}", path.display());
+        Some(Problem::new(severity, text, remedy).here(facts))
+    };
+    let (start_ms, end_ms) = match &certificate.validity {
+        Ok(validity) => *validity,
+        Err(error) => return found(Error, format!("cannot be read: {error}"), remedy),
+    };
+    if facts.now_ms < start_ms {
+        let state = format!("is not valid before {}", format_time(start_ms));
+        return found(Error, state, "set the clock: `timedatectl set-ntp true`");
+    }
+    let life_ms = end_ms.saturating_sub(start_ms);
+    let (warning_ms, error_ms) = if renews_itself {
+        // Its start may be backdated.
+        let life_ms = life_ms.min(duration_ms(machine.certificate_lifetime));
+        (life_ms / 3, life_ms / 10)
+    } else {
+        (
+            (life_ms / 4).min(14 * DAY_MS),
+            (life_ms / 10).min(3 * DAY_MS),
+        )
+    };
+    let (severity, verb) = match end_ms.saturating_sub(facts.now_ms) {
+        0 => (Error, "expired"),
+        left_ms if left_ms < error_ms => (Error, "expires"),
+        left_ms if left_ms < warning_ms => (Warning, "expires"),
+        _ => return None,
+    };
+    let state = format!("{verb} at {}", format_time(end_ms));
+    found(severity, state, remedy)
+}
+
+pub(super) fn firewall(facts: &Facts<'_>) -> Outcome {
+    let settings = facts.settings;
+    let (cause, remedy) = match &facts.firewall_failure {
+        Some(error) => (
+            format!("their firewall rules could not be set ({error})"),
+            "install iptables, and give the node CAP_NET_ADMIN: `install -D -m 644 /usr/share/hearth/firewall.conf \
+             /etc/systemd/system/hearth.service.d/firewall.conf && systemctl daemon-reload && systemctl restart hearth`",
+        ),
+        // Without auth, whoever deploys a function is an admin anyway.
+        None if !settings.docker.firewall && settings.auth.mode != AuthMode::Off => (
+            "their firewall is off".to_owned(),
+            "set docker.firewall = true, and restart the node",
+        ),
+        None => return settings.docker.firewall.then(Vec::new),
+    };
+    let text = format!("containers reach the store and all services of the machine: {cause}");
+    Some(vec![Problem::new(Warning, text, remedy).here(facts)])
+}
+
+pub(super) fn sign_up(facts: &Facts<'_>) -> Outcome {
+    if !facts.settings.exposes_sign_up() {
+        return Some(Vec::new());
+    }
+    let text = "anyone who reaches the functions API can create an account and run containers";
+    let remedy = "set auth.sign_up = \"admin\", and restart the node";
+    Some(vec![Problem::new(Warning, text, remedy).here(facts)])
+}
+
+pub(super) fn client_tls(facts: &Facts<'_>) -> Outcome {
+    let listeners = facts.settings.unencrypted_listeners();
+    // A trusted proxy is taken to end TLS.
+    if listeners.is_empty() || !facts.settings.listen.trusted_proxies.is_empty() {
+        return Some(Vec::new());
+    }
+    let text = format!(
+        "other machines reach {} without TLS, so tokens can be read in transit",
+        listeners.join(", ")
+    );
+    let remedy = "set tls.cert_file and tls.key_file; if a proxy with TLS is in front, name it in listen.trusted_proxies";
+    Some(vec![Problem::new(Warning, text, remedy).here(facts)])
+}

@@ -1,0 +1,142 @@
+//! The rules about other nodes: whether they live and can be reached, their clocks and their versions.
+
+use std::net::SocketAddr;
+
+use protocol::api::Severity::{Error, Warning};
+
+use super::{Outcome, Problem, replace_machine};
+use crate::doctor::facts::{Etcd, Facts, LivePeer, Reach, manages_etcd};
+
+/// Schedules fire this much early or late.
+const CLOCK_WARNING_MS: u64 = 1_000;
+/// Tokens and new certificates begin to fail on other nodes.
+const CLOCK_ERROR_MS: u64 = 30_000;
+
+pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
+    let dead = facts.dead.iter().filter(|peer| !peer.accepts_tcp);
+    let problems = dead.map(|peer| {
+        let (severity, state) = if peer.has_drained {
+            (Warning, "was stopped")
+        } else {
+            (Error, "is dead")
+        };
+        let replace = if facts.settings.machine.managed {
+            replace_machine(&peer.name)
+        } else {
+            "set up another node, and take this one out of cluster.seeds".to_owned()
+        };
+        let remedy = format!(
+            "on its machine, read `journalctl -u hearth` and run `systemctl start hearth`. If the machine is lost, {replace}. \
+             The node is listed until cluster.dead_node_grace has passed"
+        );
+        let text = format!("the node at {} {state}", peer.address);
+        Problem::new(severity, text, remedy).on(&peer.name)
+    });
+    Some(problems.collect())
+}
+
+pub(super) fn ports(facts: &Facts<'_>) -> Outcome {
+    if facts.peers.is_empty() && facts.dead.is_empty() && facts.seeds.is_empty() {
+        return None;
+    }
+    let mut problems: Vec<Problem> = Vec::new();
+    for peer in &facts.peers {
+        problems.extend(closed_ports(facts, peer));
+    }
+    for peer in facts.dead.iter().filter(|peer| peer.accepts_tcp) {
+        problems.push(no_gossip(facts, peer.address).on(&peer.name));
+    }
+    for &(address, reach) in &facts.seeds {
+        let problem = if reach == Reach::Open {
+            no_gossip(facts, address)
+        } else {
+            let text = format!("the node knows no peer, and cannot connect to its seed {address}");
+            let open = open_ports(facts, address);
+            let remedy = format!("start that node, correct cluster.seeds, or {open}");
+            Problem::new(Error, text, remedy)
+        };
+        problems.push(problem.here(facts));
+    }
+    Some(problems)
+}
+
+fn closed_ports(facts: &Facts<'_>, peer: &LivePeer) -> Vec<Problem> {
+    let runs_etcd = match &facts.etcd {
+        Etcd::Members(members) => members.iter().any(|(member, _)| {
+            // A member without a status may be down, which `etcd_members` reports.
+            member.name == peer.name && member.status.is_some()
+        }),
+        _ => false,
+    };
+    let needed = std::iter::once((peer.address.port(), peer.reach)).chain(peer.join_port);
+    let needed = needed.map(|(port, reach)| (port, (reach != Reach::Open).then_some(Error)));
+    let of_etcd = peer.etcd_ports.iter().map(|&(port, reach)| match reach {
+        Reach::Refused | Reach::Silent if runs_etcd => (port, Some(Error)),
+        // Any machine may have to take the place of a voter.
+        Reach::Silent => (port, Some(Warning)),
+        Reach::Open | Reach::Refused => (port, None),
+    });
+    let problems = needed.chain(of_etcd).filter_map(|(port, severity)| {
+        let (own, address) = (&facts.settings.node.name, peer.address.ip());
+        let text = format!("node {own} cannot connect to TCP port {port} of {address}");
+        Some(Problem::new(severity?, text, open_ports(facts, peer.address)).on(&peer.name))
+    });
+    problems.collect()
+}
+
+fn no_gossip(facts: &Facts<'_>, address: SocketAddr) -> Problem {
+    let text =
+        format!("{address} accepts TCP connections, but its gossip over UDP does not arrive");
+    let remedy = format!(
+        "{}. Otherwise that node hangs, or has another cluster.id or secret: read `journalctl -u hearth` there",
+        open_ports(facts, address)
+    );
+    Problem::new(Error, text, remedy)
+}
+
+fn open_ports(facts: &Facts<'_>, peer: SocketAddr) -> String {
+    let (port, machine) = (peer.port(), &facts.settings.machine);
+    let tcp = if manages_etcd(facts.settings) {
+        let (client, members) = (machine.etcd_client_port, machine.etcd_peer_port);
+        format!("{port},{},{client},{members}", machine.port)
+    } else if machine.managed {
+        format!("{port},{}", machine.port)
+    } else {
+        port.to_string()
+    };
+    format!(
+        "allow TCP {tcp} and UDP {port} between all nodes, in the firewalls of the machines and of the network; with ufw: \
+         `ufw allow from NETWORK to any port {tcp} proto tcp` and `ufw allow from NETWORK to any port {port} proto udp`"
+    )
+}
+
+/// A clock is wrong if it differs from those of most peers. Of two nodes that differ, both report it.
+pub(super) fn clock(facts: &Facts<'_>) -> Outcome {
+    let leads = facts.peers.iter().filter_map(|peer| peer.clock_lead_ms);
+    let mut leads: Vec<i64> = leads.collect();
+    leads.sort_by_key(|lead| lead.unsigned_abs());
+    let lead = *leads.get(leads.len().checked_sub(1)? / 2)?;
+    let severity = match lead.unsigned_abs() {
+        CLOCK_ERROR_MS.. => Error,
+        CLOCK_WARNING_MS..CLOCK_ERROR_MS => Warning,
+        _ => return Some(Vec::new()),
+    };
+    let direction = if lead > 0 { "ahead of" } else { "behind" };
+    let seconds = lead.unsigned_abs() / 1000;
+    let text = format!("the clock is {seconds} s {direction} those of its peers");
+    let remedy = "synchronize the clocks of all machines: `timedatectl set-ntp true`";
+    Some(vec![Problem::new(severity, text, remedy).here(facts)])
+}
+
+pub(super) fn versions(facts: &Facts<'_>) -> Outcome {
+    if facts.versions.len() < 2 {
+        return Some(Vec::new());
+    }
+    let versions: Vec<_> = facts.versions.iter().map(String::as_str).collect();
+    let text = format!(
+        "the nodes run different versions ({}), so new features are refused",
+        versions.join(", ")
+    );
+    let remedy = "upgrade the other nodes one by one; `hearth cluster` shows the version of each";
+    Some(vec![Problem::new(Warning, text, remedy)])
+}

@@ -1,0 +1,227 @@
+//! The rules about etcd and the backups.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use config::etcd::{MemberHealth, MemberStatus};
+use protocol::api::Severity::{Error, Warning};
+
+use super::{Outcome, Problem, format_time, replace_machine};
+use crate::doctor::facts::{Backup, Etcd, Facts, manages_etcd};
+
+/// The quota of an etcd that the nodes run.
+const MANAGED_QUOTA: ByteSize = ByteSize::gib(8);
+/// A learner has copied the data long before.
+const LEARNER_TIME_MAX: Duration = Duration::from_secs(5 * 60);
+const NO_SPACE_ALARM: &str = "NOSPACE";
+
+pub(super) fn etcd_members(facts: &Facts<'_>) -> Outcome {
+    let members = match &facts.etcd {
+        Etcd::Unused | Etcd::Reachable => return None,
+        Etcd::Unreachable => return Some(vec![no_quorum(facts)]),
+        Etcd::Members(members) => members,
+    };
+    let voters = members.iter().map(|(member, _)| member);
+    let voters: Vec<_> = voters.filter(|member| !member.is_learner).collect();
+    let up = voters.iter().filter(|member| !is_down(member)).count();
+    let mut problems: Vec<Problem> = Vec::new();
+    if up <= voters.len() / 2 {
+        problems.push(no_quorum(facts));
+    }
+    for (member, learner_for) in members {
+        problems.extend(member_problem(facts, member, *learner_for));
+    }
+    if voters.len() < 3 && facts.machines > 1 {
+        problems.push(few_voters(facts, voters.len()));
+    }
+    Some(problems)
+}
+
+/// A member that has never started has no name, and no URL at which it could be asked.
+fn is_down(member: &MemberHealth) -> bool {
+    member.status.is_none() && (!member.is_unasked || member.name.is_empty())
+}
+
+fn no_quorum(facts: &Facts<'_>) -> Problem {
+    let recover = if manages_etcd(facts.settings) {
+        "run `hearth cluster recover` on a surviving machine"
+    } else {
+        "restore etcd with `etcdctl snapshot restore`"
+    };
+    let text = "etcd has no quorum or cannot be reached, so records cannot change";
+    let remedy = format!(
+        "start etcd's members, and open their ports to the nodes. Only if most members are lost for good, {recover}"
+    );
+    Problem::new(Error, text, remedy).here(facts)
+}
+
+fn member_problem(
+    facts: &Facts<'_>,
+    member: &MemberHealth,
+    learner_for: Duration,
+) -> Option<Problem> {
+    let id = format!("{:x}", member.id);
+    let name = if member.name.is_empty() {
+        &id
+    } else {
+        &member.name
+    };
+    let is_managed = manages_etcd(facts.settings);
+    let (log, replace) = if is_managed {
+        let node = if member.name.is_empty() {
+            "NODE"
+        } else {
+            name.as_str()
+        };
+        ("`journalctl -u hearth`", replace_machine(node))
+    } else {
+        let replace = format!(
+            "run `etcdctl member remove {id}` and `etcdctl member add NAME --peer-urls=URL`, and update store.etcd.endpoints"
+        );
+        ("the log of etcd", replace)
+    };
+    let errors = member.status.iter().flat_map(|status| &status.errors);
+    let mut errors = errors.filter(|error| !error.contains(NO_SPACE_ALARM));
+    let found = |severity, state: &str, remedy: String| {
+        let urls = member.peer_urls.join(", ");
+        let text = format!("etcd's member {name} ({urls}) {state}");
+        Some(Problem::new(severity, text, remedy))
+    };
+    let repair = format!("read {log} on its machine, and restart it. To replace it, {replace}");
+    if member.is_learner {
+        if learner_for < LEARNER_TIME_MAX {
+            return None;
+        }
+        let remedy = if is_managed {
+            format!("repeat `hearth cluster join` on its machine; or {replace}")
+        } else {
+            format!("run `etcdctl member promote {id}`, or `etcdctl member remove {id}`")
+        };
+        found(Warning, "stays a learner, which has no vote", remedy)
+    } else if is_down(member) {
+        found(Error, "does not answer", repair)
+    } else if let Some(error) = errors.next() {
+        found(Error, &format!("reports: {}", error.trim()), repair)
+    } else if member.is_unasked {
+        let remedy = if is_managed {
+            repair
+        } else {
+            "add its client URL, as `etcdctl member list` shows it, to store.etcd.endpoints".into()
+        };
+        let state = "is not among the endpoints, so its health is unknown";
+        found(Warning, state, remedy)
+    } else {
+        None
+    }
+}
+
+fn few_voters(facts: &Facts<'_>, voters: usize) -> Problem {
+    let text = if voters == 1 {
+        "etcd has one voter, and does not survive its loss"
+    } else {
+        "etcd has two voters, and survives the loss of neither"
+    };
+    let remedy = if !manages_etcd(facts.settings) {
+        "add members until there are three, with `etcdctl member add NAME --peer-urls=URL`, and list all in store.etcd.endpoints"
+    } else if facts.machines < 3 {
+        "run `hearth cluster join` on a third machine, with a token of `hearth cluster token`"
+    } else {
+        "the nodes add voters by themselves; if this stays, `journalctl -u hearth` says why"
+    };
+    Problem::new(Warning, text, remedy)
+}
+
+pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
+    let Etcd::Members(members) = &facts.etcd else {
+        return None;
+    };
+    let statuses = members.iter().filter_map(|(it, _)| it.status.as_ref());
+    let statuses: Vec<&MemberStatus> = statuses.collect();
+    let size = statuses.iter().map(|status| status.size).max()?;
+    let mut errors = statuses.iter().flat_map(|status| &status.errors);
+    let (quota, shrink) = if manages_etcd(facts.settings) {
+        let shrink = "the nodes then compact and defragment etcd (machine.defragment_interval)";
+        (MANAGED_QUOTA, shrink)
+    } else {
+        let shrink = "then run `etcdctl compact REVISION` and `etcdctl defrag`, or raise --quota-backend-bytes and queue.storage_max";
+        (facts.settings.queue.storage_max, shrink)
+    };
+    let remedy = format!(
+        "delete what is not needed, for example with `hearth dead-letter purge --all`; {shrink}"
+    );
+    if errors.any(|error| error.contains(NO_SPACE_ALARM)) {
+        let text = "etcd is out of space (alarm NOSPACE), and refuses writes";
+        let remedy = format!("{remedy}. Then run `etcdctl alarm disarm`");
+        return Some(vec![Problem::new(Error, text, remedy)]);
+    }
+    let (severity, percent) = match size.saturating_mul(100) / quota.as_u64().max(1) {
+        95.. => (Error, 95),
+        80..95 => (Warning, 80),
+        _ => return Some(Vec::new()),
+    };
+    let text = format!("etcd uses {percent}% or more of its quota of {quota}");
+    Some(vec![Problem::new(severity, text, remedy)])
+}
+
+pub(super) fn etcd_tls(facts: &Facts<'_>) -> Outcome {
+    let mut urls: Vec<&String> = facts.settings.store.etcd.endpoints.iter().collect();
+    match &facts.etcd {
+        Etcd::Unused | Etcd::Reachable => return None,
+        Etcd::Unreachable => {}
+        Etcd::Members(members) => urls.extend(members.iter().flat_map(|(it, _)| &it.peer_urls)),
+    }
+    if !urls.iter().any(|url| is_exposed(url)) {
+        return Some(Vec::new());
+    }
+    let text = "etcd is used without TLS off loopback, so others on the network can read and change all records";
+    let remedy = "start etcd with https URLs, --client-cert-auth and --peer-client-cert-auth, and set store.etcd.ca_file, \
+                  cert_file and key_file";
+    Some(vec![Problem::new(Warning, text, remedy)])
+}
+
+/// Whether the URL is without TLS, and not on loopback.
+fn is_exposed(url: &str) -> bool {
+    let Some(address) = url.strip_prefix("http://") else {
+        return false;
+    };
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host != "localhost" && !ip.is_ok_and(|ip| ip.is_loopback())
+}
+
+pub(super) fn backup(facts: &Facts<'_>) -> Outcome {
+    let schedule = "run `hearth cluster backup schedule DESTINATION`";
+    let found = |severity, text: String, remedy: &str| -> Outcome {
+        Some(vec![Problem::new(severity, text, remedy)])
+    };
+    let status = match &facts.backup {
+        Backup::Unscheduled if facts.settings.machine.managed => {
+            return found(Warning, "no backup is scheduled".to_owned(), schedule);
+        }
+        Backup::Unknown | Backup::Unscheduled => return None,
+        Backup::Unreadable(error) => {
+            let text = format!("the status of the backups cannot be read: {error}");
+            return found(Warning, text, schedule);
+        }
+        Backup::Scheduled(status) => status,
+    };
+    let destination = &status.destination;
+    let age_max_ms = status.every_ms.saturating_mul(2);
+    let (severity, state) = match (status.last_success_at, &status.last_error) {
+        (Some(at_ms), _) if facts.now_ms.saturating_sub(at_ms) > age_max_ms => {
+            let at = format_time(at_ms);
+            (Error, format!("is from {at}, over two intervals ago"))
+        }
+        (Some(_), None) => return Some(Vec::new()),
+        (Some(at_ms), Some(_)) => (Warning, format!("is from {}", format_time(at_ms))),
+        (None, Some(_)) => (Error, "does not exist".to_owned()),
+        (None, None) => (Warning, "has not finished yet".to_owned()),
+    };
+    let cause = status.last_error.as_ref();
+    let cause = cause.map(|error| format!("; the last attempt failed: {error}"));
+    let cause = cause.unwrap_or_default();
+    let text = format!("the backup in {destination} {state}{cause}");
+    let remedy = format!("make sure that the nodes can write to {destination}, or {schedule}");
+    found(severity, text, &remedy)
+}

@@ -1,0 +1,293 @@
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use bytesize::ByteSize;
+use config::Settings;
+use config::etcd::{MemberHealth, MemberStatus};
+use config::settings::{AuthMode, SignUp};
+
+use super::*;
+use crate::doctor::facts::Reach::{Open, Refused, Silent};
+use crate::doctor::facts::{Backup, Certificate, DeadPeer, Disk, Etcd, LivePeer};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+const NOW_MS: u64 = 20_000 * DAY_MS;
+const GIB: u64 = 1 << 30;
+
+fn by_hand() -> Settings {
+    let mut settings = Settings::default();
+    settings.node.name = "a".into();
+    settings.store.etcd.endpoints = vec!["https://192.0.2.1:2379".into()];
+    settings
+}
+
+fn managed() -> Settings {
+    let mut settings = by_hand();
+    settings.machine.managed = true;
+    settings.store.etcd.endpoints.clear();
+    settings
+}
+
+fn address() -> SocketAddr {
+    "192.0.2.2:7400".parse().unwrap()
+}
+
+fn peer(name: &str) -> LivePeer {
+    LivePeer {
+        name: name.into(),
+        address: address(),
+        reach: Open,
+        clock_lead_ms: Some(0),
+        join_port: None,
+        etcd_ports: Vec::new(),
+    }
+}
+
+fn member(id: u64, name: &str) -> (MemberHealth, Duration) {
+    let status = MemberStatus {
+        version: "3.4.23".into(),
+        is_leader: id == 1,
+        size: 1 << 20,
+        used: 1 << 20,
+        errors: Vec::new(),
+    };
+    let health = MemberHealth {
+        id,
+        name: name.into(),
+        peer_urls: vec![format!("https://192.0.2.{id}:2380")],
+        is_learner: false,
+        status: Some(status),
+        is_unasked: false,
+    };
+    (health, Duration::ZERO)
+}
+
+fn backup_status(success_at: &str, error: &str) -> Backup {
+    let json = format!(
+        r#"{{"everyMs":{DAY_MS},"lastSuccessAt":{success_at},"lastError":{error},"destination":"/backups"}}"#
+    );
+    Backup::Scheduled(serde_json::from_str(&json).unwrap())
+}
+
+fn healthy(settings: &Settings) -> Facts<'_> {
+    Facts {
+        settings,
+        now_ms: NOW_MS,
+        versions: BTreeSet::from(["1.0.0".to_owned()]),
+        machines: 3,
+        peers: vec![peer("b"), peer("c")],
+        dead: Vec::new(),
+        seeds: Vec::new(),
+        firewall_failure: None,
+        disk: Ok(Disk {
+            size_bytes: 100 * GIB,
+            free_bytes: 50 * GIB,
+            free_inodes: None,
+        }),
+        certificates: vec![Certificate {
+            path: "/data/cluster/node.pem".into(),
+            validity: Ok((NOW_MS - DAY_MS, NOW_MS + 89 * DAY_MS)),
+        }],
+        etcd: Etcd::Members(vec![member(1, "a"), member(2, "b"), member(3, "c")]),
+        backup: backup_status(&NOW_MS.to_string(), "null"),
+    }
+}
+
+fn members<'a>(facts: &'a mut Facts<'_>) -> &'a mut Vec<(MemberHealth, Duration)> {
+    match &mut facts.etcd {
+        Etcd::Members(members) => members,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn status<'a>(facts: &'a mut Facts<'_>) -> &'a mut MemberStatus {
+    members(facts)[1].0.status.as_mut().unwrap()
+}
+
+/// Changes healthy facts, and compares the findings with `SEVERITY CHECK NODE, …`. One of them must contain `text`.
+#[track_caller]
+fn check(settings: &Settings, change: impl FnOnce(&mut Facts<'_>), expected: &str, text: &str) {
+    let mut facts = healthy(settings);
+    change(&mut facts);
+    let findings = apply(&facts).findings;
+    let (mut heads, mut texts) = (Vec::<String>::new(), Vec::<&str>::new());
+    for finding in &findings {
+        let node = finding.node.as_deref().unwrap_or("-");
+        let severity = finding.severity.as_str();
+        heads.push(format!("{severity} {} {node}", finding.check));
+        texts.extend([finding.problem.as_str(), finding.remedy.as_str()]);
+    }
+    assert_eq!(heads.join(", "), expected, "{findings:#?}");
+    assert!(texts.join("\n").contains(text), "{findings:#?}");
+}
+
+#[test]
+fn healthy_cluster_passes_all_checks() {
+    for settings in [by_hand(), managed()] {
+        let report = apply(&healthy(&settings));
+        assert!(report.findings.is_empty(), "{report:#?}");
+        assert_eq!(report.checks, CHECKS);
+    }
+}
+
+#[test]
+fn checks_without_facts_do_not_count_as_passed() {
+    let settings = Settings::default();
+    let facts = Facts {
+        peers: Vec::new(),
+        certificates: Vec::new(),
+        etcd: Etcd::Unused,
+        backup: Backup::Unscheduled,
+        ..healthy(&settings)
+    };
+    let expected = "client_tls disk firewall nodes sign_up versions";
+    assert_eq!(apply(&facts).checks.join(" "), expected);
+}
+
+#[test]
+#[rustfmt::skip]
+fn dead_nodes_and_closed_ports_are_told_apart() {
+    let (hand, managed) = (&by_hand(), &managed());
+    let dead = |has_drained, accepts_tcp| vec![DeadPeer { name: "d".into(), address: address(), has_drained, accepts_tcp }];
+    check(hand, |f| f.dead = dead(false, false), "error nodes d", "cluster.seeds");
+    check(managed, |f| f.dead = dead(false, false), "error nodes d", "hearth cluster remove d");
+    check(hand, |f| f.dead = dead(true, false), "warning nodes d", "was stopped");
+    check(hand, |f| f.dead = dead(false, true), "error ports d", "over UDP");
+    check(hand, |f| f.seeds = vec![(address(), Open)], "error ports a", "over UDP");
+    check(hand, |f| f.seeds = vec![(address(), Silent)], "error ports a", "its seed 192.0.2.2:7400");
+    check(hand, |f| f.peers[0].reach = Silent, "error ports b", "allow TCP 7400 and UDP 7400");
+    check(managed, |f| f.peers[0].join_port = Some((7401, Refused)), "error ports b", "TCP 7400,7401,7402,7403");
+    check(managed, |f| f.peers[0].etcd_ports = vec![(7402, Open), (7403, Refused)], "error ports b", "TCP port 7403");
+    let without_etcd = |reach| LivePeer { etcd_ports: vec![(7403, reach)], ..peer("d") };
+    check(managed, |f| f.peers.push(without_etcd(Refused)), "", "");
+    check(managed, |f| f.peers.push(without_etcd(Silent)), "warning ports d", "TCP port 7403");
+}
+
+#[test]
+fn clock_is_wrong_if_it_differs_from_most_peers() {
+    let clocks = |leads: &[i64], expected, text| {
+        let peers = leads.iter().map(|&lead| LivePeer {
+            clock_lead_ms: Some(lead),
+            ..peer("b")
+        });
+        check(&by_hand(), |f| f.peers = peers.collect(), expected, text);
+    };
+    clocks(&[999, 999], "", "");
+    clocks(&[60_000, 0], "", "");
+    clocks(&[2_000], "warning clock a", "2 s ahead of");
+    clocks(&[-60_000, 0, -61_000], "error clock a", "60 s behind");
+}
+
+#[test]
+#[rustfmt::skip]
+fn disk_is_compared_with_its_reserve() {
+    let disk = |free_bytes, free_inodes| Ok(Disk { size_bytes: 100 * GIB, free_bytes, free_inodes });
+    let mut settings = by_hand();
+    check(&settings, |f| f.disk = disk(4 * GIB, Some(1_000)), "", "");
+    check(&settings, |f| f.disk = disk(3 * GIB, None), "warning disk a", "containers.disk_reserve");
+    check(&settings, |f| f.disk = disk(GIB, None), "error disk a", "enlarge");
+    check(&settings, |f| f.disk = disk(9 * GIB, Some(5)), "error disk a", "inodes");
+    check(&settings, |f| f.disk = Err("gone".into()), "error disk a", "gone");
+    settings.containers.disk_reserve = Some(ByteSize::b(0));
+    check(&settings, |f| f.disk = disk(GIB, None), "", "");
+    check(&settings, |f| f.disk = disk(0, None), "error disk a", "enlarge");
+}
+
+#[test]
+#[rustfmt::skip]
+fn certificate_is_judged_by_the_time_that_is_left() {
+    let (hand, managed) = (&by_hand(), &managed());
+    let days = |used: u64, left: u64| Ok((NOW_MS - used * DAY_MS, NOW_MS + left * DAY_MS));
+    check(hand, |f| f.certificates[0].validity = days(70, 20), "", "");
+    check(hand, |f| f.certificates[0].validity = days(3, 3), "", "");
+    check(hand, |f| f.certificates[0].validity = days(80, 10), "warning certificates a", "replace the file");
+    check(hand, |f| f.certificates[0].validity = days(88, 2), "error certificates a", "expires at 2024-10-06T00:00:00Z");
+    check(hand, |f| f.certificates[0].validity = days(90, 0), "error certificates a", "expired");
+    check(hand, |f| f.certificates[0].validity = Ok((u64::MAX, u64::MAX)), "error certificates a", "not valid before");
+    check(hand, |f| f.certificates[0].validity = Err("gone".into()), "error certificates a", "gone");
+    check(managed, |f| f.certificates[0].validity = days(46, 44), "", "");
+    check(managed, |f| f.certificates[0].validity = days(70, 20), "warning certificates a", "renews");
+    check(managed, |f| f.certificates[0].validity = days(85, 5), "error certificates a", "renews");
+}
+
+#[test]
+#[rustfmt::skip]
+fn etcd_members_get_the_remedy_of_their_set_up() {
+    let (hand, managed) = (&by_hand(), &managed());
+    let (error, warning) = ("error etcd_members -", "warning etcd_members -");
+    check(hand, |f| members(f)[1].0.status = None, error, "etcdctl member remove 2");
+    check(managed, |f| members(f)[1].0.status = None, error, "hearth cluster remove b");
+    check(hand, |f| f.etcd = Etcd::Unreachable, "error etcd_members a", "etcdctl snapshot restore");
+    check(managed, |f| f.etcd = Etcd::Unreachable, "error etcd_members a", "hearth cluster recover");
+    let two_down = format!("error etcd_members a, {error}, {error}");
+    check(hand, |f| for (it, _) in &mut members(f)[1..] { it.status = None; }, &two_down, "no quorum");
+    check(hand, |f| status(f).errors = vec!["alarm:CORRUPT ".into()], error, "CORRUPT");
+    check(hand, |f| members(f).truncate(2), warning, "two voters");
+    check(managed, |f| { members(f).truncate(1); f.machines = 2; }, warning, "third machine");
+    check(hand, |f| { members(f).truncate(1); f.machines = 1; }, "", "");
+    let unasked = |name: &str| (MemberHealth { status: None, is_unasked: true, ..member(4, name).0 }, Duration::ZERO);
+    check(hand, |f| members(f).push(unasked("d")), warning, "store.etcd.endpoints");
+    check(hand, |f| members(f).push(unasked("")), error, "member 4 ");
+    let learner = |seconds| (MemberHealth { is_learner: true, ..unasked("d").0 }, Duration::from_secs(seconds));
+    check(hand, |f| members(f).push(learner(10)), "", "");
+    check(hand, |f| members(f).push(learner(300)), warning, "etcdctl member promote 4");
+    let shared = &Settings { machine: managed.machine.clone(), ..by_hand() };
+    check(shared, |f| members(f)[1].0.status = None, error, "etcdctl member remove 2");
+}
+
+#[test]
+#[rustfmt::skip]
+fn etcd_size_is_compared_with_its_quota() {
+    let (hand, managed) = (&by_hand(), &managed());
+    check(hand, |f| status(f).size = GIB * 17 / 10, "warning etcd_quota -", "etcdctl defrag");
+    check(hand, |f| status(f).size = 2 * GIB, "error etcd_quota -", "95%");
+    check(managed, |f| status(f).size = 2 * GIB, "", "");
+    check(managed, |f| status(f).size = 7 * GIB, "warning etcd_quota -", "80%");
+    check(hand, |f| status(f).errors = vec!["memberID:2 alarm:NOSPACE ".into()], "error etcd_quota -", "alarm disarm");
+}
+
+#[test]
+#[rustfmt::skip]
+fn etcd_needs_tls_off_loopback() {
+    let exposed = "warning etcd_tls -";
+    for (host, expected) in [("127.0.0.1", ""), ("[::1]", ""), ("localhost", ""), ("192.0.2.1", exposed), ("etcd", exposed)] {
+        let urls = vec![format!("http://{host}:2379")];
+        let mut settings = by_hand();
+        check(&settings, |f| members(f)[0].0.peer_urls.clone_from(&urls), expected, "");
+        settings.store.etcd.endpoints = urls;
+        check(&settings, |_| {}, expected, "");
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn backup_is_judged_by_its_interval() {
+    let (hand, managed) = (&by_hand(), &managed());
+    let ago = |days: u64| (NOW_MS - days * DAY_MS).to_string();
+    check(hand, |f| f.backup = Backup::Unscheduled, "", "");
+    check(managed, |f| f.backup = Backup::Unscheduled, "warning backup -", "hearth cluster backup schedule DESTINATION");
+    check(managed, |f| f.backup = Backup::Unknown, "", "");
+    check(hand, |f| f.backup = backup_status(&ago(2), "null"), "", "");
+    check(hand, |f| f.backup = backup_status(&ago(3), "null"), "error backup -", "over two intervals");
+    check(hand, |f| f.backup = backup_status(&ago(1), "\"denied\""), "warning backup -", "denied");
+    check(hand, |f| f.backup = backup_status("null", "\"denied\""), "error backup -", "denied");
+    check(hand, |f| f.backup = backup_status("null", "null"), "warning backup -", "not finished");
+    check(hand, |f| f.backup = Backup::Unreadable("no JSON".into()), "warning backup -", "no JSON");
+}
+
+#[test]
+#[rustfmt::skip]
+fn unsafe_settings_and_mixed_versions_are_warnings() {
+    let mut settings = by_hand();
+    check(&settings, |f| f.versions.extend(["1.1.0".to_owned()]), "warning versions -", "1.0.0, 1.1.0");
+    check(&settings, |f| f.firewall_failure = Some("denied".into()), "warning firewall a", "CAP_NET_ADMIN");
+    settings.auth.mode = AuthMode::Required;
+    settings.auth.sign_up = SignUp::Open;
+    settings.listen.functions = "0.0.0.0:3000".parse().unwrap();
+    check(&settings, |_| {}, "warning client_tls a, warning sign_up a", "auth.sign_up");
+    settings.auth.sign_up = SignUp::Admin;
+    settings.listen.trusted_proxies = vec!["192.0.2.9".into()];
+    check(&settings, |_| {}, "", "");
+    settings.docker.firewall = false;
+    check(&settings, |_| {}, "warning firewall a", "docker.firewall = true");
+}

@@ -1,0 +1,48 @@
+//! What the checks of a cluster found.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// `GET /v1/cluster/findings`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Findings {
+    /// The names of the checks that ran. Those without a finding have passed.
+    pub checks: Vec<String>,
+    /// The problems, errors first.
+    pub findings: Vec<Finding>,
+}
+
+/// A problem of a node or of the cluster, with its remedy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct Finding {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// The name of the check, such as `disk`.
+    pub check: String,
+    /// The node that has the problem; null if it concerns the cluster, or every node.
+    pub node: Option<String>,
+    /// What is wrong.
+    pub problem: String,
+    /// The command or setting that corrects it.
+    pub remedy: String,
+}
+
+/// How urgent a finding is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Something has failed, or is about to.
+    Error,
+    /// The cluster works, but is at risk.
+    Warning,
+}
+
+impl Severity {
+    /// Its name in JSON and in metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+        }
+    }
+}

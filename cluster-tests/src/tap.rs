@@ -32,7 +32,7 @@ type Ends = BTreeMap<u16, UdpSocket>;
 pub struct Tap {
     recorded: Arc<Mutex<Vec<Vec<u8>>>>,
     _carrying: Vec<AbortOnDropHandle<()>>,
-    _links: Vec<Link>,
+    links: Mutex<Vec<Link>>,
 }
 
 impl Tap {
@@ -52,9 +52,15 @@ impl Tap {
         let carry = |&port| tasks.spawn(carry(port, Arc::clone(&ends), Arc::clone(&recorded)));
         Self {
             _carrying: (ports.iter().map(carry).map(AbortOnDropHandle::new)).collect(),
-            _links: links,
+            links: Mutex::new(links),
             recorded,
         }
+    }
+
+    /// Refuses TCP connections to the node with this peer address from now on. Its gossip still passes.
+    pub fn close_tcp_port(&self, peer_address: &str) {
+        let mut links = self.links.lock();
+        links.retain(|link| link.address().to_string() != peer_address);
     }
 
     /// All datagrams so far, in their order.

@@ -12,6 +12,7 @@ mod checker;
 mod contexts;
 mod dead_letters;
 mod destinations;
+mod doctor;
 mod drain;
 mod durable;
 mod edge;

@@ -15,6 +15,7 @@ use crate::console::{Console, with_process_streams};
 use crate::context::{self, ContextCommand, Refresh};
 use crate::credentials;
 use crate::dead_letter::{self, DeadLetterCommand};
+use crate::doctor;
 use crate::emit::{self, EmitArgs};
 use crate::event_type::{self, EventTypeCommand};
 use crate::execution::{self, ExecutionCommand};
@@ -163,6 +164,10 @@ pub enum Command {
     #[command(after_help = EXIT_CODES)]
     Cluster(ClusterArgs),
 
+    /// Check the nodes and the cluster; print each problem with its remedy
+    #[command(after_help = doctor::AFTER_HELP)]
+    Doctor,
+
     /// Check readiness: exit code 0 if the node is ready, 1 if it is not
     #[command(after_help = EXIT_CODES)]
     Ready(ReadyArgs),
@@ -284,7 +289,13 @@ async fn perform_as_user(
     command: &Command,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let mut options = log_in(options, command).await?;
+    let mut options = match log_in(options, command).await {
+        // Refreshing a login is the first request to the node.
+        Err(failure) if matches!(command, Command::Doctor) => {
+            return doctor::report_failure(options, failure, console);
+        }
+        outcome => outcome?,
+    };
     let outcome = Box::pin(perform(&options, command, console)).await;
     let refresh = match command {
         _ if outcome.is_err() => Refresh::Never,
@@ -395,6 +406,7 @@ async fn perform(
         Command::Export(args) => backup::export(options, args, console).await,
         Command::Import(args) => backup::import(options, args, console).await,
         Command::Cluster(args) => cluster::run(options, args, console).await,
+        Command::Doctor => doctor::run(options, console).await,
         Command::Ready(args) => ready::run(options, args, console).await,
     }
 }

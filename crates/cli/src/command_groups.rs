@@ -40,7 +40,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Operate a cluster",
         &[
-            "node", "settings", "ready", "cluster", "export", "import", "simulate",
+            "node", "settings", "ready", "doctor", "cluster", "export", "import", "simulate",
         ],
     ),
     ("This program", &["context", "completions", "man"]),

@@ -16,6 +16,7 @@ mod console;
 mod context;
 mod credentials;
 mod dead_letter;
+mod doctor;
 mod emit;
 mod engine;
 mod event_type;

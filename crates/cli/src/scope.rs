@@ -44,7 +44,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     (SpaceUse::Refused, &[
         "node", "cluster", "cluster rotate-secret", "export", "import", "user delete", "key revoke",
         "cluster drain", "cluster undrain",
-        "image import", "image share", "image unshare", "image shared",
+        "doctor", "image import", "image share", "image unshare", "image shared",
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
         "admin delete-user",
     ]),

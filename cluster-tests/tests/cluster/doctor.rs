@@ -1,0 +1,123 @@
+//! `hearth doctor` on clusters that were broken on purpose.
+
+use std::process::Stdio;
+use std::time::{Duration, UNIX_EPOCH};
+
+use cluster_tests::node::hearth;
+use cluster_tests::{Etcd, Node, NodeOptions, Sandbox, eventually};
+use protocol::api::{Findings, Severity};
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use reqwest::Method;
+
+/// How soon a fault must be found. Gossip takes the longest, to report a dead node.
+const FOUND: Duration = Duration::from_secs(20);
+
+/// Runs the command against a node, and returns its exit code and its findings.
+async fn doctor(node: &Node) -> (Option<i32>, Findings) {
+    let mut command = tokio::process::Command::from(hearth());
+    command.args(["doctor", "--json", "--api", &node.config_url("/")]);
+    let output = command.stdin(Stdio::null()).output().await.expect("run it");
+    let report = serde_json::from_slice(&output.stdout);
+    let report = report.unwrap_or_else(|error| panic!("{error}: {output:?}"));
+    (output.status.code(), report)
+}
+
+/// Waits until the errors are exactly these, each as `CHECK NODE`.
+async fn expect_errors(node: &Node, expected: &[&str]) -> Findings {
+    eventually("the faults are found", FOUND, || async {
+        let (code, report) = doctor(node).await;
+        let errors: Vec<_> = (report.findings.iter())
+            .filter(|it| it.severity == Severity::Error)
+            .map(|it| format!("{} {}", it.check, it.node.as_deref().unwrap_or("-")))
+            .collect();
+        if errors != expected {
+            return Err(format!("{report:#?}"));
+        }
+        assert_eq!(code, Some(i32::from(!expected.is_empty())));
+        Ok(report)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_finds_old_backup_dead_member_dead_node_and_lost_quorum() {
+    let etcd = Etcd::temporary_trio().await;
+    let sandbox = Sandbox::builder()
+        .nodes(2)
+        .embedded()
+        .env(
+            "HEARTH_STORE__ETCD__ENDPOINTS",
+            &etcd.each_ref().map(Etcd::url).join(","),
+        )
+        .env("HEARTH_CONTAINERS__DISK_RESERVE", "1MiB")
+        .start()
+        .await;
+    let node = sandbox.node(0);
+    let healthy = expect_errors(&node, &[]).await;
+    for check in ["clock", "etcd_members", "etcd_quota", "ports"] {
+        assert!(healthy.checks.iter().any(|it| it == check), "{healthy:?}");
+    }
+
+    let key = format!("hearth/{}/backups/status", sandbox.id());
+    let old = r#"{"everyMs":1000,"lastSuccessAt":1,"lastError":null,"destination":"/backups"}"#;
+    etcd[0].etcdctl(&["put", &key, old]).await;
+    etcd[2].kill9();
+    sandbox.node(1).kill9();
+    let report = expect_errors(&node, &["backup -", "etcd_members -", "nodes n2"]).await;
+    let remedy = &report.findings[1].remedy;
+    assert!(remedy.contains("etcdctl member remove"), "{remedy}");
+
+    etcd[1].kill9();
+    eventually("the lost quorum is found", FOUND, || async {
+        let (_, report) = doctor(&node).await;
+        let mut findings = report.findings.iter();
+        let is_found = findings.any(|it| it.problem.contains("no quorum"));
+        is_found.then_some(()).ok_or_else(|| format!("{report:#?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_finds_ending_certificate_full_disk_closed_port_and_stopped_node() {
+    let dir = tempfile::tempdir().expect("make a directory");
+    let write = |name: &str, text: String| {
+        let path = dir.path().join(name);
+        std::fs::write(&path, text).expect("write a file");
+        path.display().to_string()
+    };
+    let key = KeyPair::generate().expect("make a key");
+    let mut params = CertificateParams::default();
+    let now = UNIX_EPOCH.elapsed().expect("the clock is set");
+    params.not_after = date_time_ymd(1970, 1, 2) + now;
+    let certificate = params.self_signed(&key).expect("sign");
+    let env = [
+        ("TLS__EVENTS__CERT_FILE", write("pem", certificate.pem())),
+        ("TLS__EVENTS__KEY_FILE", write("key", key.serialize_pem())),
+        ("CONTAINERS__DISK_RESERVE", "1000000GiB".to_owned()),
+    ];
+    let broken = NodeOptions {
+        env: Vec::from(env.map(|(name, value)| (format!("HEARTH_{name}"), value))),
+        ..NodeOptions::default()
+    };
+    let sandbox = Sandbox::builder()
+        .nodes(1)
+        .node(broken)
+        .env("HEARTH_CONTAINERS__DISK_RESERVE", "1MiB")
+        .tapped()
+        .start()
+        .await;
+    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    expect_errors(&first, &["certificates n2", "disk n2"]).await;
+    let metrics = second.request(Method::GET, &second.config_url("/metrics"));
+    let metrics = metrics.send().await.expect("an answer");
+    let metrics = metrics.text().await.expect("a body");
+    let series = r#"hearth_findings{check="disk",severity="error"} 1"#;
+    assert!(metrics.contains(series), "{metrics}");
+
+    // Only the second node sees this, and the first one still reaches it.
+    sandbox.tap().close_tcp_port(&first.peer_address());
+    expect_errors(&first, &["certificates n2", "disk n2", "ports n1"]).await;
+
+    first.kill9();
+    expect_errors(&first, &["nodes -"]).await;
+}

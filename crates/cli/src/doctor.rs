@@ -1,0 +1,172 @@
+//! `hearth doctor`: prints what the checks of all nodes found.
+
+use std::time::Duration;
+
+use protocol::api::{Finding, Findings, Severity};
+use reqwest::StatusCode;
+
+use crate::api::{Answer, Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+/// The exit codes, for the help.
+pub(crate) const AFTER_HELP: &str = "\
+Exit codes:
+  0   No check found an error; there may be warnings
+  1   A check found an error, or the node does not respond
+  64  Invalid usage or input; no request was sent
+  77  Not authorised: the command needs an admin's token";
+
+/// A node answers within 6 s, even if its peers and etcd do not.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Prints the findings.
+///
+/// # Errors
+/// When one of them is an error, or the node refuses the request.
+pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    match request(options).await {
+        Ok(answer) => print(
+            options,
+            &answer.json::<Findings>()?,
+            &answer.text(),
+            console,
+        ),
+        Err(failure) => report_failure(options, failure, console),
+    }
+}
+
+/// Prints a node that does not respond as a finding.
+///
+/// # Errors
+/// Always: that finding is an error, and any other failure is returned as it is.
+pub(crate) fn report_failure(
+    options: &Options,
+    failure: Failure,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if failure.exit != Exit::Unreachable {
+        return Err(failure);
+    }
+    let mut remedy = vec![
+        "on the node's machine, see whether the service runs (`systemctl status hearth`), read its log (`journalctl -u hearth`), \
+         and compare the address with listen.config"
+            .to_owned(),
+    ];
+    remedy.extend(failure.hints);
+    let report = Findings {
+        checks: vec!["nodes".to_owned()],
+        findings: vec![Finding {
+            severity: Severity::Error,
+            check: "nodes".to_owned(),
+            node: None,
+            problem: failure.message,
+            remedy: remedy.join("; "),
+        }],
+    };
+    let json = serde_json::to_string(&report).expect("findings have no maps");
+    print(options, &report, &json, console)
+}
+
+async fn request(options: &Options) -> Result<Answer, Failure> {
+    let call = Call::get(&["v1", "cluster", "findings"]).timeout(TIMEOUT);
+    let answer = Api::config(options)?.call(call).await?;
+    if answer.status == StatusCode::NOT_FOUND {
+        let hint = "a node of an earlier version has no checks; select another one with --api";
+        return Err(answer.failure().hint(hint));
+    }
+    answer.accept()
+}
+
+fn print(
+    options: &Options,
+    report: &Findings,
+    json: &str,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if options.json {
+        console.json(json)?;
+    } else {
+        console.text(&describe(report))?;
+    }
+    let findings = report.findings.iter();
+    let errors = findings.filter(|finding| finding.severity == Severity::Error);
+    match errors.count() {
+        0 => Ok(()),
+        1 => Err(Failure::new(Exit::Failed, "found 1 error")),
+        count => Err(Failure::new(Exit::Failed, format!("found {count} errors"))),
+    }
+}
+
+fn describe(report: &Findings) -> String {
+    let Findings { checks, findings } = report;
+    if findings.is_empty() {
+        return format!("all checks passed: {}", checks.join(", "));
+    }
+    let mut paragraphs: Vec<_> = findings.iter().map(describe_finding).collect();
+    let mut passed = checks.clone();
+    passed.retain(|check| findings.iter().all(|finding| finding.check != *check));
+    if !passed.is_empty() {
+        paragraphs.push(format!("passed: {}", passed.join(", ")));
+    }
+    paragraphs.join("\n\n")
+}
+
+fn describe_finding(finding: &Finding) -> String {
+    let node = finding.node.as_ref().map(|node| format!(" on {node}"));
+    format!(
+        "{} [{}]{}: {}\n  remedy: {}",
+        finding.severity.as_str(),
+        finding.check,
+        node.unwrap_or_default(),
+        finding.problem,
+        finding.remedy
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Server, check_ok};
+
+    const WARNING: &str = r#"{"checks":["clock","disk"],"findings":[{"severity":"warning","check":"disk","node":"n1","problem":"it is full","remedy":"enlarge it"}]}"#;
+
+    #[test]
+    fn healthy_cluster_names_its_checks() {
+        let body = r#"{"checks":["clock","disk"],"findings":[]}"#;
+        let server = Server::new(&[("200 OK", &[], body)]);
+        check_ok(&server.run("doctor"), "all checks passed: clock, disk\n");
+        assert_eq!(server.request().line, "GET /v1/cluster/findings");
+    }
+
+    #[test]
+    fn only_an_error_exits_1() {
+        let text = "warning [disk] on n1: it is full\n  remedy: enlarge it\n\npassed: clock\n";
+        check_ok(
+            &Server::new(&[("200 OK", &[], WARNING)]).run("doctor"),
+            text,
+        );
+        let error = WARNING.replace("warning", "error");
+        let outcome = Server::new(&[("200 OK", &[], error.as_str())]).run("doctor --json");
+        assert_eq!((outcome.code, outcome.out.trim_end()), (1, error.as_str()));
+        assert_eq!(outcome.err, "hearth: found 1 error\n");
+    }
+
+    #[test]
+    fn silent_node_is_a_finding() {
+        let server = Server::raw(vec![String::new()]);
+        let outcome = server.run("--timeout 100ms doctor --json");
+        assert_eq!(outcome.code, 1, "{}", outcome.err);
+        let report: Findings = serde_json::from_str(&outcome.out).unwrap();
+        let finding = &report.findings[0];
+        assert!(finding.problem.contains(&server.url), "{finding:?}");
+        assert!(finding.remedy.contains("systemctl status"), "{finding:?}");
+    }
+
+    #[test]
+    fn refusal_is_no_finding() {
+        let outcome = Server::new(&[("403 Forbidden", &[], r#"{"error":"no"}"#)]).run("doctor");
+        assert_eq!((outcome.code, outcome.out.as_str()), (77, ""));
+    }
+}

@@ -62,3 +62,26 @@ tests:
             exp_annotations:
               summary: Events for a failing subscriber were lost
               runbook_url: docs/operate/troubleshooting.md#a-subscriber-overflows
+
+  - interval: 1m
+    external_labels: { hearth_docs: docs }
+    input_series:
+      - { series: 'hearth_findings{job="hearth", instance="n1", check="nodes", severity="error"}', values: 1+0x40 }
+      - { series: 'hearth_findings{job="hearth", instance="n2", check="nodes", severity="error"}', values: 1+0x40 }
+      - { series: 'hearth_findings{job="hearth", instance="n1", check="disk", severity="error"}', values: 0+0x40 }
+      - { series: 'hearth_findings{job="hearth", instance="n1", check="disk", severity="warning"}', values: 1+0x40 }
+    alert_rule_test:
+      - alertname: HearthCheckFails
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: hearth, check: nodes }
+            exp_annotations:
+              summary: "The check nodes fails: hearth doctor prints the remedy"
+              runbook_url: docs/operate/troubleshooting.md#run-the-checks
+      - alertname: HearthCheckWarns
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: hearth, check: disk }
+            exp_annotations:
+              summary: "The check disk warns: hearth doctor prints the remedy"
+              runbook_url: docs/operate/troubleshooting.md#run-the-checks

@@ -133,3 +133,19 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 14 days"
           runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#clients"
+
+      - alert: HearthCheckFails
+        expr: max by (job, check) (hearth_findings{severity="error"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The check {{ $labels.check }} fails: hearth doctor prints the remedy"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#run-the-checks"
+
+      - alert: HearthCheckWarns
+        expr: max by (job, check) (hearth_findings{severity="warning"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The check {{ $labels.check }} warns: hearth doctor prints the remedy"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#run-the-checks"

@@ -4,7 +4,7 @@ const TONES = Object.entries({
   good: ['live', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded'],
   info: ['frozen', 'queued', 'started', 'running', 'admin'],
   warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning'],
-  bad: ['dead', 'failing', 'failed', 'expired', 'critical'],
+  bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error'],
 });
 
 /**

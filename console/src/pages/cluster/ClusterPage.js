@@ -1,6 +1,7 @@
 import { Page } from '../../components/Page.js';
 import { html } from '../../lib/html.js';
 import { useLive } from '../../lib/live.js';
+import { Findings } from './Findings.js';
 import { Forwards } from './Forwards.js';
 import { NodeCard } from './NodeCard.js';
 
@@ -12,6 +13,7 @@ export function ClusterPage() {
       <div class="columns">
         ${nodes.map((node) => html`<${NodeCard} key=${node.name} node=${node} functions=${functions} />`)}
       </div>
+      <${Findings} />
       ${live.activity && html`<${Forwards} nodes=${nodes} />`}
     <//>
   `;

@@ -26,6 +26,7 @@ mod fault;
 mod health;
 mod listing;
 mod member;
+mod snapshot;
 #[cfg(feature = "test-util")]
 pub mod testing;
 mod urls;
@@ -37,6 +38,7 @@ pub use fault::{Fault, FaultKind};
 pub use health::{MemberHealth, MemberStatus};
 pub use listing::Listed;
 pub use member::Member;
+pub use snapshot::save_snapshot;
 
 /// The largest accepted answer: a page of a listing, or the events of one revision.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

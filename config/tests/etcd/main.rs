@@ -27,6 +27,7 @@ mod members;
 mod reload;
 mod silence;
 mod sizes;
+mod snapshot;
 mod tls;
 
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,14 +1,16 @@
 //! S3: reads, writes and deletes whole objects, with the bucket in the path.
 
+mod transfer;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::Space;
 
-use super::client::{AwsClient, Request, RequestError, TRANSFER_TIMEOUT};
+use super::client::{AwsClient, Request, RequestError, Response, TRANSFER_TIMEOUT};
 use super::{DEFAULT_REGION, percent_encode};
 
-/// The pauses before the retries of a request. All three operations are idempotent.
+/// The pauses before the retries of a request. All operations can be repeated.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
 
 /// Bytes of the response to a write.
@@ -82,10 +84,23 @@ impl S3 {
         body: Bytes,
         response_bytes_max: usize,
     ) -> Result<Bytes, RequestError> {
+        let response = self.exchange(method, path, &[], body, response_bytes_max);
+        Ok(response.await?.body)
+    }
+
+    async fn exchange(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+        response_bytes_max: usize,
+    ) -> Result<Response, RequestError> {
         let region = self.client.region().await;
         let request = Request {
             endpoint: self.client.settings.s3_endpoint.as_deref(),
             method,
+            headers,
             body,
             response_bytes_max,
             timeout: TRANSFER_TIMEOUT,
@@ -94,19 +109,24 @@ impl S3 {
         for pause in RETRY_PAUSES {
             match self.client.send(request.clone()).await {
                 Err(error) if error.is_transient() => tokio::time::sleep(pause).await,
-                outcome => return Ok(outcome?.body),
+                outcome => return outcome,
             }
         }
-        Ok(self.client.send(request).await?.body)
+        self.client.send(request).await
     }
 }
 
-fn object_path(bucket: &str, key: &str) -> Result<String, RequestError> {
+fn bucket_path(bucket: &str) -> Result<String, RequestError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     if !(3..=63).contains(&bucket.len()) || !bucket.bytes().all(is_allowed) {
         let expected = "3 to 63 letters, digits, '.', '-' and '_'";
         return Err(RequestError::invalid("the bucket", bucket, expected));
     }
+    Ok(format!("/{bucket}"))
+}
+
+fn object_path(bucket: &str, key: &str) -> Result<String, RequestError> {
+    let bucket = bucket_path(bucket)?;
     // A URL resolves such segments, which would lead to another bucket.
     let has_dot_segment = key.split('/').any(|segment| matches!(segment, "." | ".."));
     if !(1..=1024).contains(&key.len()) || has_dot_segment {
@@ -114,7 +134,7 @@ fn object_path(bucket: &str, key: &str) -> Result<String, RequestError> {
         return Err(RequestError::invalid("the key", key, expected));
     }
     let segments: Vec<_> = key.split('/').map(percent_encode).collect();
-    Ok(format!("/{bucket}/{}", segments.join("/")))
+    Ok(format!("{bucket}/{}", segments.join("/")))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::aws::sign::{Unsigned, sign};
 use crate::aws::tests::client;
 use crate::http::tests::{answer, server};
 
-fn s3(endpoint: String) -> S3 {
+pub(super) fn s3(endpoint: String) -> S3 {
     let settings = AwsSettings {
         access_key_id: Some("AKNODE".into()),
         secret_access_key: Some(Secret::new("hidden")),

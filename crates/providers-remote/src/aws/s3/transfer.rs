@@ -1,0 +1,285 @@
+//! S3: lists objects, and transfers those that do not fit into memory.
+
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::stream::{BoxStream, TryStreamExt};
+
+use super::{RECEIPT_BYTES_MAX, S3, bucket_path, object_path};
+use crate::aws::client::RequestError;
+use crate::aws::percent_encode;
+
+/// The least size of each part of an upload but the last. S3 takes 10,000 parts, so an object may have 80 GB.
+const PART_BYTES: usize = 8 << 20;
+/// A page has up to 1,000 keys of up to 1,024 bytes.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+const PAGES_MAX: usize = 1000;
+
+type Pieces = BoxStream<'static, io::Result<Bytes>>;
+
+impl S3 {
+    /// Lists what is directly below a prefix, which is empty or ends with a slash: the name of each object with its size, and the
+    /// name of each further prefix with `None`.
+    ///
+    /// # Errors
+    /// [`RequestError`], also for more than a million names.
+    pub async fn list(
+        &self,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<Vec<(String, Option<u64>)>, RequestError> {
+        let (bucket_path, encoded) = (bucket_path(bucket)?, percent_encode(prefix));
+        let first = format!("{bucket_path}?list-type=2&delimiter=%2F&prefix={encoded}");
+        let (mut path, mut names) = (first.clone(), Vec::new());
+        for _ in 0..PAGES_MAX {
+            let page = self.send("GET", &path, Bytes::new(), PAGE_BYTES_MAX);
+            let page = String::from_utf8_lossy(&page.await?).into_owned();
+            if !page.contains("<ListBucketResult") {
+                return Err(malformed("ListBucketResult"));
+            }
+            names.extend(listed_names(&page, prefix));
+            let Some(token) = text(&page, "NextContinuationToken").filter(|it| !it.is_empty())
+            else {
+                return Ok(names);
+            };
+            path = format!("{first}&continuation-token={}", percent_encode(&token));
+        }
+        let expected = "one with at most a million objects";
+        Err(RequestError::invalid("the prefix", prefix, expected))
+    }
+
+    /// Reads `len` bytes of an object, which is more than zero; fewer or none at its end.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn get_range(
+        &self,
+        bucket: &str,
+        key: &str,
+        offset: u64,
+        len: u64,
+    ) -> Result<Bytes, RequestError> {
+        let path = object_path(bucket, key)?;
+        let range = format!("bytes={offset}-{}", (offset + len).saturating_sub(1));
+        let headers = [("range", range.as_str())];
+        let bytes_max = usize::try_from(len).unwrap_or(usize::MAX);
+        let response = self.exchange("GET", &path, &headers, Bytes::new(), bytes_max);
+        match response.await {
+            Ok(response) => Ok(response.body),
+            Err(RequestError::Service { status: 416, .. }) => Ok(Bytes::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates or replaces an object, with one part in memory at a time. The object appears only if the stream ends without an error.
+    ///
+    /// # Errors
+    /// That of the stream, or a [`RequestError`].
+    pub async fn put_stream(&self, bucket: &str, key: &str, content: Pieces) -> io::Result<()> {
+        let parts = Parts {
+            content: Some(content),
+            part_bytes: PART_BYTES,
+        };
+        self.put_parts(bucket, key, parts).await
+    }
+
+    async fn put_parts(&self, bucket: &str, key: &str, mut parts: Parts) -> io::Result<()> {
+        let first = parts.read().await?;
+        if parts.content.is_none() {
+            return self.put(bucket, key, first).await.map_err(io::Error::other);
+        }
+        let path = object_path(bucket, key).map_err(io::Error::other)?;
+        let upload = self.begin_upload(&path).await.map_err(io::Error::other)?;
+        let outcome = Box::pin(self.upload_parts(&upload, first, parts)).await;
+        if outcome.is_err() {
+            // If this fails too, the parts stay until a lifecycle rule of the bucket removes them.
+            let abort = self.send("DELETE", &upload, Bytes::new(), RECEIPT_BYTES_MAX);
+            let _ = abort.await;
+        }
+        outcome
+    }
+
+    /// Returns the path and query of the upload.
+    async fn begin_upload(&self, path: &str) -> Result<String, RequestError> {
+        // The library omits the length of an empty body.
+        let (start, headers) = (format!("{path}?uploads="), [("content-length", "0")]);
+        let response = self.exchange("POST", &start, &headers, Bytes::new(), RECEIPT_BYTES_MAX);
+        let body = response.await?.body;
+        let id = text(&String::from_utf8_lossy(&body), "UploadId");
+        let id = id.ok_or_else(|| malformed("UploadId"))?;
+        Ok(format!("{path}?uploadId={}", percent_encode(&id)))
+    }
+
+    async fn upload_parts(&self, upload: &str, first: Bytes, mut parts: Parts) -> io::Result<()> {
+        let (mut part, mut receipts) = (first, Vec::<String>::new());
+        while !part.is_empty() {
+            let number = receipts.len() + 1;
+            let path = format!("{upload}&partNumber={number}");
+            let response = self.exchange("PUT", &path, &[], part, RECEIPT_BYTES_MAX);
+            let headers = response.await.map_err(io::Error::other)?.headers;
+            let etag = headers.get("etag").and_then(|etag| etag.to_str().ok());
+            let etag = etag.ok_or_else(|| io::Error::other(malformed("ETag")))?;
+            receipts.push(format!(
+                "<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
+            ));
+            part = parts.read().await?;
+        }
+        let receipts = receipts.concat();
+        let body = format!("<CompleteMultipartUpload>{receipts}</CompleteMultipartUpload>");
+        let headers = [("content-type", "application/xml")];
+        let response = self.exchange("POST", upload, &headers, body.into(), RECEIPT_BYTES_MAX);
+        let body = response.await.map_err(io::Error::other)?.body;
+        // S3 sends the status 200 before it knows the result.
+        let result = String::from_utf8_lossy(&body);
+        if result.contains("<Error>") {
+            return Err(io::Error::other(RequestError::Service {
+                status: 200,
+                code: text(&result, "Code").unwrap_or_default(),
+                message: text(&result, "Message").unwrap_or_default(),
+            }));
+        }
+        Ok(())
+    }
+}
+
+/// Joins the pieces of a stream to parts.
+struct Parts {
+    /// `None` after its end.
+    content: Option<Pieces>,
+    part_bytes: usize,
+}
+
+impl Parts {
+    /// The next part; empty after the last.
+    async fn read(&mut self) -> io::Result<Bytes> {
+        let mut part = BytesMut::new();
+        while part.len() < self.part_bytes {
+            let Some(content) = &mut self.content else {
+                break;
+            };
+            let piece = content.try_next().await?;
+            match piece {
+                Some(piece) => part.extend_from_slice(&piece),
+                None => self.content = None,
+            }
+        }
+        Ok(part.freeze())
+    }
+}
+
+fn listed_names(page: &str, prefix: &str) -> Vec<(String, Option<u64>)> {
+    let name = |element: &str, tag: &str| {
+        let key = text(element, tag)?;
+        Some(key.strip_prefix(prefix)?.trim_end_matches('/').to_owned())
+    };
+    let objects = elements(page, "Contents").into_iter().filter_map(|object| {
+        let size = text(object, "Size")?.parse::<u64>().ok()?;
+        Some((name(object, "Key")?, Some(size)))
+    });
+    let prefixes = elements(page, "CommonPrefixes").into_iter();
+    let prefixes = prefixes.filter_map(|common| Some((name(common, "Prefix")?, None)));
+    objects.chain(prefixes).collect()
+}
+
+/// The contents of all elements with a name.
+fn elements<'a>(xml: &'a str, tag: &str) -> Vec<&'a str> {
+    let (open, close) = (format!("<{tag}>"), format!("</{tag}>"));
+    let rests = xml.split(open.as_str()).skip(1);
+    let contents = rests.filter_map(|rest| Some(rest.split_once(close.as_str())?.0));
+    contents.collect()
+}
+
+/// The text of the first element with a name.
+fn text(xml: &str, tag: &str) -> Option<String> {
+    let escaped = elements(xml, tag).into_iter().next()?;
+    let text = escaped.replace("&lt;", "<").replace("&gt;", ">");
+    let text = text.replace("&quot;", "\"").replace("&apos;", "'");
+    Some(text.replace("&amp;", "&"))
+}
+
+fn malformed(missing: &str) -> RequestError {
+    let why = format!("the response of S3 has no {missing}");
+    RequestError::Unreachable { why }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream::{self, StreamExt};
+    use tokio::sync::mpsc::Receiver;
+
+    use super::*;
+    use crate::aws::s3::tests::s3;
+    use crate::http::tests::{answer, server};
+
+    fn request_lines(requests: &mut Receiver<String>) -> Vec<String> {
+        let all = std::iter::from_fn(|| requests.try_recv().ok());
+        all.map(|request| request.split(" HTTP/").next().unwrap().to_owned())
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn list_follows_pages_and_names_objects_and_prefixes() {
+        let pages = [
+            "<Prefix>p/</Prefix><NextContinuationToken>a+b</NextContinuationToken><Contents><Key>p/a&amp;b</Key><Size>3</Size></Contents>",
+            "<Prefix>p/</Prefix><CommonPrefixes><Prefix>p/dir/</Prefix></CommonPrefixes>",
+        ];
+        let pages = pages.map(|page| format!("<ListBucketResult>{page}</ListBucketResult>"));
+        let answers = pages.map(|page| answer("200 OK", "", &page));
+        let (address, mut requests) = server(answers.to_vec()).await;
+        let s3 = s3(format!("http://{address}"));
+        assert_eq!(
+            s3.list("bucket", "p/").await.unwrap(),
+            [("a&b".to_owned(), Some(3)), ("dir".to_owned(), None)]
+        );
+        assert_eq!(
+            request_lines(&mut requests)[1],
+            "GET /bucket?list-type=2&delimiter=%2F&prefix=p%2F&continuation-token=a%2Bb"
+        );
+    }
+
+    #[tokio::test]
+    async fn range_behind_the_end_is_empty() {
+        let (address, mut requests) = server(vec![
+            answer("206 Partial Content", "", "cd"),
+            answer("416 Range Not Satisfiable", "", ""),
+        ])
+        .await;
+        let s3 = s3(format!("http://{address}"));
+        assert_eq!(s3.get_range("bucket", "k", 2, 4).await.unwrap(), "cd");
+        assert!(requests.recv().await.unwrap().contains("range: bytes=2-5"));
+        assert_eq!(s3.get_range("bucket", "k", 4, 4).await.unwrap(), "");
+    }
+
+    #[tokio::test]
+    async fn upload_in_parts_is_completed_or_aborted() {
+        let (complete, abort) = ("POST /bucket/k?uploadId=7", "DELETE /bucket/k?uploadId=7");
+        let refusal = "<Error><Code>InternalError</Code></Error>";
+        for (is_broken, result, last) in [
+            (false, "<CompleteMultipartUploadResult/>", complete),
+            (false, refusal, abort),
+            (true, "", abort),
+        ] {
+            let (address, mut requests) = server(vec![
+                answer("200 OK", "", "<UploadId>7</UploadId>"),
+                answer("200 OK", "etag: \"1\"\r\n", ""),
+                answer("200 OK", "etag: \"2\"\r\n", ""),
+                answer("200 OK", "", result),
+            ])
+            .await;
+            let mut pieces = Vec::from(["a", "b", "cd"].map(|piece| Ok(Bytes::from(piece))));
+            if is_broken {
+                pieces.push(Err(io::Error::other("broken")));
+            }
+            let parts = Parts {
+                content: Some(stream::iter(pieces).boxed()),
+                part_bytes: 2,
+            };
+            let s3 = s3(format!("http://{address}"));
+            let outcome = s3.put_parts("bucket", "k", parts).await;
+            assert_eq!(outcome.is_ok(), last == complete, "{outcome:?}");
+            let lines = request_lines(&mut requests);
+            assert_eq!(lines[2], "PUT /bucket/k?uploadId=7&partNumber=2");
+            assert_eq!(lines.last().unwrap(), last);
+        }
+    }
+}

@@ -17,4 +17,6 @@ pub use error::Error;
 pub use record::{ArchiveRecord, archives_of};
 pub use remote::{ImageRuntime, ImageUse, ObjectStore, Peers};
 pub use runtimes::{base_image, base_images};
-pub use store::{Args, Compiler, FoundImage, Packages, Tree, Unpacked, digests_of, stream_file};
+pub use store::{
+    Args, Code, Compiler, FoundImage, Packages, Tree, Unpacked, digests_of, stream_file,
+};

@@ -22,6 +22,7 @@ use crate::{ArchiveRecord, Error, ImageRuntime, ObjectStore, Peers};
 mod blobs;
 mod bytecode;
 mod evacuate;
+mod code;
 mod fetch;
 mod images;
 mod peers;
@@ -33,11 +34,16 @@ mod upload;
 
 pub use blobs::stream_file;
 pub use bytecode::{Compiler, Tree};
+pub use code::Code;
 pub use images::{FoundImage, digests_of};
 pub use trees::Unpacked;
 
 /// How many archives a node receives at once from users, and how many from peers or the bucket. Each is in memory meanwhile.
 const TRANSFERS_MAX: usize = 4;
+
+/// The directories of archives and of blobs, below [`Args::dir`].
+const ARCHIVES: &str = "archives";
+const BLOBS: &str = "blobs";
 
 /// Stores, finds and unpacks archives; cheap to clone.
 #[derive(Debug, Clone)]
@@ -95,9 +101,9 @@ impl Packages {
     /// Opens the archives of a node. [`Packages::run_maintenance`] keeps them complete.
     pub fn new(args: Args) -> Self {
         Self(Arc::new(Shared {
-            archives: Directory::new(args.dir.join("archives")),
+            archives: Directory::new(args.dir.join(ARCHIVES)),
             trees: Directory::new(args.dir.join("trees")),
-            blobs: Directory::new(args.dir.join("blobs")),
+            blobs: Directory::new(args.dir.join(BLOBS)),
             manifests: Directory::new(args.dir.join("manifests")),
             runtime: OnceLock::new(),
             blob_fetches: Semaphore::new(TRANSFERS_MAX),

@@ -17,6 +17,7 @@ use super::*;
 use crate::archive::tests::zip;
 use crate::unused::UnusedSince;
 
+mod code;
 mod stored_images;
 
 /// What one node reaches. A peer that is `None` counts as alive, but does not answer.

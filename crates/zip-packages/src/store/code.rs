@@ -1,0 +1,129 @@
+//! Archives and blobs as one list of files, for backups.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use protocol::image::{Blob, StoredImage};
+use protocol::package::Archive;
+use protocol::{Record, Space};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::blobs::{blob_name, stream_file};
+use super::{ARCHIVES, BLOBS, Packages, file_name};
+use crate::record::decode;
+use crate::{ArchiveRecord, Error};
+
+const PAGE_LEN: usize = 500;
+
+/// A file of code that the cluster stores. Manifests of backups have it as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Code {
+    /// The zip archive of a function or a layer.
+    Archive {
+        /// Its space.
+        space: Space,
+        /// Its digest and sizes.
+        archive: Archive,
+    },
+    /// The configuration or a layer of an image.
+    Blob {
+        /// Its space; `None` for an image of the cluster.
+        space: Option<Space>,
+        /// Its digest and size.
+        blob: Blob,
+    },
+}
+
+impl Code {
+    /// Its space; `None` if it belongs to the cluster.
+    pub fn space(&self) -> Option<&Space> {
+        match self {
+            Self::Archive { space, .. } => Some(space),
+            Self::Blob { space, .. } => space.as_ref(),
+        }
+    }
+
+    /// Its digest and size.
+    pub fn content(&self) -> Blob {
+        match self {
+            Self::Archive { archive, .. } => Blob {
+                sha256: archive.sha256,
+                size: archive.size,
+            },
+            Self::Blob { blob, .. } => *blob,
+        }
+    }
+
+    /// Where a node with this [`crate::Args::dir`] looks for it.
+    pub fn path_in(&self, dir: &Path) -> PathBuf {
+        match self {
+            Self::Archive { space, archive } => dir.join(ARCHIVES).join(file_name(space, archive)),
+            Self::Blob { space, blob } => {
+                dir.join(BLOBS).join(blob_name(space.as_ref(), blob.sha256))
+            }
+        }
+    }
+}
+
+impl Packages {
+    /// Lists the archives and the blobs of images, each once. That includes all that records have used within
+    /// `packages.keep_unused`. Empty blobs are left out, since nodes need no copy of them.
+    ///
+    /// # Errors
+    /// When the config store fails.
+    pub async fn list_code(&self) -> Result<Vec<Code>, Error> {
+        let records = self.read_pages::<ArchiveRecord>(ArchiveRecord::PREFIX);
+        let (records, mut code) = (records.await?, Vec::new());
+        for record in records {
+            if !record.deleting {
+                let (space, archive) = (record.space, record.archive);
+                code.push(Code::Archive { space, archive });
+            }
+        }
+        let images = self.read_pages::<StoredImage>(StoredImage::PREFIX).await?;
+        let mut seen = BTreeSet::new();
+        for image in images {
+            for blob in image.blobs() {
+                if blob.size > 0 && seen.insert((image.space.clone(), blob.sha256)) {
+                    let space = image.space.clone();
+                    code.push(Code::Blob { space, blob });
+                }
+            }
+        }
+        Ok(code)
+    }
+
+    /// Reads a file of code in pieces, from this node, a peer or the bucket.
+    ///
+    /// # Errors
+    /// When none of them has it.
+    pub async fn stream_code(
+        &self,
+        code: &Code,
+    ) -> Result<BoxStream<'static, io::Result<Bytes>>, Error> {
+        match code {
+            Code::Archive { space, archive } => Ok(stream_file(self.open(space, *archive).await?)),
+            Code::Blob { space, blob } => self.stream_blob(space.as_ref(), *blob).await,
+        }
+    }
+
+    async fn read_pages<R: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<R>, Error> {
+        let (mut records, mut after) = (Vec::new(), None::<String>);
+        loop {
+            let store = &self.0.args.store;
+            let page = store.list_page(prefix, after.as_deref(), PAGE_LEN).await?;
+            let Some(last) = page.last() else {
+                return Ok(records);
+            };
+            after = Some(last.key.clone());
+            for entry in &page {
+                records.push(decode::<R>(entry)?);
+            }
+        }
+    }
+}

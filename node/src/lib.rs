@@ -16,3 +16,4 @@ pub mod telemetry;
 mod wire;
 
 pub use node::{Node, NodeHandle, StartError};
+pub use wire::backups::{Fetched, fetch as fetch_backup};

@@ -35,6 +35,7 @@ use crate::telemetry::Metrics;
 mod archives;
 #[cfg_attr(not(feature = "aws"), path = "wire/without_aws.rs")]
 mod aws;
+pub(crate) mod backups;
 mod containers;
 #[cfg(feature = "http")]
 mod destinations;

@@ -17,12 +17,14 @@ use crate::subscription::Subscription;
 use crate::version::{Alias, PublishedVersion, Target};
 
 mod addresses;
+mod backups;
 mod drain;
 mod findings;
 mod owned;
 mod scaling;
 
 pub use addresses::{ClusterAddresses, NodeAddresses};
+pub use backups::{BackupReport, BackupSchedule, BackupStatus};
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};
 pub use owned::{FunctionCreated, FunctionDeleted, OwnedFunction, OwnedFunctionDetail};

@@ -38,11 +38,13 @@ pub enum Feature {
     Placement,
     /// The store marks a node as drained.
     NodeDrain,
+    /// The cluster takes backups on a schedule.
+    ScheduledBackups,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -60,6 +62,7 @@ impl Feature {
         Self::QualifiedDelivery,
         Self::Placement,
         Self::NodeDrain,
+        Self::ScheduledBackups,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -82,6 +85,7 @@ impl Feature {
             Self::QualifiedDelivery => "delivery.qualifier",
             Self::Placement => "placement",
             Self::NodeDrain => "node.drain",
+            Self::ScheduledBackups => "backups.schedule",
         }
     }
 

@@ -22,6 +22,7 @@ const GROUPS: &[&[&str]] = &[
         "queue",
         "plugins",
         "accounts",
+        "backups",
         "limits",
         "scaling",
     ],

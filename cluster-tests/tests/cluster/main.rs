@@ -30,6 +30,7 @@ mod node_loss;
 mod queue_etcd;
 mod queue_nats;
 mod routing;
+mod scheduled_backups;
 mod silent_peer;
 mod startup;
 mod store_outage;

@@ -3,6 +3,7 @@
 
 mod accounts;
 mod aws_api;
+mod backups;
 mod clients;
 mod cloud;
 mod compose;

@@ -9,6 +9,7 @@ use crate::failure::Failure;
 use crate::options::Options;
 use crate::table::{short_id, table};
 
+mod backup;
 pub(crate) mod drain;
 mod rotate_secret;
 
@@ -41,6 +42,8 @@ enum ClusterCommand {
     Drain(DrainArgs),
     /// Let a drained node take work again
     Undrain(UndrainArgs),
+    /// Show, schedule or take backups to a directory or S3
+    Backup(backup::BackupArgs),
 }
 
 /// Prints the cluster's nodes, or runs the subcommand.
@@ -55,6 +58,7 @@ pub(crate) async fn run(
     if let Some(command) = &args.command {
         return match command {
             ClusterCommand::RotateSecret(args) => rotate_secret::run(options, args, console).await,
+            ClusterCommand::Backup(args) => Box::pin(backup::run(options, args, console)).await,
             ClusterCommand::Drain(args) => drain::run(options, args, console).await,
             ClusterCommand::Undrain(args) => drain::undrain(options, args, console).await,
         };

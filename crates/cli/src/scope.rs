@@ -47,6 +47,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "doctor", "image import", "image share", "image unshare", "image shared",
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
         "admin delete-user",
+        "cluster backup", "cluster backup schedule", "cluster backup unschedule", "cluster backup now",
     ]),
     (SpaceUse::Unrelated, &[
         "settings", "new", "build", "simulate", "completions", "man", "ready", "login", "logout",

@@ -42,6 +42,7 @@ mod meters;
 mod named;
 mod records;
 mod scaling;
+mod scheduled_backups;
 mod schedules;
 mod secrets;
 mod selectors;
@@ -78,6 +79,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .merge(stored_images::routes())
         .merge(blobs::routes())
         .merge(shared_images::routes())
+        .merge(scheduled_backups::routes())
         .routes(routes!(attention::list))
         .routes(routes!(findings::list))
         .routes(routes!(archives::download, archives::upload))

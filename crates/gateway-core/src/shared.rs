@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use accounts::Accounts;
 use actors::invoker::Completed;
+use backups::Backups;
 use catalog::Catalog;
 use config::settings::LambdaSettings;
 use events::Emitter;
@@ -62,6 +63,8 @@ pub struct Shared {
     pub monitor: OnceLock<Arc<Monitor>>,
     /// Checks the queues of event source mappings.
     pub sqs: OnceLock<Arc<dyn events::sources::SqsApi>>,
+    /// Schedules backups, if the store is etcd.
+    pub backups: OnceLock<Backups>,
     /// How long work may wait in the queue, unless its function says otherwise.
     pub queued_age_max: Duration,
     /// How long an instance may take to become ready.
@@ -76,6 +79,15 @@ impl Shared {
     /// The monitor, unless the edge was built without one.
     pub fn monitor(&self) -> Result<&Arc<Monitor>, Error> {
         self.monitor.get().ok_or_else(Error::plain_not_found)
+    }
+
+    /// The scheduled backups, unless the node has no etcd.
+    pub fn backups(&self) -> Result<&Backups, Error> {
+        self.backups.get().ok_or_else(|| {
+            Error::invalid(
+                "scheduled backups need etcd, and this node has the embedded store: use `hearth export`",
+            )
+        })
     }
 
     /// Reads and changes records.

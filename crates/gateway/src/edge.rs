@@ -222,6 +222,7 @@ impl Edge {
             emitter,
             monitor: OnceLock::new(),
             sqs: OnceLock::new(),
+            backups: OnceLock::new(),
             queued_age_max: settings.queue.max_age,
             start_timeout: settings.node.start_timeout,
             tasks: TaskTracker::new(),
@@ -273,6 +274,15 @@ impl Edge {
     #[must_use]
     pub fn with_sqs(self, sqs: Arc<dyn events::sources::SqsApi>) -> Self {
         self.shared.sqs.get_or_init(|| sqs);
+        self
+    }
+
+    /// Adds the scheduled backups, if the node has them.
+    #[must_use]
+    pub fn with_backups(self, backups: Option<backups::Backups>) -> Self {
+        if let Some(backups) = backups {
+            self.shared.backups.get_or_init(|| backups);
+        }
         self
     }
 

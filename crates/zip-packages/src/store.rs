@@ -21,8 +21,8 @@ use crate::{ArchiveRecord, Error, ImageRuntime, ObjectStore, Peers};
 
 mod blobs;
 mod bytecode;
-mod evacuate;
 mod code;
+mod evacuate;
 mod fetch;
 mod images;
 mod peers;

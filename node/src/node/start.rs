@@ -159,6 +159,7 @@ impl Startup<'_> {
             .edge(ports.clients, control, &events, admin_token, accounts)
             .with_monitor(monitor)
             .with_sqs(sqs)
+            .with_backups(self.start_backups(control))
             .with_inner(ports.inner, Arc::new(wire::Instances(callers)));
         let edge_shutdown = CancellationToken::new();
         let edge = edge.serve(edge_shutdown.clone(), &self.tracker);
@@ -366,6 +367,14 @@ impl Startup<'_> {
             node: Arc::new(control.clone()),
             sqs: Arc::clone(sqs),
         })
+    }
+
+    fn start_backups(&self, control: &Control) -> Option<backups::Backups> {
+        let (node_id, packages) = (self.identity.node_id(), control.catalog.packages()?);
+        let backups =
+            wire::backups::open(self.settings, node_id, &self.store, packages, &self.aws)?;
+        self.spawn(backups.clone().run());
+        Some(backups)
     }
 
     fn start_monitor(

@@ -17,6 +17,9 @@ use tokio_util::task::TaskTracker;
 use super::Backends;
 use crate::node::StartError;
 
+/// The directory of archives and images, below `node.data_dir`.
+pub(super) const PACKAGES_DIR: &str = "packages";
+
 impl Backends<'_> {
     /// Opens the archives, and starts their maintenance.
     pub(super) fn packages(
@@ -36,7 +39,7 @@ impl Backends<'_> {
             settings: self.settings.packages.clone(),
             blob_bytes_max: self.settings.docker.image_disk_max.as_u64(),
             disk_reserve_bytes: disk_reserve.map(|size| size.as_u64()),
-            dir: dir.join("packages"),
+            dir: dir.join(PACKAGES_DIR),
             cluster: self.settings.cluster.id.clone(),
             store: Arc::clone(&self.store),
             peers: Arc::new(ClusterPeers {

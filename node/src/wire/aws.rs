@@ -1,9 +1,11 @@
 //! The node's own access to AWS.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use backups::{Pieces, Storage};
 use bytes::Bytes;
 use config::Settings;
 use config::settings::AuthMode;
@@ -118,4 +120,46 @@ impl ObjectStore for S3Objects {
 
 fn write_failed(error: RequestError) -> Error {
     Error::Unavailable(format!("writing to packages.bucket: {error}"))
+}
+
+/// S3 for backups.
+pub(super) fn backup_storage(client: &AwsClient) -> Arc<dyn Storage> {
+    Arc::new(S3Storage(S3::new(client.clone())))
+}
+
+#[derive(Debug)]
+struct S3Storage(S3);
+
+#[async_trait]
+impl Storage for S3Storage {
+    async fn list(&self, path: &str) -> io::Result<Vec<(String, Option<u64>)>> {
+        let path = format!("{path}/");
+        let (bucket, prefix) = bucket_and_key(&path);
+        self.0.list(bucket, prefix).await.map_err(io::Error::other)
+    }
+
+    async fn read(&self, path: &str, offset: u64, len: u64) -> io::Result<Bytes> {
+        let (bucket, key) = bucket_and_key(path);
+        let piece = self.0.get_range(bucket, key, offset, len).await;
+        piece.map_err(|error| match error {
+            RequestError::Service { status: 404, .. } => {
+                io::Error::new(io::ErrorKind::NotFound, error)
+            }
+            _ => io::Error::other(error),
+        })
+    }
+
+    async fn write(&self, path: &str, content: Pieces) -> io::Result<()> {
+        let (bucket, key) = bucket_and_key(path);
+        Box::pin(self.0.put_stream(bucket, key, content)).await
+    }
+
+    async fn remove(&self, path: &str) -> io::Result<()> {
+        let (bucket, key) = bucket_and_key(path);
+        self.0.delete(bucket, key).await.map_err(io::Error::other)
+    }
+}
+
+fn bucket_and_key(path: &str) -> (&str, &str) {
+    path.split_once('/').unwrap_or((path, ""))
 }

@@ -1,9 +1,11 @@
 //! Replaces `aws.rs` without the feature `aws`: every request to SQS, SNS or S3 is refused.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use backups::{Pieces, Storage};
 use bytes::Bytes;
 use config::Settings;
 use events::SendMessage;
@@ -84,5 +86,28 @@ impl ObjectStore for AwsClient {
 
     async fn delete(&self, _: &str, _: &str) -> Result<(), Error> {
         Err(Error::Unavailable(MISSING.into()))
+    }
+}
+
+pub(super) fn backup_storage(client: &AwsClient) -> Arc<dyn Storage> {
+    Arc::new(client.clone())
+}
+
+#[async_trait]
+impl Storage for AwsClient {
+    async fn list(&self, _: &str) -> io::Result<Vec<(String, Option<u64>)>> {
+        Err(io::Error::other(MISSING))
+    }
+
+    async fn read(&self, _: &str, _: u64, _: u64) -> io::Result<Bytes> {
+        Err(io::Error::other(MISSING))
+    }
+
+    async fn write(&self, _: &str, _: Pieces) -> io::Result<()> {
+        Err(io::Error::other(MISSING))
+    }
+
+    async fn remove(&self, _: &str) -> io::Result<()> {
+        Err(io::Error::other(MISSING))
     }
 }

@@ -54,6 +54,15 @@ impl From<executions::Error> for Error {
     }
 }
 
+impl From<backups::Error> for Error {
+    fn from(error: backups::Error) -> Self {
+        match &error {
+            backups::Error::Store(error) => store_error(error),
+            _ => Failure::from(&error).into(),
+        }
+    }
+}
+
 fn store_error(error: &config::store::Error) -> Error {
     let mut failure = Failure::from(error);
     if failure.effect == Effect::Interrupted {

@@ -1,0 +1,147 @@
+//! The file system as a storage. It creates files with mode 0600 and directories with 0700.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use support::files::{NewFile, sync_parent};
+
+use crate::location::{Pieces, Storage};
+
+#[derive(Debug)]
+pub(crate) struct FileSystem;
+
+#[async_trait]
+impl Storage for FileSystem {
+    async fn list(&self, path: &str) -> io::Result<Vec<(String, Option<u64>)>> {
+        let path = PathBuf::from(path);
+        blocking(move || list(&path)).await
+    }
+
+    async fn read(&self, path: &str, offset: u64, len: u64) -> io::Result<Bytes> {
+        let path = PathBuf::from(path);
+        blocking(move || {
+            let (mut file, mut piece) = (File::open(path)?, Vec::new());
+            file.seek(SeekFrom::Start(offset))?;
+            file.take(len).read_to_end(&mut piece)?;
+            Ok(Bytes::from(piece))
+        })
+        .await
+    }
+
+    async fn write(&self, path: &str, mut content: Pieces) -> io::Result<()> {
+        let path = PathBuf::from(path);
+        let begun = blocking(move || {
+            create_parent(&path)?;
+            NewFile::begin(&path)
+        });
+        let mut new = begun.await?;
+        while let Some(piece) = content.try_next().await? {
+            let appended = blocking(move || {
+                new.file().write_all(&piece)?;
+                Ok(new)
+            });
+            new = appended.await?;
+        }
+        blocking(move || new.replace()).await
+    }
+
+    async fn remove(&self, path: &str) -> io::Result<()> {
+        match tokio::fs::remove_file(path).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    async fn remove_empty(&self, path: &str) {
+        let _ = tokio::fs::remove_dir(path).await;
+    }
+}
+
+/// The name that a file gets when it is complete. It differs for what a killed node left of a [`NewFile`].
+pub(crate) fn final_name(name: &str) -> &str {
+    let temporary = name.strip_prefix('.');
+    let temporary = temporary.and_then(|rest| rest.split_once(".new-"));
+    temporary.map_or(name, |(name, _)| name)
+}
+
+/// Whether a path is in the `/tmp` or `/var/tmp` that systemd deletes when the service stops. `mounts` is `/proc/self/mountinfo`.
+pub(crate) fn is_private_tmp(path: &Path, mounts: &str) -> bool {
+    let covering = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(3);
+        let (root, mount_point) = (fields.next()?, fields.next()?);
+        let is_covering = path.starts_with(mount_point);
+        is_covering.then_some((mount_point.len(), root))
+    });
+    let innermost = covering.max_by_key(|(len, _)| *len);
+    innermost.is_some_and(|(_, root)| root.contains("/systemd-private-"))
+}
+
+/// Leaves out links, so that none is followed or removed.
+fn list(path: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let metadata = match entry.metadata() {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            metadata => metadata?,
+        };
+        if let Ok(name) = entry.file_name().into_string()
+            && !metadata.is_symlink()
+        {
+            names.push((name, (!metadata.is_dir()).then_some(metadata.len())));
+        }
+    }
+    Ok(names)
+}
+
+fn create_parent(path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|parent| !parent.is_dir()) else {
+        return Ok(());
+    };
+    create_parent(parent)?;
+    match DirBuilder::new().mode(0o700).create(parent) {
+        Ok(()) => sync_parent(parent),
+        Err(_) if parent.is_dir() => Ok(()),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            let why = format!("{} is not a directory", parent.display());
+            Err(io::Error::new(ErrorKind::NotADirectory, why))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let task = tokio::task::spawn_blocking(work);
+    task.await.map_err(io::Error::other)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_tmp_of_systemd_is_recognized() {
+        let mounts = "\
+20 1 8:1 / / ro - ext4 /dev/sda1 rw
+21 20 8:1 /var/tmp/systemd-private-1-hearth.service-a/tmp /var/tmp rw - ext4 /dev/sda1 rw
+22 21 8:2 / /var/tmp/disk rw - ext4 /dev/sda2 rw";
+        for (path, expected) in [
+            ("/var/tmp/backups", true),
+            ("/var/tmp/disk/backups", false),
+            ("/var/tmpfiles", false),
+        ] {
+            assert_eq!(is_private_tmp(Path::new(path), mounts), expected, "{path}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Why a backup was not scheduled, taken or read.
+
+use protocol::{Component, Effect, ErrorCode, Failure};
+
+use crate::manifest::FORMAT;
+
+/// Why a backup was not scheduled, taken or read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A schedule or a location is refused.
+    #[error("{0}")]
+    Invalid(String),
+    /// The cluster has no schedule.
+    #[error("no backups are scheduled: run `hearth cluster backup schedule DESTINATION` first")]
+    NotScheduled,
+    /// This node may not go on with a backup.
+    #[error("the schedule has changed, or another node took over the backup")]
+    ClaimLost,
+    /// A disk or S3 failed, or the backup was interrupted.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A location has no complete backup.
+    #[error("there is no complete backup at {0}")]
+    NoBackup(String),
+    /// A destination has the backups of several clusters.
+    #[error("{location} has backups of several clusters, expected one of: {}", .found.join(", "))]
+    SeveralClusters {
+        /// The destination.
+        location: String,
+        /// The newest backup of each cluster.
+        found: Vec<String>,
+    },
+    /// A file of a backup is missing, or has other content than was written.
+    #[error("{location} is damaged: {why}")]
+    Damaged {
+        /// The file.
+        location: String,
+        /// What was found.
+        why: String,
+    },
+    /// A later version wrote the backup.
+    #[error(
+        "{location} has format {format}, expected {}: a later version of Hearth wrote it, and can read it",
+        FORMAT
+    )]
+    NewerFormat {
+        /// The manifest.
+        location: String,
+        /// Its format.
+        format: u32,
+    },
+    /// The config store failed.
+    #[error(transparent)]
+    Store(#[from] config::store::Error),
+}
+
+impl Error {
+    /// The error's code.
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::Invalid(_) | Self::SeveralClusters { .. } | Self::NewerFormat { .. } => {
+                ErrorCode::InvalidRequest
+            }
+            Self::NotScheduled | Self::ClaimLost => ErrorCode::Conflict,
+            Self::Unavailable(_) => ErrorCode::StoreUnavailable,
+            Self::NoBackup(_) => ErrorCode::NotFound,
+            Self::Damaged { .. } => ErrorCode::Internal,
+            Self::Store(error) => error.code(),
+        }
+    }
+
+    /// Whether a change of the schedule may have been stored.
+    pub fn effect(&self) -> Effect {
+        match self {
+            Self::Store(error) => error.effect(),
+            _ => Effect::Refused,
+        }
+    }
+}
+
+impl From<&Error> for Failure {
+    fn from(error: &Error) -> Self {
+        let message = error.to_string();
+        Self::new(error.code(), Component::Store, error.effect(), message)
+    }
+}

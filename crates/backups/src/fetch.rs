@@ -1,0 +1,110 @@
+//! Finds a backup, verifies it, and copies it to this machine.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use protocol::image::Blob;
+
+use crate::copy::{CopyError, copy, describe, read_whole, verify};
+use crate::location::Location;
+use crate::manifest::{Manifest, SNAPSHOT, STATE, WHOLE_BYTES_MAX};
+use crate::series::{Series, backup_number};
+use crate::{Error, Storage};
+
+/// A backup on this machine.
+pub struct Fetched {
+    /// The snapshot of etcd.
+    pub snapshot: PathBuf,
+    /// The content of `cluster/state.json`; `None` for a cluster that was set up by hand.
+    pub state: Option<Vec<u8>>,
+    /// When the backup began, in milliseconds since 1970.
+    pub taken_at_ms: u64,
+    /// The number of its archives and blobs.
+    pub code_count: usize,
+}
+
+/// Leaves out the state, which has the cluster's keys.
+impl fmt::Debug for Fetched {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Fetched")
+            .field("snapshot", &self.snapshot)
+            .field("taken_at_ms", &self.taken_at_ms)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Writes the snapshot of a backup into the directory `into`, and its code to `packages_dir`, which is a node's
+/// [`packages::Args::dir`]. `location` is one backup, or a destination or a cluster's directory in it for the newest complete one.
+///
+/// # Errors
+/// When there is no backup or those of several clusters, a file is damaged, or a later version wrote it. No damaged file is written.
+pub async fn fetch(
+    location: &str,
+    s3: &Arc<dyn Storage>,
+    into: &Path,
+    packages_dir: &Path,
+) -> Result<Fetched, Error> {
+    let location = Location::parse("the location", location, s3)?;
+    let (series, backup) = find(&location).await?;
+    let manifest = Manifest::read(&backup).await?;
+    let manifest = manifest.ok_or_else(|| Error::NoBackup(backup.to_string()))?;
+    let mut state = None;
+    if let Some(expected) = manifest.state {
+        let file = backup.join(STATE);
+        let bytes = read_whole(&file, expected.size.min(WHOLE_BYTES_MAX)).await;
+        let bytes = bytes.and_then(|bytes| verify(describe(&bytes), expected).map(|()| bytes));
+        state = Some(bytes.map_err(|error| file.unreadable(&error))?);
+    }
+    let snapshot = into.join(SNAPSHOT);
+    download(&backup.join(SNAPSHOT), manifest.snapshot, &snapshot).await?;
+    for code in &manifest.code {
+        let path = code.path_in(packages_dir);
+        download(&series.code_file(code), code.content(), &path).await?;
+    }
+    Ok(Fetched {
+        snapshot,
+        state,
+        taken_at_ms: manifest.taken_at_ms,
+        code_count: manifest.code.len(),
+    })
+}
+
+async fn find(location: &Location) -> Result<(Series, Location), Error> {
+    if let Some((parent, name)) = location.split()
+        && backup_number(name).is_some()
+    {
+        return Ok((Series(parent), location.clone()));
+    }
+    let mut candidates = vec![Series(location.clone())];
+    for name in location.directories().await? {
+        if Series::is_name(&name) {
+            candidates.push(Series(location.join(&name)));
+        }
+    }
+    let mut found = Vec::new();
+    for series in candidates {
+        let newest = series.newest().await?;
+        if let Some(backup) = newest {
+            found.push((series, backup));
+        }
+    }
+    if found.len() > 1 {
+        let backups = found.iter().map(|(_, backup)| backup.to_string());
+        return Err(Error::SeveralClusters {
+            location: location.to_string(),
+            found: backups.collect(),
+        });
+    }
+    let no_backup = || Error::NoBackup(location.to_string());
+    found.pop().ok_or_else(no_backup)
+}
+
+async fn download(file: &Location, expected: Blob, to: &Path) -> Result<(), Error> {
+    let to = Location::local(to)?;
+    match copy(file.read(expected.size), &to, Some(expected)).await {
+        Ok(_) => Ok(()),
+        Err(CopyError::Read(error)) => Err(file.unreadable(&error)),
+        Err(CopyError::Write(error)) => Err(error),
+    }
+}

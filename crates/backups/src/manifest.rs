@@ -1,0 +1,74 @@
+//! The manifest of a backup: the list of its files. A backup is complete when it has one.
+
+use packages::Code;
+use protocol::image::Blob;
+use serde::{Deserialize, Serialize};
+
+use crate::Error;
+use crate::copy::read_whole;
+use crate::location::{Location, whole};
+
+/// A later format that this version cannot read has a higher number.
+pub(crate) const FORMAT: u32 = 1;
+
+/// The names of the files in the directory of a backup.
+pub(crate) const MANIFEST: &str = "manifest.json";
+pub(crate) const SNAPSHOT: &str = "etcd.db";
+pub(crate) const STATE: &str = "state.json";
+
+/// The most bytes of a file that is read into memory: a manifest with about a million files of code.
+pub(crate) const WHOLE_BYTES_MAX: u64 = 256 << 20;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Manifest {
+    pub(crate) format: u32,
+    pub(crate) taken_at_ms: u64,
+    /// `cluster.id`.
+    pub(crate) cluster: String,
+    pub(crate) snapshot: Blob,
+    pub(crate) state: Option<Blob>,
+    pub(crate) code: Vec<Code>,
+}
+
+#[derive(Deserialize)]
+struct Header {
+    format: u32,
+}
+
+impl Manifest {
+    /// Reads the manifest in the directory of a backup; `None` if it has none.
+    pub(crate) async fn read(backup: &Location) -> Result<Option<Self>, Error> {
+        let Some(size) = Self::size_in(backup).await? else {
+            return Ok(None);
+        };
+        let file = backup.join(MANIFEST);
+        let json = read_whole(&file, size.min(WHOLE_BYTES_MAX)).await;
+        let json = json.map_err(|error| file.unreadable(&error))?;
+        let damaged = |error: serde_json::Error| file.damaged(error.to_string());
+        let Header { format } = serde_json::from_slice(&json).map_err(damaged)?;
+        if format > FORMAT {
+            let location = file.to_string();
+            return Err(Error::NewerFormat { location, format });
+        }
+        serde_json::from_slice(&json).map(Some).map_err(damaged)
+    }
+
+    /// The size of the manifest in the directory of a backup; `None` if it has none.
+    pub(crate) async fn size_in(backup: &Location) -> Result<Option<u64>, Error> {
+        let mut files = backup.list().await?.into_iter();
+        let manifest = files.find(|(name, _)| name == MANIFEST);
+        Ok(manifest.and_then(|(_, size)| size))
+    }
+
+    pub(crate) async fn write(&self, backup: &Location) -> Result<(), Error> {
+        let json = serde_json::to_vec_pretty(self).expect("a manifest has string keys only");
+        backup.join(MANIFEST).write(whole(json)).await
+    }
+
+    /// The size of all its files.
+    pub(crate) fn bytes(&self) -> u64 {
+        let files = self.code.iter().map(Code::content).chain(self.state);
+        self.snapshot.size + files.map(|file| file.size).sum::<u64>()
+    }
+}

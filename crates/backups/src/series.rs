@@ -1,0 +1,239 @@
+//! The backups of one cluster in a destination. Only files with these names are ever removed:
+//!
+//! ```text
+//! CLUSTER-RANDOM/backup-NUMBER-TIME/{etcd.db,state.json,manifest.json}
+//! CLUSTER-RANDOM/code/SPACE/SHA256
+//! ```
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{HashMap, HashSet};
+use std::time::{Duration, UNIX_EPOCH};
+
+use packages::Code;
+use protocol::Space;
+use protocol::image::Blob;
+use protocol::package::Digest;
+
+use crate::copy::{CopyError, copy, read_whole};
+use crate::directory::final_name;
+use crate::location::{Location, whole};
+use crate::manifest::{FORMAT, MANIFEST, Manifest, SNAPSHOT, STATE};
+use crate::{Error, Pieces, Source};
+
+const CODE: &str = "code";
+/// The directory of the code that belongs to no space. The name of a space is longer.
+const NO_SPACE: &str = "_";
+const PROBE: &str = "probe";
+/// How many missing files are named one by one.
+const MISSING_NAMED_MAX: usize = 10;
+
+/// The directory with the backups of a cluster. One node at a time changes it.
+#[derive(Debug)]
+pub(crate) struct Series(pub(crate) Location);
+
+/// A backup that has all its files but the manifest.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    pub(crate) location: Location,
+    pub(crate) manifest: Manifest,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Series {
+    /// A name for a cluster's directory. It has a random part, since clusters may have the same ID.
+    pub(crate) fn new_name(cluster: &str) -> String {
+        format!("{cluster}-{:016x}", rand::random::<u64>())
+    }
+
+    pub(crate) fn is_name(name: &str) -> bool {
+        name.rsplit_once('-').is_some_and(|(_, random)| {
+            random.len() == 16 && random.bytes().all(|byte| byte.is_ascii_hexdigit())
+        })
+    }
+
+    pub(crate) fn code_file(&self, code: &Code) -> Location {
+        self.0.join(CODE).join(&code_path(code))
+    }
+
+    /// Tries each operation that a backup needs.
+    pub(crate) async fn probe(&self) -> Result<(), Error> {
+        let file = self.0.join(PROBE);
+        file.write(whole(vec![0])).await?;
+        let read = read_whole(&file, 1).await;
+        file.remove().await?;
+        read.map_err(|error| file.failed("reading", &error))?;
+        self.0.list().await.map(drop)
+    }
+
+    /// All backups with their numbers, complete or not, newest first. Numbers order them, since clocks may go back.
+    pub(crate) async fn backups(&self) -> Result<Vec<(u64, Location)>, Error> {
+        let mut backups = Vec::new();
+        for name in self.0.directories().await? {
+            if let Some(number) = backup_number(&name) {
+                backups.push((number, self.0.join(&name)));
+            }
+        }
+        backups.sort_by_key(|(number, _)| std::cmp::Reverse(*number));
+        Ok(backups)
+    }
+
+    /// The newest complete backup.
+    pub(crate) async fn newest(&self) -> Result<Option<Location>, Error> {
+        for (_, backup) in self.backups().await? {
+            if Manifest::size_in(&backup).await?.is_some() {
+                return Ok(Some(backup));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Removes what interrupted backups left, and writes the files of a new one.
+    pub(crate) async fn draft(
+        &self,
+        source: &dyn Source,
+        cluster: &str,
+        taken_at_ms: u64,
+    ) -> Result<Draft, Error> {
+        let mut last = 0;
+        for (number, backup) in self.backups().await? {
+            last = number.max(last);
+            if Manifest::size_in(&backup).await?.is_none() {
+                remove_backup(&backup).await?;
+            }
+        }
+        let name = backup_name(last.saturating_add(1), taken_at_ms);
+        let location = self.0.join(&name);
+        let snapshot = source.snapshot().await?;
+        // After the snapshot, since code is stored before its first use, and stays for a while after its last.
+        let code = source.list_code().await?;
+        let mut state = None;
+        if let Some(bytes) = source.state().await? {
+            state = Some(write_file(whole(bytes), &location.join(STATE)).await?);
+        }
+        let snapshot = write_file(snapshot, &location.join(SNAPSHOT)).await?;
+        let (code, warnings) = self.write_code(source, code).await?;
+        let manifest = Manifest {
+            format: FORMAT,
+            taken_at_ms,
+            cluster: cluster.to_owned(),
+            snapshot,
+            state,
+            code,
+        };
+        Ok(Draft {
+            location,
+            manifest,
+            warnings,
+        })
+    }
+
+    /// Removes all but the newest `keep` backups, and then the code that none uses. An unreadable manifest ends that, since its
+    /// backup may use any code.
+    pub(crate) async fn prune(&self, keep: u32) -> Result<(), Error> {
+        let (mut kept, mut used, mut unreadable) = (0, HashSet::new(), None);
+        for (_, backup) in self.backups().await? {
+            match Manifest::read(&backup).await {
+                Ok(Some(manifest)) if kept < keep => {
+                    kept += 1;
+                    used.extend(manifest.code.iter().map(code_path));
+                }
+                Ok(_) => remove_backup(&backup).await?,
+                Err(error) => unreadable = Some(error),
+            }
+        }
+        if let Some(error) = unreadable {
+            return Err(error);
+        }
+        let root = self.0.join(CODE);
+        for space in root.directories().await? {
+            let dir = root.join(&space);
+            for (name, size) in dir.list().await? {
+                let is_code = size.is_some() && final_name(&name).parse::<Digest>().is_ok();
+                if is_code && !used.contains(&format!("{space}/{name}")) {
+                    dir.join(&name).remove().await?;
+                }
+            }
+            dir.remove_empty().await;
+        }
+        Ok(())
+    }
+
+    /// Copies the code that the series lacks. Returns the code that it has then, and warnings about the rest.
+    async fn write_code(
+        &self,
+        source: &dyn Source,
+        wanted: Vec<Code>,
+    ) -> Result<(Vec<Code>, Vec<String>), Error> {
+        let (root, mut sizes) = (self.0.join(CODE), HashMap::new());
+        for space in root.directories().await? {
+            for (name, size) in root.join(&space).list().await? {
+                sizes.insert(format!("{space}/{name}"), size);
+            }
+        }
+        let (mut stored, mut warnings, mut unnamed) = (Vec::new(), Vec::new(), 0_usize);
+        for code in wanted {
+            let (path, content) = (code_path(&code), code.content());
+            if sizes.get(&path) == Some(&Some(content.size)) {
+                stored.push(code);
+                continue;
+            }
+            let pieces = source.read_code(&code).await;
+            let copied = match pieces {
+                Ok(pieces) => copy(pieces, &root.join(&path), Some(content)).await,
+                Err(error) => Err(CopyError::Read(error)),
+            };
+            match copied {
+                Ok(_) => stored.push(code),
+                Err(CopyError::Write(error)) => return Err(error),
+                Err(CopyError::Read(error)) if warnings.len() < MISSING_NAMED_MAX => {
+                    warnings.push(format!("the backup lacks the code {path}: {error}"));
+                }
+                Err(CopyError::Read(_)) => unnamed += 1,
+            }
+        }
+        if unnamed > 0 {
+            warnings.push(format!("the backup lacks {unnamed} more files of code"));
+        }
+        Ok((stored, warnings))
+    }
+}
+
+/// The number of a backup; `None` if this is not the name of one.
+pub(crate) fn backup_number(name: &str) -> Option<u64> {
+    let (number, time) = name.strip_prefix("backup-")?.split_once('-')?;
+    let is_time = time.len() == "20260102T030405Z".len() && time.ends_with('Z');
+    number.parse().ok().filter(|_| is_time)
+}
+
+fn backup_name(number: u64, taken_at_ms: u64) -> String {
+    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(taken_at_ms));
+    let time = time.to_string().replace(['-', ':'], "");
+    format!("backup-{number:06}-{time}")
+}
+
+fn code_path(code: &Code) -> String {
+    let space = code.space().map_or(NO_SPACE, Space::as_str);
+    format!("{space}/{}", code.content().sha256)
+}
+
+async fn write_file(content: Pieces, file: &Location) -> Result<Blob, Error> {
+    let copied = copy(content, file, None).await;
+    copied.map_err(|error| match error {
+        CopyError::Read(error) => file.failed("reading the content of", &error),
+        CopyError::Write(error) => error,
+    })
+}
+
+/// Removes the manifest first, so that no backup has one without its files.
+async fn remove_backup(backup: &Location) -> Result<(), Error> {
+    backup.join(MANIFEST).remove().await?;
+    for (name, size) in backup.list().await? {
+        if size.is_some() && [MANIFEST, SNAPSHOT, STATE].contains(&final_name(&name)) {
+            backup.join(&name).remove().await?;
+        }
+    }
+    backup.remove_empty().await;
+    Ok(())
+}

@@ -1,0 +1,203 @@
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::testing::{FakeSource, blob, no_s3};
+use crate::{Fetched, fetch};
+
+/// A cluster with its backups in `destination` below a directory.
+struct Cluster {
+    root: PathBuf,
+    series: Series,
+    source: FakeSource,
+}
+
+impl Cluster {
+    fn new(dir: &TempDir) -> Self {
+        let destination = Location::local(&dir.path().join("destination")).unwrap();
+        Self {
+            root: dir.path().to_owned(),
+            series: Series(destination.join(&Series::new_name("hearth"))),
+            source: FakeSource::default(),
+        }
+    }
+
+    /// Every backup has the same time.
+    async fn draft(&self, snapshot: &'static str, code: &[&'static str]) -> Draft {
+        self.source.set(snapshot, code);
+        let draft = self.series.draft(&self.source, "hearth", 1000);
+        draft.await.unwrap()
+    }
+
+    /// Takes a backup, and keeps two.
+    async fn take(&self, snapshot: &'static str, code: &[&'static str]) -> Draft {
+        let draft = self.draft(snapshot, code).await;
+        draft.manifest.write(&draft.location).await.unwrap();
+        self.series.prune(2).await.unwrap();
+        draft
+    }
+
+    fn destination(&self) -> String {
+        self.root.join("destination").display().to_string()
+    }
+
+    fn code_file(&self, text: &str) -> PathBuf {
+        path(&self.series.code_file(&blob(text)))
+    }
+
+    async fn fetch(&self, location: &str) -> Result<Fetched, Error> {
+        let (into, packages) = (self.root.join("into"), self.root.join("packages"));
+        fetch(location, &no_s3(), &into, &packages).await
+    }
+
+    async fn snapshot_at(&self, location: &str) -> String {
+        fs::read_to_string(self.fetch(location).await.unwrap().snapshot).unwrap()
+    }
+
+    async fn error(&self) -> String {
+        let error = self.fetch(&self.destination()).await.unwrap_err();
+        error.to_string()
+    }
+}
+
+fn path(location: &Location) -> PathBuf {
+    location.local_path().unwrap().to_owned()
+}
+
+fn assert_private(path: &Path) {
+    let mode = path.metadata().unwrap().permissions().mode() & 0o777;
+    let expected = if path.is_dir() { 0o700 } else { 0o600 };
+    assert_eq!(mode, expected, "{}", path.display());
+    for entry in path.read_dir().into_iter().flatten() {
+        assert_private(&entry.unwrap().path());
+    }
+}
+
+#[tokio::test]
+async fn backup_is_private_and_fetched_by_each_form_of_location() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::new(&dir);
+    assert!(cluster.error().await.contains("no complete backup"));
+    let first = cluster.take("first", &["a"]).await.location.to_string();
+    assert!(
+        first.ends_with("/backup-000001-19700101T000001Z"),
+        "{first}"
+    );
+    cluster.take("second", &["a", "b"]).await;
+
+    let fetched = cluster.fetch(&cluster.destination()).await.unwrap();
+    assert_eq!((fetched.taken_at_ms, fetched.code_count), (1000, 2));
+    assert_eq!(fetched.state, Some(b"keys".to_vec()));
+    assert_eq!(fs::read_to_string(fetched.snapshot).unwrap(), "second");
+    let restored = blob("b").path_in(&dir.path().join("packages"));
+    assert_eq!(fs::read_to_string(restored).unwrap(), "b");
+    let series = cluster.series.0.to_string();
+    assert_eq!(cluster.snapshot_at(&series).await, "second");
+    assert_eq!(cluster.snapshot_at(&first).await, "first");
+    for name in ["destination", "into", "packages"] {
+        assert_private(&dir.path().join(name));
+    }
+}
+
+#[tokio::test]
+async fn retention_removes_only_own_old_backups_and_unused_code() {
+    let dir = TempDir::new().unwrap();
+    let (cluster, other) = (Cluster::new(&dir), Cluster::new(&dir));
+    let others = other.take("other", &["old"]).await.location.to_string();
+    let first = path(&cluster.take("1", &["old", "shared"]).await.location);
+    let second = path(&cluster.take("2", &["shared"]).await.location);
+    let notes = [
+        second.join("notes"),
+        second.with_file_name("notes"),
+        cluster.code_file("old").with_file_name("notes"),
+    ];
+    for note in &notes {
+        fs::write(note, "mine").unwrap();
+    }
+    assert!(cluster.code_file("old").exists());
+
+    cluster.take("3", &["shared", "new"]).await;
+    assert!(!first.exists() && !cluster.code_file("old").exists());
+    assert!(second.join(SNAPSHOT).exists());
+    cluster.take("4", &["new"]).await;
+    assert!(!second.join(SNAPSHOT).exists() && cluster.code_file("shared").exists());
+    assert!(notes.iter().all(|note| note.exists()));
+    assert_eq!(cluster.source.0.lock().reads, ["old", "shared", "new"]);
+
+    let error = cluster.error().await;
+    assert!(error.contains("several clusters") && error.contains(&others));
+    assert_eq!(other.snapshot_at(&others).await, "other");
+}
+
+#[tokio::test]
+async fn interrupted_backup_is_ignored_and_removed_by_the_next() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::new(&dir);
+    cluster.take("complete", &[]).await;
+    let interrupted = cluster.draft("interrupted", &["a"]).await.location;
+    fs::write(path(&interrupted).join(".manifest.json.new-1-0"), "{").unwrap();
+    let unfinished = format!(".{}.new-1-0", blob("b").content().sha256);
+    let unfinished = cluster.code_file("a").with_file_name(unfinished);
+    fs::write(&unfinished, "").unwrap();
+    let destination = cluster.destination();
+    assert_eq!(cluster.snapshot_at(&destination).await, "complete");
+    let named = cluster.fetch(&interrupted.to_string()).await;
+    assert!(matches!(named, Err(Error::NoBackup(_))), "{named:?}");
+
+    cluster.take("next", &["a"]).await;
+    assert!(!path(&interrupted).exists() && !unfinished.exists());
+    assert_eq!(cluster.series.backups().await.unwrap().len(), 2);
+    assert_eq!(cluster.source.0.lock().reads, ["a"]);
+}
+
+#[tokio::test]
+async fn missing_code_is_a_warning() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::new(&dir);
+    let taken = cluster.take("1", &["lost", "rotten", "a"]).await;
+    assert_eq!(taken.manifest.code, [blob("a")]);
+    assert!(taken.warnings[0].ends_with("no live peer has it"));
+    assert!(taken.warnings[1].contains("expected 6 bytes"));
+    assert!(!cluster.code_file("rotten").exists());
+    assert_eq!(cluster.snapshot_at(&cluster.destination()).await, "1");
+}
+
+#[tokio::test]
+async fn damaged_file_is_named_and_not_restored() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::new(&dir);
+    let backup = path(&cluster.take("data", &["code"]).await.location);
+    let mut files = Vec::from([MANIFEST, STATE, SNAPSHOT].map(|name| backup.join(name)));
+    files.push(cluster.code_file("code"));
+    for file in &files {
+        let intact = fs::read(file).unwrap();
+        for damaged in ["same", "cut"] {
+            fs::write(file, damaged).unwrap();
+            let error = cluster.error().await;
+            let expected = format!("{} is damaged", file.display());
+            assert!(error.starts_with(&expected), "{error}");
+        }
+        fs::write(file, intact).unwrap();
+    }
+    fs::remove_file(cluster.code_file("code")).unwrap();
+    assert!(cluster.error().await.ends_with("the file is missing"));
+    assert!(!blob("code").path_in(&dir.path().join("packages")).exists());
+}
+
+#[tokio::test]
+async fn backup_of_a_later_format_is_refused_and_keeps_its_code() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::new(&dir);
+    let later = path(&cluster.take("1", &["a"]).await.location);
+    fs::write(later.join(MANIFEST), r#"{"format":2}"#).unwrap();
+    assert!(cluster.error().await.contains("has format 2, expected 1"));
+
+    let draft = cluster.draft("2", &[]).await;
+    draft.manifest.write(&draft.location).await.unwrap();
+    let pruned = cluster.series.prune(1).await;
+    assert!(matches!(pruned, Err(Error::NewerFormat { .. })));
+    assert!(later.join(SNAPSHOT).exists() && cluster.code_file("a").exists());
+}

@@ -1,0 +1,242 @@
+//! The schedule of backups and their status, which are one record in the store.
+
+mod runner;
+#[cfg(test)]
+mod tests;
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::Store;
+use config::store::{Entry, Error as StoreError, Precondition};
+use protocol::NodeId;
+use protocol::api::{BackupSchedule, BackupStatus};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
+use tokio::time::timeout;
+
+use crate::directory::is_private_tmp;
+use crate::location::Location;
+use crate::series::Series;
+use crate::{Error, Source, Storage};
+
+const STATUS_KEY: &str = "backups/status";
+/// The name of the cluster's directory in destinations. It outlives the schedule.
+const SERIES_KEY: &str = "backups/series";
+
+const EVERY_MS_DEFAULT: u64 = 6 * 3_600_000;
+const EVERY_MS: RangeInclusive<u64> = 60_000..=365 * 24 * 3_600_000;
+const KEEP_DEFAULT: u32 = 7;
+const KEEP: RangeInclusive<u32> = 1..=1000;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a change is tried while others change the record.
+const ATTEMPTS_MAX: usize = 8;
+
+/// Schedules and takes the backups of a cluster; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Backups(Arc<Args>);
+
+/// What [`Backups`] needs.
+#[derive(Debug)]
+pub struct Args {
+    /// The config store.
+    pub store: Arc<dyn Store>,
+    /// The content of backups.
+    pub source: Arc<dyn Source>,
+    /// The storage of `s3://` destinations.
+    pub s3: Arc<dyn Storage>,
+    /// `cluster.id`.
+    pub cluster: String,
+    /// The ID of this node.
+    pub node_id: NodeId,
+    /// Its name.
+    pub node_name: String,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct Record {
+    #[serde(flatten)]
+    status: BackupStatus,
+    /// The node that took the last backup, or else the one that tried the destination.
+    preferred: Option<NodeId>,
+    /// The node that is taking a backup. It writes the record again while it does.
+    claim: Option<NodeId>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SeriesRecord {
+    name: String,
+}
+
+impl Backups {
+    /// Takes no backup before [`Backups::run`].
+    pub fn new(args: Args) -> Self {
+        Self(Arc::new(args))
+    }
+
+    /// `None` if no backups are scheduled.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn status(&self) -> Result<Option<BackupStatus>, Error> {
+        let entry = self.0.store.get(STATUS_KEY).await?;
+        let record = entry.as_ref().map(decode::<Record>).transpose()?;
+        Ok(record.map(|record| record.status))
+    }
+
+    /// Tries a destination from this node, and sets the schedule. A new destination gets its first backup at once.
+    ///
+    /// # Errors
+    /// When a field is invalid, the destination cannot be used, or the store fails.
+    pub async fn schedule(&self, schedule: &BackupSchedule) -> Result<BackupStatus, Error> {
+        let every_ms = schedule.every_ms.unwrap_or(EVERY_MS_DEFAULT);
+        if !EVERY_MS.contains(&every_ms) {
+            return Err(Error::Invalid(format!(
+                "everyMs is {every_ms}, expected 60000 (a minute) up to 365 days"
+            )));
+        }
+        let keep = schedule.keep.unwrap_or(KEEP_DEFAULT);
+        if !KEEP.contains(&keep) {
+            let why = format!("keep is {keep}, expected 1 to {}", KEEP.end());
+            return Err(Error::Invalid(why));
+        }
+        let location = Location::parse("destination", &schedule.destination, &self.0.s3)?;
+        Box::pin(self.probe(&location)).await?;
+        let destination = location.to_string();
+        let change = |known: Option<Record>| {
+            let mut record = known.unwrap_or_default();
+            if record.status.destination != destination {
+                record.status = BackupStatus {
+                    destination: destination.clone(),
+                    scheduled_at: now_ms(),
+                    requested: record.status.requested,
+                    served: record.status.served,
+                    ..BackupStatus::default()
+                };
+                record.claim = None;
+            }
+            if record.status.last_success_at.is_none() {
+                record.preferred = Some(self.0.node_id.clone());
+            }
+            (record.status.every_ms, record.status.keep) = (every_ms, keep);
+            Ok(record)
+        };
+        Ok(self.update(change).await?.status)
+    }
+
+    /// Removes the schedule, if there is one. A running backup ends, and complete ones stay.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn unschedule(&self) -> Result<(), Error> {
+        self.0.store.delete(STATUS_KEY, None).await?;
+        Ok(())
+    }
+
+    /// Requests a backup. It has ended when `served` reaches the returned `requested`.
+    ///
+    /// # Errors
+    /// When none are scheduled, or the store fails.
+    pub async fn request(&self) -> Result<BackupStatus, Error> {
+        let change = |known: Option<Record>| {
+            let mut record = known.ok_or(Error::NotScheduled)?;
+            record.status.requested += 1;
+            Ok(record)
+        };
+        Ok(self.update(change).await?.status)
+    }
+
+    async fn probe(&self, destination: &Location) -> Result<(), Error> {
+        let node = &self.0.node_name;
+        let mounts = tokio::fs::read_to_string("/proc/self/mountinfo").await;
+        let mounts = mounts.unwrap_or_default();
+        let path = destination.local_path();
+        if path.is_some_and(|path| is_private_tmp(path, &mounts)) {
+            return Err(Error::Invalid(format!(
+                "systemd deletes {destination} when node {node} stops (PrivateTmp): choose a directory outside of /tmp and /var/tmp"
+            )));
+        }
+        let series = self.series(destination).await?;
+        let why = match timeout(PROBE_TIMEOUT, series.probe()).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no answer within {PROBE_TIMEOUT:?}"),
+        };
+        let remedy = if path.is_some() {
+            format!(
+                "On each node, create the directory for the node's user, outside of /home and /root. Under systemd, also add \
+                 `ReadWritePaths={destination}` below `[Service]` with `systemctl edit hearth`, and restart the node"
+            )
+        } else {
+            "Create the bucket, check the settings of [aws] on each node, and allow their credentials s3:ListBucket, \
+             s3:GetObject, s3:PutObject, s3:DeleteObject and s3:AbortMultipartUpload"
+                .to_owned()
+        };
+        Err(Error::Invalid(format!(
+            "node {node} cannot use {destination}: {why}. {remedy}"
+        )))
+    }
+
+    /// The cluster's directory in a destination.
+    async fn series(&self, destination: &Location) -> Result<Series, Error> {
+        let store = &self.0.store;
+        for _ in 0..ATTEMPTS_MAX {
+            if let Some(entry) = store.get(SERIES_KEY).await? {
+                let SeriesRecord { name } = decode(&entry)?;
+                return Ok(Series(destination.join(&name)));
+            }
+            let name = Series::new_name(&self.0.cluster);
+            let value = protocol::stored::rewrite(&[], &SeriesRecord { name });
+            let absent = Some(Precondition::Absent);
+            match store.put(SERIES_KEY, value.into(), absent).await {
+                Ok(_) | Err(StoreError::Precondition { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(contended(SERIES_KEY))
+    }
+
+    /// Replaces the record, at the revision that `change` saw.
+    async fn update(
+        &self,
+        change: impl Fn(Option<Record>) -> Result<Record, Error>,
+    ) -> Result<Record, Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            let entry = self.0.store.get(STATUS_KEY).await?;
+            let record = change(entry.as_ref().map(decode::<Record>).transpose()?)?;
+            if self.replace(entry.as_ref(), &record).await? {
+                return Ok(record);
+            }
+        }
+        Err(contended(STATUS_KEY))
+    }
+
+    /// Returns false if the record has changed since it was read.
+    async fn replace(&self, read: Option<&Entry>, record: &Record) -> Result<bool, Error> {
+        let stored = read.map(|entry| &entry.value[..]).unwrap_or_default();
+        let unchanged = match read {
+            Some(entry) => Precondition::At(entry.revision),
+            None => Precondition::Absent,
+        };
+        let value = protocol::stored::rewrite(stored, record);
+        let put = self.0.store.put(STATUS_KEY, value.into(), Some(unchanged));
+        match put.await {
+            Ok(_) => Ok(true),
+            Err(StoreError::Precondition { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, StoreError> {
+    serde_json::from_slice(&entry.value).map_err(|error| StoreError::Damaged {
+        why: format!("record {}: {error}", entry.key),
+    })
+}
+
+fn contended(key: &str) -> Error {
+    Error::Unavailable(format!("the record {key} keeps changing: try again"))
+}

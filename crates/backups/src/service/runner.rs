@@ -1,0 +1,223 @@
+//! Takes the backups that are due. A node claims each in the store, and renews its claim until the backup ends.
+//!
+//! A node measures with its own clock how long the record has not changed, so a takeover needs neither gossip nor equal clocks.
+
+use std::time::Duration;
+
+use config::Revision;
+use config::store::Follower;
+use futures_util::future::join;
+use protocol::api::BackupStatus;
+use support::clock::now_ms;
+use support::failure_log::{FailureLog, FailureSummary};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::{Backups, Record, STATUS_KEY, decode};
+use crate::Error;
+use crate::location::Location;
+use crate::series::Draft;
+
+const RENEW_INTERVAL: Duration = Duration::from_secs(4);
+/// A node gives up a backup whose claim it has not renewed for this long. Less than [`TAKEOVER_AFTER`].
+const CLAIM_VALID: Duration = Duration::from_secs(24);
+/// How long other nodes leave a due backup to the preferred node, or to one that does not renew its claim.
+pub(super) const TAKEOVER_AFTER: Duration = Duration::from_secs(30);
+/// The code that a backup has copied by then is not copied again by the next.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// The time from a failed backup to the next, unless the schedule has less.
+const RETRY_AFTER_MS: u64 = 5 * 60_000;
+/// The longest sleep until a backup is due, since the wall clock may jump.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+/// A revision of the record with a due backup, and since when this node knows it.
+type Due = Option<(Revision, Instant)>;
+
+impl Backups {
+    /// Takes backups until it is dropped.
+    pub async fn run(self) {
+        let (_, follower) = Follower::start(&self.0.store, STATUS_KEY).await;
+        let changed = Notify::new();
+        let work = Box::pin(self.take_due_backups(&changed));
+        join(notify_changes(follower, &changed), work).await;
+    }
+
+    async fn take_due_backups(&self, changed: &Notify) {
+        let (mut due, mut failing): (Due, _) = (None, FailureLog::default());
+        loop {
+            let pause = match self.step(&mut due).await {
+                Ok(pause) => {
+                    failing.reset(Instant::now());
+                    pause
+                }
+                Err(error) => {
+                    if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now())
+                    {
+                        tracing::warn!(%error, times, seconds, "status of backups unavailable, retrying");
+                    }
+                    Some(RENEW_INTERVAL)
+                }
+            };
+            if let Some(pause) = pause {
+                let _ = timeout(pause, changed.notified()).await;
+            } else {
+                changed.notified().await;
+            }
+        }
+    }
+
+    /// Takes a backup if it is this node's turn. Returns when to look again if the record does not change.
+    async fn step(&self, due: &mut Due) -> Result<Option<Duration>, Error> {
+        let known = due.take();
+        let Some(entry) = self.0.store.get(STATUS_KEY).await? else {
+            return Ok(None);
+        };
+        let mut record: Record = decode(&entry)?;
+        let left = due_in(&record.status, now_ms());
+        if record.claim.is_none() && !left.is_zero() {
+            return Ok(Some(left.min(SLEEP_MAX)));
+        }
+        // A claim of this node is from before a restart or an outage of the store.
+        if record.claim.as_ref().or(record.preferred.as_ref()) != Some(&self.0.node_id) {
+            let known = known.filter(|(revision, _)| *revision == entry.revision);
+            let since = known.map_or_else(Instant::now, |(_, since)| since);
+            let left = TAKEOVER_AFTER.saturating_sub(since.elapsed());
+            if !left.is_zero() {
+                *due = Some((entry.revision, since));
+                return Ok(Some(left));
+            }
+        }
+        record.claim = Some(self.0.node_id.clone());
+        record.status.running_on = Some(self.0.node_name.clone());
+        let claimed_at = Instant::now();
+        if self.replace(Some(&entry), &record).await? {
+            Box::pin(self.attempt(&record.status, claimed_at)).await?;
+        }
+        Ok(Some(Duration::ZERO))
+    }
+
+    /// Takes a claimed backup, and stores how that went.
+    async fn attempt(&self, claimed: &BackupStatus, claimed_at: Instant) -> Result<(), Error> {
+        let began_at = now_ms();
+        let outcome = tokio::select! {
+            biased;
+            error = self.keep_claim(claimed_at) => Err(error),
+            () = sleep(BACKUP_TIMEOUT) => {
+                Err(Error::Unavailable(format!("not complete within {BACKUP_TIMEOUT:?}")))
+            }
+            outcome = Box::pin(self.take(claimed, began_at)) => outcome,
+        };
+        log_outcome(&outcome, &claimed.destination);
+        let change = |known: Option<Record>| {
+            let mut record = self.own(known)?;
+            let status = &mut record.status;
+            (status.last_attempt_at, status.served) = (Some(began_at), claimed.requested);
+            (status.running_on, status.last_error) = (None, None);
+            let node = &self.0.node_name;
+            match &outcome {
+                Ok(taken) => {
+                    status.last_success_at = Some(began_at);
+                    status.node = Some(node.clone());
+                    status.location = Some(taken.location.to_string());
+                    status.bytes = taken.manifest.bytes();
+                    status.code_count = taken.manifest.code.len();
+                    status.warnings.clone_from(&taken.warnings);
+                    record.preferred = Some(self.0.node_id.clone());
+                }
+                Err(error) => status.last_error = Some(format!("node {node}: {error}")),
+            }
+            record.claim = None;
+            Ok(record)
+        };
+        match self.update(change).await {
+            Ok(_) | Err(Error::ClaimLost) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn take(&self, claimed: &BackupStatus, began_at: u64) -> Result<Draft, Error> {
+        let destination = Location::parse("destination", &claimed.destination, &self.0.s3)?;
+        let series = self.series(&destination).await?;
+        let draft = series.draft(&*self.0.source, &self.0.cluster, began_at);
+        let mut draft = Box::pin(draft).await?;
+        // Another node with the claim may have removed files of the draft, and would lose files of its own to `prune`.
+        let keep = self.renew_claim().await?.status.keep;
+        draft.manifest.write(&draft.location).await?;
+        if let Err(error) = Box::pin(series.prune(keep.max(1))).await {
+            let warning = format!("old backups or unused code were not removed: {error}");
+            draft.warnings.push(warning);
+        }
+        Ok(draft)
+    }
+
+    /// Renews the claim until it is lost, or may have been.
+    async fn keep_claim(&self, mut renewed_at: Instant) -> Error {
+        loop {
+            sleep(RENEW_INTERVAL).await;
+            let (began, expiry) = (Instant::now(), renewed_at + CLAIM_VALID);
+            if began >= expiry {
+                return expired();
+            }
+            match timeout_at(expiry, self.renew_claim()).await {
+                Ok(Ok(_)) => renewed_at = began,
+                Ok(Err(Error::ClaimLost)) => return Error::ClaimLost,
+                Ok(Err(_)) => {}
+                Err(_) => return expired(),
+            }
+        }
+    }
+
+    async fn renew_claim(&self) -> Result<Record, Error> {
+        self.update(|known| self.own(known)).await
+    }
+
+    /// The record, if this node has the claim.
+    fn own(&self, known: Option<Record>) -> Result<Record, Error> {
+        let own = known.filter(|record| record.claim.as_ref() == Some(&self.0.node_id));
+        own.ok_or(Error::ClaimLost)
+    }
+}
+
+/// Reads the watch also while a backup runs, so that its buffer does not fill.
+async fn notify_changes(mut follower: Follower, changed: &Notify) {
+    loop {
+        follower.next().await;
+        changed.notify_one();
+    }
+}
+
+/// The time until the next backup.
+pub(super) fn due_in(status: &BackupStatus, now_ms: u64) -> Duration {
+    let last = status.last_attempt_at;
+    let Some(last) = last.filter(|_| status.served >= status.requested) else {
+        return Duration::ZERO;
+    };
+    let mut interval = status.every_ms;
+    if status.last_error.is_some() {
+        interval = interval.min(RETRY_AFTER_MS);
+    }
+    // A time far in the future is from a wrong clock, and must not stop the backups.
+    if last.abs_diff(now_ms) >= interval {
+        return Duration::ZERO;
+    }
+    Duration::from_millis(last.saturating_add(interval) - now_ms)
+}
+
+fn expired() -> Error {
+    let why = format!("the claim in the config store was not renewed within {CLAIM_VALID:?}");
+    Error::Unavailable(why)
+}
+
+fn log_outcome(outcome: &Result<Draft, Error>, destination: &str) {
+    match outcome {
+        Ok(taken) => {
+            let location = &taken.location;
+            tracing::info!(%location, bytes = taken.manifest.bytes(), "backup taken");
+            for warning in &taken.warnings {
+                tracing::warn!(%location, %warning, "backup has a warning");
+            }
+        }
+        Err(Error::ClaimLost) => tracing::info!(destination, "backup abandoned"),
+        Err(error) => tracing::error!(destination, %error, "backup failed"),
+    }
+}

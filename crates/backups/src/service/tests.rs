@@ -1,0 +1,170 @@
+use config::store::MemoryStore;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::runner::{TAKEOVER_AFTER, due_in};
+use super::*;
+use crate::testing::{FakeSource, no_s3};
+
+/// A node, which dies when it is dropped.
+struct Node {
+    backups: Backups,
+    source: Arc<FakeSource>,
+    _task: JoinSet<()>,
+}
+
+impl Node {
+    fn start(name: &str, store: &Arc<MemoryStore>) -> Self {
+        let source = Arc::new(FakeSource::default());
+        source.set("snapshot", &[]);
+        let backups = Backups::new(Args {
+            store: Arc::clone(store) as _,
+            source: Arc::clone(&source) as _,
+            s3: no_s3(),
+            cluster: "test".to_owned(),
+            node_id: name.parse().unwrap(),
+            node_name: name.to_owned(),
+        });
+        let mut task = JoinSet::new();
+        task.spawn(backups.clone().run());
+        Self {
+            backups,
+            source,
+            _task: task,
+        }
+    }
+
+    async fn until(&self, holds: impl Fn(&BackupStatus) -> bool) -> BackupStatus {
+        let deadline = Instant::now() + TAKEOVER_AFTER * 3;
+        loop {
+            let status = self.backups.status().await.unwrap().unwrap();
+            if holds(&status) {
+                return status;
+            }
+            assert!(Instant::now() < deadline, "{status:?}");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    async fn back_up(&self) -> BackupStatus {
+        let requested = self.backups.request().await.unwrap().requested;
+        self.until(|status| status.served >= requested).await
+    }
+}
+
+fn schedule(dir: &TempDir) -> BackupSchedule {
+    BackupSchedule {
+        destination: dir.path().join("backups").display().to_string(),
+        every_ms: None,
+        keep: None,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_node_takes_the_backups_until_it_dies() {
+    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let (first, second) = (Node::start("n1", &store), Node::start("n2", &store));
+    second.backups.schedule(&schedule(&dir)).await.unwrap();
+    first.until(|status| status.node.is_some()).await;
+    let status = first.back_up().await;
+    assert_eq!(status.node.as_deref(), Some("n2"));
+    assert!(status.location.unwrap().contains("/backup-000002-"));
+
+    drop(second);
+    assert_eq!(first.back_up().await.node.as_deref(), Some("n1"));
+    let second = Node::start("n2", &store);
+    assert_eq!(second.back_up().await.node.as_deref(), Some("n1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_backup_keeps_its_claim_and_that_of_a_dead_node_is_taken_over() {
+    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let (first, second) = (Node::start("n1", &store), Node::start("n2", &store));
+    first.source.set("snapshot", &["endless"]);
+    first.backups.schedule(&schedule(&dir)).await.unwrap();
+    let later = Instant::now() + TAKEOVER_AFTER * 2;
+    let status = second.until(|_| Instant::now() > later).await;
+    assert_eq!(status.running_on.as_deref(), Some("n1"));
+    assert_eq!(status.last_attempt_at, None);
+
+    drop(first);
+    let status = second.until(|status| status.node.is_some()).await;
+    assert_eq!(status.node.as_deref(), Some("n2"));
+    assert_eq!(status.running_on, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_record_has_the_last_error_and_ends_with_the_schedule() {
+    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let (node, schedule) = (Node::start("n1", &store), schedule(&dir));
+    node.source.set("", &[]);
+    node.backups.schedule(&schedule).await.unwrap();
+    node.until(|status| status.last_error.is_some()).await;
+    let entry = store.get("backups/status").await.unwrap().unwrap();
+    let record: Value = serde_json::from_slice(&entry.value).unwrap();
+    assert_eq!(record["everyMs"], 21_600_000);
+    assert_eq!(record.get("lastSuccessAt"), Some(&Value::Null));
+    assert_eq!(record["lastError"], "node n1: etcd is down");
+    assert_eq!(record["destination"], schedule.destination.as_str());
+
+    node.source.set("snapshot", &["lost"]);
+    let status = node.back_up().await;
+    assert!(status.last_success_at.is_some() && status.last_error.is_none());
+    assert_eq!(status.warnings.len(), 1);
+
+    node.backups.unschedule().await.unwrap();
+    assert_eq!(store.get("backups/status").await.unwrap(), None);
+    let refused = node.backups.request().await;
+    assert!(matches!(refused, Err(Error::NotScheduled)));
+    node.backups.schedule(&schedule).await.unwrap();
+    let status = node.until(|status| status.node.is_some()).await;
+    assert!(status.location.unwrap().contains("/backup-000002-"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_schedule_is_refused_with_its_cause() {
+    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let node = Node::start("n1", &store);
+    std::fs::write(dir.path().join("backups"), "a file").unwrap();
+    for (every_ms, keep, expected) in [
+        (Some(1000), None, "everyMs is 1000, expected"),
+        (None, Some(0), "keep is 0, expected"),
+        (None, None, "backups is not a directory"),
+        (None, None, "ReadWritePaths="),
+    ] {
+        let schedule = BackupSchedule {
+            every_ms,
+            keep,
+            ..schedule(&dir)
+        };
+        let error = node.backups.schedule(&schedule).await.unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+    assert_eq!(node.backups.status().await.unwrap(), None);
+}
+
+#[test]
+fn backup_is_due_after_its_interval_a_failure_or_a_request() {
+    const MINUTE: u64 = 60_000;
+    for (last, has_failed, requested, minutes) in [
+        (None, false, 0, 0),
+        (Some(999), false, 0, 59),
+        (Some(940), false, 0, 0),
+        (Some(999), true, 0, 4),
+        (Some(999), false, 1, 0),
+        (Some(1001), false, 0, 61),
+        (Some(5000), false, 0, 0),
+    ] {
+        let status = BackupStatus {
+            every_ms: 60 * MINUTE,
+            last_attempt_at: last.map(|minute: u64| minute * MINUTE),
+            last_error: has_failed.then(String::new),
+            requested,
+            ..BackupStatus::default()
+        };
+        let expected = Duration::from_millis(minutes * MINUTE);
+        assert_eq!(due_in(&status, 1000 * MINUTE), expected, "{status:?}");
+    }
+}

@@ -1,0 +1,98 @@
+//! Where the content of a backup comes from.
+
+use std::fmt::Debug;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use config::Store;
+use config::etcd::save_snapshot;
+use packages::{Code, Packages, stream_file};
+
+use crate::{Error, Pieces};
+
+/// The file in the data directory that has a snapshot until it is open.
+const SCRATCH_FILE: &str = "backup-snapshot.db";
+const STATE_FILE: &str = "cluster/state.json";
+
+/// The content of a backup.
+#[async_trait]
+pub trait Source: Debug + Send + Sync {
+    /// Takes a snapshot of etcd.
+    ///
+    /// # Errors
+    /// When etcd or the disk fails.
+    async fn snapshot(&self) -> Result<Pieces, Error>;
+
+    /// The machines and keys of the cluster; `None` if it was set up by hand.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    async fn state(&self) -> Result<Option<Vec<u8>>, Error>;
+
+    /// The archives and blobs of the cluster.
+    ///
+    /// # Errors
+    /// When the config store fails.
+    async fn list_code(&self) -> Result<Vec<Code>, Error>;
+
+    /// Reads one of them.
+    ///
+    /// # Errors
+    /// When no live node has it.
+    async fn read_code(&self, code: &Code) -> io::Result<Pieces>;
+}
+
+/// A running cluster, as one node reaches it.
+#[derive(Debug)]
+pub struct ClusterSource {
+    /// The config store, which is etcd.
+    pub store: Arc<dyn Store>,
+    /// The archives and images.
+    pub packages: Packages,
+    /// `node.data_dir`.
+    pub data_dir: PathBuf,
+}
+
+#[async_trait]
+impl Source for ClusterSource {
+    async fn snapshot(&self) -> Result<Pieces, Error> {
+        let no_member = || Error::Unavailable("this node has no member of etcd".to_owned());
+        // The first attempt is at the member that answered last.
+        let mut attempts = self.store.etcd().ok_or_else(no_member)?.attempts();
+        let member = attempts.next().await.ok_or_else(no_member)?.member;
+        // Through a file, so that a slow destination does not hold a transaction of etcd open.
+        let path = self.data_dir.join(SCRATCH_FILE);
+        save_snapshot(&member, &path).await?;
+        let file = tokio::fs::File::open(&path).await;
+        let removed = tokio::fs::remove_file(&path).await;
+        let file = removed
+            .and(file)
+            .map_err(|error| unreadable(&path, &error))?;
+        Ok(stream_file(file.into_std().await))
+    }
+
+    async fn state(&self) -> Result<Option<Vec<u8>>, Error> {
+        let path = self.data_dir.join(STATE_FILE);
+        match tokio::fs::read(&path).await {
+            Ok(state) => Ok(Some(state)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(unreadable(&path, &error)),
+        }
+    }
+
+    async fn list_code(&self) -> Result<Vec<Code>, Error> {
+        let listed = self.packages.list_code().await;
+        listed.map_err(|error| Error::Unavailable(error.to_string()))
+    }
+
+    async fn read_code(&self, code: &Code) -> io::Result<Pieces> {
+        let pieces = self.packages.stream_code(code).await;
+        pieces.map_err(io::Error::other)
+    }
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> Error {
+    Error::Unavailable(format!("reading {}: {error}", path.display()))
+}

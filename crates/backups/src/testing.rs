@@ -1,0 +1,80 @@
+//! For tests: a cluster whose content they choose.
+
+use std::io;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
+use packages::Code;
+use parking_lot::Mutex;
+use protocol::Space;
+
+use crate::copy::describe;
+use crate::directory::FileSystem;
+use crate::location::whole;
+use crate::{Error, Pieces, Source, Storage};
+
+#[derive(Debug, Default)]
+pub(crate) struct FakeSource(pub(crate) Mutex<Content>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Content {
+    pub(crate) snapshot: &'static str,
+    /// The contents of blobs. `lost` is on no node, `rotten` is read with other bytes, and `endless` never arrives.
+    pub(crate) code: Vec<&'static str>,
+    /// The blobs that were read.
+    pub(crate) reads: Vec<&'static str>,
+}
+
+impl FakeSource {
+    pub(crate) fn set(&self, snapshot: &'static str, code: &[&'static str]) {
+        let mut content = self.0.lock();
+        (content.snapshot, content.code) = (snapshot, code.to_vec());
+    }
+}
+
+#[async_trait]
+impl Source for FakeSource {
+    async fn snapshot(&self) -> Result<Pieces, Error> {
+        let snapshot = self.0.lock().snapshot;
+        if snapshot.is_empty() {
+            return Err(Error::Unavailable("etcd is down".to_owned()));
+        }
+        Ok(whole(snapshot.into()))
+    }
+
+    async fn state(&self) -> Result<Option<Vec<u8>>, Error> {
+        Ok(Some(b"keys".to_vec()))
+    }
+
+    async fn list_code(&self) -> Result<Vec<Code>, Error> {
+        let texts = self.0.lock().code.clone();
+        Ok(texts.into_iter().map(blob).collect())
+    }
+
+    async fn read_code(&self, code: &Code) -> io::Result<Pieces> {
+        let mut content = self.0.lock();
+        let found = content.code.iter().find(|text| blob(text) == *code);
+        let text = *found.unwrap();
+        content.reads.push(text);
+        match text {
+            "lost" => Err(io::Error::other("no live peer has it")),
+            "rotten" => Ok(whole(b"ROTTEN".to_vec())),
+            "endless" => Ok(stream::pending::<io::Result<Bytes>>().boxed()),
+            _ => Ok(whole(text.into())),
+        }
+    }
+}
+
+pub(crate) fn blob(text: &str) -> Code {
+    Code::Blob {
+        space: Some(Space::default_space()),
+        blob: describe(text.as_bytes()),
+    }
+}
+
+/// Stands in for S3 in tests that do not use it.
+pub(crate) fn no_s3() -> Arc<dyn Storage> {
+    Arc::new(FileSystem)
+}

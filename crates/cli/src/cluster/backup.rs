@@ -1,0 +1,208 @@
+//! `hearth cluster backup`: schedules backups, takes one now, and shows how the last one went.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+use protocol::api::{BackupReport, BackupSchedule, BackupStatus};
+use protocol::time::duration_ms;
+use reqwest::Method;
+use tokio::time::{Instant, sleep};
+
+use crate::api::{Answer, Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::{Options, duration};
+
+const BACKUPS: [&str; 3] = ["v1", "cluster", "backups"];
+const SCHEDULE: [&str; 4] = ["v1", "cluster", "backups", "schedule"];
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+const NOT_SCHEDULED: &str = "no backups are scheduled";
+
+/// Arguments of `hearth cluster backup`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct BackupArgs {
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum BackupCommand {
+    /// Take backups of etcd, code and images regularly; they contain the cluster's keys
+    Schedule {
+        /// Absolute directory on the nodes, or s3://BUCKET/PREFIX
+        destination: String,
+
+        /// Time between two backups, at least 1m
+        #[arg(long, value_name = "DURATION", default_value = "6h", value_parser = interval)]
+        every: Duration,
+
+        /// Number of backups to keep
+        #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1000))]
+        keep: u32,
+    },
+    /// Stop taking backups, and leave the existing ones
+    Unschedule,
+    /// Take a backup to the scheduled destination, and wait for it
+    Now {
+        /// Time limit for the wait; the backup continues after it
+        #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
+        wait: Duration,
+    },
+}
+
+/// Runs the subcommand, and prints the status.
+///
+/// # Errors
+/// When a request fails, or the backup of `now` fails or does not end in time.
+pub(super) async fn run(
+    options: &Options,
+    args: &BackupArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let api = Api::config(options)?;
+    let answer = match &args.command {
+        None => api.get(&BACKUPS).await?,
+        Some(BackupCommand::Schedule {
+            destination,
+            every,
+            keep,
+        }) => {
+            let schedule = BackupSchedule {
+                destination: destination.clone(),
+                every_ms: Some(duration_ms(*every)),
+                keep: Some(*keep),
+            };
+            let body = serde_json::to_vec(&schedule).expect("a schedule has string keys only");
+            let call = Call::new(Method::PUT, &SCHEDULE, Some(body));
+            api.call(call).await?.accept()?
+        }
+        Some(BackupCommand::Unschedule) => {
+            api.call(Call::delete(&SCHEDULE)).await?.accept()?;
+            api.get(&BACKUPS).await?
+        }
+        Some(BackupCommand::Now { wait }) => Box::pin(back_up(&api, *wait)).await?,
+    };
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let status = answer.json::<BackupReport>()?.status;
+    let text = status.as_ref().map(describe);
+    Ok(console.text(text.as_deref().unwrap_or(NOT_SCHEDULED))?)
+}
+
+/// Requests a backup, and returns the status after it has succeeded.
+async fn back_up(api: &Api, wait: Duration) -> Result<Answer, Failure> {
+    let deadline = Instant::now() + wait;
+    let unscheduled = || Failure::new(Exit::Failed, "the schedule was removed meanwhile");
+    let request = Call::new(Method::POST, &BACKUPS, None);
+    let accepted: BackupReport = api.call(request).await?.accept()?.json()?;
+    let requested = accepted.status.ok_or_else(unscheduled)?.requested;
+    loop {
+        let answer = api.get(&BACKUPS).await?;
+        let status = answer.json::<BackupReport>()?.status;
+        let status = status.filter(|status| status.requested >= requested);
+        let status = status.ok_or_else(unscheduled)?;
+        if status.served >= requested {
+            return match status.last_error {
+                Some(error) => Err(Failure::new(
+                    Exit::Failed,
+                    format!("the backup failed: {error}"),
+                )),
+                None => Ok(answer),
+            };
+        }
+        if Instant::now() >= deadline {
+            let wait = humantime::format_duration(wait);
+            let message = format!("the backup has not ended within {wait}");
+            return Err(Failure::new(Exit::Failed, message)
+                .hint("it continues, and `hearth cluster backup` shows its result"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn describe(status: &BackupStatus) -> String {
+    let every = humantime::format_duration(Duration::from_millis(status.every_ms));
+    let (destination, keep) = (&status.destination, status.keep);
+    let mut lines = vec![format!(
+        "schedule:    every {every} to {destination}, keeping {keep}"
+    )];
+    if let (Some(at), Some(node), Some(location)) =
+        (status.last_success_at, &status.node, &status.location)
+    {
+        let (at, size, count) = (time(at), ByteSize(status.bytes), status.code_count);
+        lines.push(format!("last backup: {at} by node {node}, {size}"));
+        lines.push(format!("location:    {location}"));
+        lines.push(format!("code files:  {count}"));
+    } else {
+        lines.push("last backup: none yet".to_owned());
+    }
+    for warning in &status.warnings {
+        lines.push(format!("warning:     {warning}"));
+    }
+    if let (Some(at), Some(error)) = (status.last_attempt_at, &status.last_error) {
+        lines.push(format!("failed:      {}, {error}", time(at)));
+    }
+    if let Some(node) = &status.running_on {
+        lines.push(format!("running:     on node {node}"));
+    }
+    lines.join("\n")
+}
+
+fn time(ms: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let every = duration(text)?;
+    if every < Duration::from_secs(60) {
+        return Err("expected at least 1m".to_owned());
+    }
+    Ok(every)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Server, check_ok, parse};
+
+    const WAITING: &str = r#"{"status":{"requested":2,"served":1,"lastError":"earlier"}}"#;
+
+    #[test]
+    fn schedule_sends_its_defaults_and_prints_the_status() {
+        let body = r#"{"status":{"destination":"/b","everyMs":21600000,"keep":7}}"#;
+        let server = Server::new(&[("200 OK", &[], body)]);
+        check_ok(
+            &server.run("cluster backup schedule /b"),
+            "schedule:    every 6h to /b, keeping 7\nlast backup: none yet\n",
+        );
+        let request = server.request();
+        assert_eq!(request.line, "PUT /v1/cluster/backups/schedule");
+        assert_eq!(
+            request.body,
+            r#"{"destination":"/b","everyMs":21600000,"keep":7}"#
+        );
+        assert!(parse("cluster backup schedule /b --every 10s").is_err());
+        assert!(parse("cluster backup schedule /b --keep 0").is_err());
+    }
+
+    #[test]
+    fn now_reports_the_result_of_its_own_request() {
+        let taken = r#"{"status":{"requested":2,"served":2,"lastSuccessAt":1000,"node":"n1","location":"/b/1"}}"#;
+        let failed = r#"{"status":{"requested":2,"served":2,"lastError":"disk full"}}"#;
+        for (last, code, expected) in [
+            (taken, 0, "1970-01-01T00:00:01Z by node n1"),
+            (failed, 1, "the backup failed: disk full"),
+            (r#"{"status":null}"#, 1, "the schedule was removed"),
+            (WAITING, 1, "has not ended within 1ms"),
+        ] {
+            let server = Server::new(&[("202 Accepted", &[], WAITING), ("200 OK", &[], last)]);
+            let outcome = server.run("cluster backup now --wait 1ms");
+            assert_eq!(outcome.code, code, "{outcome:?}");
+            let printed = format!("{}{}", outcome.out, outcome.err);
+            assert!(printed.contains(expected), "{printed}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The scheduled backups of a cluster with etcd.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use gateway_core::{Error, Shared};
+use http::StatusCode;
+use protocol::Feature;
+use protocol::api::{BackupReport, BackupSchedule, Errors};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{JsonLine, gone, read_json};
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(show, request_backup))
+        .routes(routes!(schedule, unschedule))
+}
+
+/// Show the schedule of backups, and how the last one went.
+#[utoipa::path(
+    get,
+    path = "/v1/cluster/backups",
+    operation_id = "show_backups",
+    tag = "config",
+    responses((status = 200, description = "The status", body = BackupReport)),
+)]
+async fn show(State(shared): State<Arc<Shared>>) -> Result<JsonLine<BackupReport>, Error> {
+    let status = match shared.backups.get() {
+        Some(backups) => backups.status().await?,
+        None => None,
+    };
+    Ok(JsonLine(BackupReport { status }))
+}
+
+/// Request a backup to the scheduled destination.
+///
+/// It has ended when `served` of the status reaches `requested` of this response.
+#[utoipa::path(
+    post,
+    path = "/v1/cluster/backups",
+    operation_id = "request_backup",
+    tag = "config",
+    responses(
+        (status = 202, description = "The backup is requested", body = BackupReport),
+        (status = 400, description = "The node does not use etcd", body = Errors),
+        (status = 409, description = "No backups are scheduled", body = Errors),
+    ),
+)]
+async fn request_backup(
+    State(shared): State<Arc<Shared>>,
+) -> Result<(StatusCode, JsonLine<BackupReport>), Error> {
+    let status = Some(shared.backups()?.request().await?);
+    Ok((StatusCode::ACCEPTED, JsonLine(BackupReport { status })))
+}
+
+/// Schedule backups to a directory or to S3.
+///
+/// The node tries the destination first. A new destination gets a backup at once.
+#[utoipa::path(
+    put,
+    path = "/v1/cluster/backups/schedule",
+    operation_id = "schedule_backups",
+    tag = "config",
+    request_body = BackupSchedule,
+    responses(
+        (status = 200, description = "The backups are scheduled", body = BackupReport),
+        (status = 400, description = "A field is invalid, the destination cannot be used, or the node does not use etcd", body = Errors),
+        (status = 409, description = "A node is of a version that takes no backups", body = Errors),
+    ),
+)]
+async fn schedule(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<JsonLine<BackupReport>, Error> {
+    let expected =
+        r#"{"destination": "/DIRECTORY" or "s3://BUCKET/PREFIX", "everyMs": N, "keep": N}"#;
+    let wanted: BackupSchedule = read_json(&shared, request, expected).await?;
+    let backups = shared.backups()?;
+    let catalog = shared.catalog();
+    catalog.require_features([Feature::ScheduledBackups])?;
+    let status = backups.schedule(&wanted).await?;
+    tracing::info!(destination = %status.destination, "backups scheduled");
+    let status = Some(status);
+    Ok(JsonLine(BackupReport { status }))
+}
+
+/// Stop taking backups.
+///
+/// The backups in the destination stay.
+#[utoipa::path(
+    delete,
+    path = "/v1/cluster/backups/schedule",
+    operation_id = "unschedule_backups",
+    tag = "config",
+    responses((status = 204, description = "No backups are scheduled")),
+)]
+async fn unschedule(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
+    if let Some(backups) = shared.backups.get() {
+        backups.unschedule().await?;
+        tracing::info!("backups unscheduled");
+    }
+    Ok(gone())
+}

@@ -1,0 +1,54 @@
+//! Connects the scheduled backups to etcd, the archives and S3, and reads a backup for a recovery.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+pub use backups::Fetched;
+use backups::{Backups, ClusterSource};
+use config::{Settings, Store};
+use packages::Packages;
+use protocol::NodeId;
+
+use super::archives::PACKAGES_DIR;
+use super::aws::{AwsClient, aws_client, backup_storage};
+
+/// The backups of a cluster; `None` unless its store is etcd.
+pub(crate) fn open(
+    settings: &Settings,
+    node_id: &NodeId,
+    store: &Arc<dyn Store>,
+    packages: &Packages,
+    aws: &AwsClient,
+) -> Option<Backups> {
+    store.etcd()?;
+    Some(Backups::new(backups::Args {
+        store: Arc::clone(store),
+        source: Arc::new(ClusterSource {
+            store: Arc::clone(store),
+            packages: packages.clone(),
+            data_dir: settings.node.data_dir.clone(),
+        }),
+        s3: backup_storage(aws),
+        cluster: settings.cluster.id.clone(),
+        node_id: node_id.clone(),
+        node_name: settings.node.name.clone(),
+    }))
+}
+
+/// Verifies a backup, writes its snapshot of etcd below `into`, and puts its code into `node.data_dir`, where no node may run.
+/// `location` is one backup, or a destination for the newest complete one in it. The files belong to the user of this process.
+///
+/// # Errors
+/// When there is no backup or those of several clusters, a file is damaged, or a later version wrote it.
+pub async fn fetch(settings: &Settings, location: &str, into: &Path) -> anyhow::Result<Fetched> {
+    let mut location = location.to_owned();
+    if !location.contains("://") {
+        let path = tokio::fs::canonicalize(&location).await;
+        let path = path.with_context(|| format!("there is no backup at {location}"))?;
+        location = path.display().to_string();
+    }
+    let s3 = backup_storage(&aws_client(settings)?);
+    let packages_dir = settings.node.data_dir.join(PACKAGES_DIR);
+    Ok(Box::pin(backups::fetch(&location, &s3, into, &packages_dir)).await?)
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use protocol::api::{Actors, Cluster, Route};
-use reqwest::{Client, Method, RequestBuilder, Response};
+use reqwest::{Certificate, Client, Method, RequestBuilder, Response};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -141,17 +141,31 @@ impl Answer {
 /// # Panics
 /// When the client cannot be built.
 pub fn client() -> Client {
+    client_trusting(None)
+}
+
+/// Like [`client`], but trusts an authority, given in PEM format.
+///
+/// # Panics
+/// When that is no certificate.
+pub fn https_client(authority: &str) -> Client {
+    let authority = Certificate::from_pem(authority.as_bytes());
+    client_trusting(Some(authority.expect("an authority is a certificate")))
+}
+
+fn client_trusting(authority: Option<Certificate>) -> Client {
     // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     Client::builder()
         .no_proxy()
-        .tls_certs_only([])
+        .tls_info(authority.is_some())
+        .tls_certs_only(authority)
         .connect_timeout(Duration::from_secs(2))
         .timeout(Duration::from_secs(90))
         // The pool may hold a connection that never carried a request. A node closes that after `limits.head_timeout`.
         .pool_idle_timeout(Duration::from_secs(5))
         .build()
-        .expect("a client without TLS roots can be built")
+        .expect("build an HTTP client")
 }
 
 /// Sends a request and reads the whole response.

@@ -11,6 +11,7 @@ pub mod disk;
 pub mod engine;
 pub mod history;
 pub mod load;
+pub mod machines;
 pub mod many;
 pub mod namespace;
 pub mod native;

@@ -49,7 +49,7 @@ pub struct Place {
 }
 
 /// The parameters of a node's process, which are the same at every start.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Launch {
     pub(crate) name: String,
     pub(crate) dir: PathBuf,
@@ -66,11 +66,13 @@ pub(crate) struct Launch {
     pub(crate) binary: Option<PathBuf>,
     /// The advertised address for peers, if it is not the one that the node listens on.
     pub(crate) advertised: Option<IpAddr>,
+    /// The `--dir` of `hearth cluster init` or `join`. Its `node.toml` replaces all flags, and the node speaks HTTPS.
+    pub(crate) machine_dir: Option<PathBuf>,
     pub(crate) ports: NodePorts,
 }
 
 /// The ports of a node.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct NodePorts {
     pub(crate) functions: u16,
     pub(crate) events: u16,
@@ -149,6 +151,16 @@ impl Node {
     /// `HOST:PORT` for peers.
     pub fn peer_address(&self) -> String {
         self.0.launch.peer_address()
+    }
+
+    /// An HTTP client without any token, which trusts the node.
+    pub fn client(&self) -> &Client {
+        &self.0.client
+    }
+
+    /// The certificate of the cluster's authority, if the node is that of a [`crate::machines::Machine`].
+    pub fn ca_file(&self) -> Option<PathBuf> {
+        Some(self.0.launch.machine_dir.as_ref()?.join("ca.pem"))
     }
 
     /// Builds a request, with the administrator's token if the sandbox has one.
@@ -261,10 +273,16 @@ impl Node {
     }
 
     fn url(&self, port: u16, path: &str) -> String {
-        format!("http://{}:{port}{path}", self.client_host())
+        let is_machine = self.0.launch.machine_dir.is_some();
+        let scheme = if is_machine { "https" } else { "http" };
+        format!("{scheme}://{}:{port}{path}", self.client_host())
     }
 
     fn client_host(&self) -> IpAddr {
+        if self.0.launch.machine_dir.is_some() {
+            // The certificate names no other address.
+            return self.0.launch.peer_host();
+        }
         let place = self.0.launch.place.as_ref();
         place.map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |place| {
             place.client_address
@@ -292,7 +310,8 @@ impl Launch {
         Process::spawn(&self.name, self.command(), &self.dir.join("log"))
     }
 
-    fn command(&self) -> Command {
+    /// A command that runs `hearth` where the node runs, without arguments.
+    pub(crate) fn program(&self) -> Command {
         let namespace = self
             .place
             .iter()
@@ -308,6 +327,13 @@ impl Launch {
             }
         };
         without_settings(&mut command);
+        // The AWS profiles of the person who runs the tests stay unused.
+        command.env("AWS_CONFIG_FILE", "/dev/null");
+        command.env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null");
+        command
+    }
+
+    fn add_flags(&self, command: &mut Command) {
         let client_host = match &self.place {
             None => Ipv4Addr::LOCALHOST,
             Some(_) => Ipv4Addr::UNSPECIFIED,
@@ -346,6 +372,17 @@ impl Launch {
                 .arg(file),
             None => command.args(["--auth", "off"]),
         };
+    }
+
+    fn command(&self) -> Command {
+        let mut command = self.program();
+        if let Some(dir) = &self.machine_dir {
+            command
+                .args(["node", "--settings"])
+                .arg(dir.join("node.toml"));
+        } else {
+            self.add_flags(&mut command);
+        }
         // Each spare of an engine costs the suite a start of a container.
         if !self
             .env
@@ -356,9 +393,6 @@ impl Launch {
         }
         // The stand-ins of scripts/lambda-images.sh.
         command.env("HEARTH_PACKAGES__IMAGE_PREFIX", "hearth-lambda-");
-        // The AWS profiles of the person who runs the tests stay unused.
-        command.env("AWS_CONFIG_FILE", "/dev/null");
-        command.env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null");
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command
     }

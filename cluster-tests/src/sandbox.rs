@@ -35,7 +35,7 @@ const SPREAD: Duration = Duration::from_secs(10);
 const TOKEN: &str = "sandbox-token-0123456789abcdef";
 
 /// The docker host of sandboxes that use no containers.
-const NO_ENGINE: &str = "unix:///nonexistent/docker.sock";
+pub(crate) const NO_ENGINE: &str = "unix:///nonexistent/docker.sock";
 
 /// Whether outages have the full length of the specified scenarios, instead of just exceeding the timeout under test.
 pub fn full_length() -> bool {
@@ -387,6 +387,7 @@ impl Sandbox {
             wrapper: options.wrapper,
             binary: options.binary,
             advertised: None,
+            machine_dir: None,
             ports: NodePorts::take(&self.ports),
         }
     }

@@ -30,7 +30,7 @@ const KEPT: &str = "50years";
 
 /// The directory, below the node's `TMPDIR`, where the function `collect` writes its events. It fails while the directory is
 /// missing.
-const RECEIVED: &str = "received";
+pub const RECEIVED: &str = "received";
 
 /// The data of one node.
 #[derive(Debug, Clone, Copy)]
@@ -152,11 +152,9 @@ impl Fixture<'_> {
     /// # Panics
     /// When it does not get ready.
     pub async fn start_node_with(self, cluster: &Sandbox, store_url: Option<String>) -> Node {
-        let secret_file = cluster.dir().join("stored-secret");
-        std::fs::write(&secret_file, CLUSTER_SECRET).expect("write the cluster's secret");
         let text = |path: &Path| path.to_str().expect("a path of text").to_owned();
         let node = cluster.add_node(NodeOptions {
-            secret_file: Some(secret_file),
+            secret_file: Some(write_secret(cluster.dir())),
             data_dir: Some(data_dir(cluster)),
             store_url,
             env: vec![("TMPDIR".to_owned(), text(cluster.dir()))],
@@ -164,6 +162,27 @@ impl Fixture<'_> {
         });
         cluster.wait_settled().await;
         node
+    }
+
+    /// The settings of its node as `KEY=VALUE`, for `hearth cluster init`. Writes the cluster's secret into `dir`.
+    ///
+    /// # Panics
+    /// When that fails.
+    pub fn settings(self, dir: &Path) -> Vec<String> {
+        let retentions = [
+            "queue.max_age",
+            "queue.dead_age_max",
+            "executions.keep_age_max",
+            "executions.key_window",
+            "auth.refresh_ttl",
+        ];
+        let mut settings = retentions.map(|key| format!("{key}={KEPT}")).to_vec();
+        settings.push(format!("cluster.id={}", self.cluster_id()));
+        settings.push(format!(
+            "cluster.secret_file={}",
+            write_secret(dir).display()
+        ));
+        settings
     }
 
     /// Waits until no other test uses this data, and keeps others waiting until the result is dropped. Two nodes with it would share
@@ -191,15 +210,22 @@ impl Fixture<'_> {
     /// # Panics
     /// When it cannot be read or written.
     pub async fn restore(self, cluster: &Sandbox) {
-        let data = data_dir(cluster);
-        std::fs::create_dir(&data).expect("make the data folder");
-        if !self.saved_files().is_empty() {
-            let archive = self.dir().join("data.tar.gz");
-            tar(&["--extract", "--gzip"], &archive, &data, &[]);
-        }
+        self.restore_files(&data_dir(cluster));
         if self.backend == Backend::Etcd {
             let records: Vec<EtcdRecord> = read(&self.dir().join("keys.json"));
             write_to_etcd(cluster.etcd(), records).await;
+        }
+    }
+
+    /// Creates a data directory with the stored files.
+    ///
+    /// # Panics
+    /// When they cannot be read or written.
+    pub fn restore_files(self, data: &Path) {
+        std::fs::create_dir_all(data).expect("make the data folder");
+        if !self.saved_files().is_empty() {
+            let archive = self.dir().join("data.tar.gz");
+            tar(&["--extract", "--gzip"], &archive, data, &[]);
         }
         if self.has_code() {
             // The stored image has an empty file in its place.
@@ -281,6 +307,12 @@ pub fn collect_command() -> [String; 3] {
 /// The data directory of the node.
 pub fn data_dir(cluster: &Sandbox) -> PathBuf {
     cluster.dir().join("stored")
+}
+
+fn write_secret(dir: &Path) -> PathBuf {
+    let file = dir.join("stored-secret");
+    std::fs::write(&file, CLUSTER_SECRET).expect("write the cluster's secret");
+    file
 }
 
 fn tar(options: &[&str], archive: &Path, dir: &Path, files: &[&str]) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,8 +54,16 @@ impl Webhook {
     /// # Panics
     /// When there is no free port.
     pub async fn start(does: Does) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await;
-        let listener = listener.expect("loopback has a free port");
+        Self::start_on(Ipv4Addr::LOCALHOST, does).await
+    }
+
+    /// Like [`Webhook::start`], on another address of this machine.
+    ///
+    /// # Panics
+    /// When there is no free port.
+    pub async fn start_on(host: Ipv4Addr, does: Does) -> Self {
+        let listener = TcpListener::bind((host, 0)).await;
+        let listener = listener.expect("the address has a free port");
         let address = listener.local_addr().expect("a listener has an address");
         let got = Arc::new(Mutex::default());
         let does = Arc::new(Mutex::new(does));

@@ -71,6 +71,9 @@ nav:
       - concepts/glossary.md
   - Operate:
       - operate/cluster.md
+      - operate/maintenance.md
+      - operate/contexts.md
+      - operate/manual-cluster.md
       - operate/cluster-size.md
       - operate/network.md
       - operate/tls.md
@@ -95,7 +98,6 @@ nav:
       - ARCHITECTURE.md
       - internals/formats.md
       - internals/bench.md
-      - internals/chaos.md
       - internals/external-services.md
       - internals/console.md
       - adr/README.md

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use cli::parse_setting;
 use config::Settings;
 use config::settings::{Error, Flags, Origin};
 use serde_json::json;
@@ -104,13 +105,6 @@ pub struct NodeArguments {
     /// Any other setting, by its key, such as queue.permits=100; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_setting)]
     pub set: Vec<(String, String)>,
-}
-
-fn parse_setting(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("expected KEY=VALUE, such as queue.permits=100".to_owned()),
-    }
 }
 
 fn parse_label(text: &str) -> Result<(String, String), String> {

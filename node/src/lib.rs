@@ -11,9 +11,9 @@ mod events;
 pub mod node;
 pub mod open_files;
 mod processors;
+pub mod setup;
 pub mod shutdown;
 pub mod telemetry;
 mod wire;
 
 pub use node::{Node, NodeHandle, StartError};
-pub use wire::backups::{Fetched, fetch as fetch_backup};

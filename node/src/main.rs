@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser};
 use config::Settings;
+use machines::RunningAgent;
 use node::args::{Arguments, Command, event_gateway};
 use node::shutdown::Signals;
 use node::telemetry::Telemetry;
 use node::{Node, dev, open_files};
+use protocol::ErrorCode;
 use sd_notify::NotifyState;
 
 #[global_allocator]
@@ -26,6 +28,9 @@ fn main() -> ExitCode {
     #[cfg(feature = "native-standalone")]
     if first == providers_local::native::INIT_COMMAND {
         return providers_local::native::init();
+    }
+    if first == machines::ETCD_COMMAND {
+        return machines::exec_etcd(std::env::args_os().skip(2));
     }
     if first == dev::GUARD {
         // Before the runtime and the parser are set up: one guard runs for each instance, so it must be small, and the following
@@ -63,7 +68,8 @@ async fn run(arguments: Arguments) -> ExitCode {
         Command::Operator(command) => {
             let options = arguments
                 .options
-                .with_local_settings(node::addresses::local_settings);
+                .with_local_settings(node::addresses::local_settings)
+                .with_setup(node::setup::run);
             #[cfg(feature = "aws")]
             let options = options.with_aws(node::aws_account::connect);
             cli::run(options, command).await
@@ -108,13 +114,42 @@ async fn run_node(settings: Settings) -> ExitCode {
         Ok(signals) => signals,
         Err(error) => return fail(&format!("cannot handle signals: {error}"), EXIT_UNAVAILABLE),
     };
+    let agent = match settings.machine.managed {
+        true => match Box::pin(RunningAgent::start(&settings)).await {
+            Ok(agent) => Some(agent),
+            Err(error) if error.code() == ErrorCode::InvalidRequest => {
+                return fail(&error.to_string(), EXIT_SETTINGS);
+            }
+            Err(error) => return fail(&error.to_string(), EXIT_UNAVAILABLE),
+        },
+        false => None,
+    };
+    let code = Box::pin(serve(settings, agent.as_ref(), &telemetry, &mut signals)).await;
+    // Last, since the drain needs etcd.
+    if let Some(agent) = agent {
+        agent.stop().await;
+    }
+    telemetry.shutdown().await;
+    code
+}
+
+/// Runs the node until a signal, a failure or the removal of its machine.
+async fn serve(
+    settings: Settings,
+    agent: Option<&RunningAgent>,
+    telemetry: &Telemetry,
+    signals: &mut Signals,
+) -> ExitCode {
     let mut node = Node::new(settings);
+    if let Some(agent) = agent {
+        node = node.with_agent(agent.agent());
+    }
     // A service must not change its engine because somebody's Docker client is set to another one.
     if Path::new(DOCKER_SOCKET).exists() {
         node = node.with_default_engine(format!("unix://{DOCKER_SOCKET}"));
     }
     let starting = Box::pin(node.start(&telemetry.metrics));
-    let Some((started, is_requested)) = start(starting, &mut signals).await else {
+    let Some((started, is_requested)) = start(starting, signals).await else {
         return ExitCode::SUCCESS;
     };
     let handle = match started {
@@ -122,10 +157,18 @@ async fn run_node(settings: Settings) -> ExitCode {
         Err(error) if error.is_settings_error() => return fail(&error.to_string(), EXIT_SETTINGS),
         Err(error) => return fail(&error.to_string(), EXIT_UNAVAILABLE),
     };
+    agent.inspect(|agent| agent.admit_machines());
     notify_systemd(NotifyState::Ready);
+    let removed = async {
+        match agent {
+            Some(agent) => agent.removed().await,
+            None => std::future::pending().await,
+        }
+    };
     let has_failed = tokio::select! {
         () = std::future::ready(()), if is_requested => false,
         () = signals.next() => false,
+        () = removed => false,
         () = handle.failed() => true,
     };
     notify_systemd(NotifyState::Stopping);
@@ -146,7 +189,6 @@ async fn run_node(settings: Settings) -> ExitCode {
         // Another signal stops the process at once.
         () = signals.next() => return ExitCode::FAILURE,
     }
-    telemetry.shutdown().await;
     if has_failed {
         ExitCode::FAILURE
     } else {

@@ -129,6 +129,7 @@ pub struct Node {
     settings: Arc<Settings>,
     store: Option<Arc<dyn Store>>,
     default_engine: Option<String>,
+    agent: Option<Arc<machines::Agent>>,
 }
 
 /// A running node. Dropping this does not stop it: use [`NodeHandle::stop`].
@@ -159,6 +160,7 @@ impl Node {
             settings: Arc::new(settings),
             store: None,
             default_engine: None,
+            agent: None,
         }
     }
 
@@ -166,6 +168,13 @@ impl Node {
     #[must_use]
     pub fn with_store(mut self, store: Arc<dyn Store>) -> Self {
         self.store = Some(store);
+        self
+    }
+
+    /// Serves the routes of a managed machine.
+    #[must_use]
+    pub fn with_agent(mut self, agent: Arc<machines::Agent>) -> Self {
+        self.agent = Some(agent);
         self
     }
 

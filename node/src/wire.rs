@@ -40,6 +40,7 @@ mod containers;
 #[cfg(feature = "http")]
 mod destinations;
 mod firewall;
+mod managed_machines;
 mod move_to_etcd;
 #[cfg(feature = "http")]
 mod outbound;
@@ -53,6 +54,7 @@ pub(crate) use aws::{AwsClient, Messages, Sqs, aws_client};
 #[cfg(feature = "http")]
 pub(crate) use destinations::destinations;
 pub(crate) use firewall::blocked_destinations;
+pub(crate) use managed_machines::ManagedMachines;
 pub(crate) use move_to_etcd::move_to_etcd;
 #[cfg(feature = "http")]
 pub(crate) use outbound::{OutboundPolicy, outbound};

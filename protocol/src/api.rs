@@ -20,6 +20,7 @@ mod addresses;
 mod backups;
 mod drain;
 mod findings;
+mod machines;
 mod owned;
 mod scaling;
 
@@ -27,6 +28,10 @@ pub use addresses::{ClusterAddresses, NodeAddresses};
 pub use backups::{BackupReport, BackupSchedule, BackupStatus};
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};
+pub use machines::{
+    AdminToken, ClusterAuthority, EtcdRole, JOIN_TOKEN_PREFIX, JoinToken, JoinTokens, MachineSetup,
+    MachineState, Machines, etcd_resilience,
+};
 pub use owned::{FunctionCreated, FunctionDeleted, OwnedFunction, OwnedFunctionDetail};
 pub use scaling::{
     FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,

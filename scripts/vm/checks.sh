@@ -197,6 +197,20 @@ network_works() {
   eventually port_is open '$P' && eventually downloads && port_is closed 8000
 }
 
+init_cluster() {
+  rm "$DROP_INS/native.conf"
+  timeout 10m hearth cluster init --advertise 192.0.2.1 --name vm && hearth ready --wait 5m
+}
+
+calls_through_tls() {
+  hearth invoke echo --timeout 3m | grep called && ! curl --fail --silent --cacert /etc/hearth/ca.pem https://192.0.2.1:4001/v1/cluster
+}
+
+recovers_from_snapshot() {
+  eventually compgen -G '/var/lib/hearth/etcd-snapshots/*.db' \
+    && timeout 10m hearth cluster recover --from /var/lib/hearth/etcd-snapshots/*.db && calls_through_tls
+}
+
 check 'the machine is Debian 13' grep -x 'VERSION_ID="13"' /etc/os-release
 check 'it has cgroups v2' test -e /sys/fs/cgroup/cgroup.controllers
 check 'another machine is set up' make_other_machine
@@ -223,6 +237,13 @@ check '  the network works' network_works
 check '  the node has added its bridge to a zone' eventually logged 'zone trusted of firewalld'
 check 'firewalld is reloaded' firewall-cmd --reload
 check '  the network works again' network_works
+
+check 'cluster: init turns the node into a cluster' init_cluster
+check '  containers run in the native runtime' logged 'containers run in the native runtime'
+check '  its function answers with TLS, and only with a token' calls_through_tls
+check '  its etcd is healthy' sh -c 'hearth cluster machines | grep "voter *healthy"'
+check '  init can be repeated' hearth cluster init --advertise 192.0.2.1
+check '  it recovers from a snapshot' recovers_from_snapshot
 
 if [ "$failures" -eq 0 ]; then
   echo 'all checks passed'

@@ -35,7 +35,7 @@ printf 'path-exclude=/usr/share/%s/*\n' doc man locale >"$root/etc/dpkg/dpkg.cfg
 in_root apt-get update
 in_root apt-get install --yes --no-install-recommends -o Dpkg::Options::=--force-unsafe-io \
   systemd systemd-sysv udev dbus kmod adduser procps iproute2 iptables nftables ufw firewalld docker.io docker-cli curl jq busybox-static \
-  qemu-system-x86
+  etcd-server etcd-client qemu-system-x86
 
 # Unpacked, not installed: the machine boots without an initial RAM disk, which takes long to build.
 kernel=$(in_root apt-cache depends linux-image-cloud-amd64 | awk '$1 == "Depends:" && $2 ~ /^linux-image-/ { print $2 }')
@@ -43,7 +43,7 @@ in_root sh -c "cd /tmp && apt-get download $kernel && dpkg-deb --fsys-tarfile $k
 in_root depmod "${kernel#linux-image-}"
 
 # The checks start these themselves. The timers would compete with them for the one processor.
-in_root systemctl disable docker.service docker.socket containerd.service firewalld.service
+in_root systemctl disable docker.service docker.socket containerd.service firewalld.service etcd.service
 in_root systemctl mask apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer fstrim.timer serial-getty@ttyS0.service
 in_root apt-get clean
 rm -rf "$root/usr/sbin/policy-rc.d" "$root"/var/lib/apt/lists/*

@@ -22,6 +22,7 @@ mod executions;
 mod hostile;
 mod jobs;
 mod limits;
+mod machines;
 mod many_records;
 mod membership;
 mod misbehaving;

@@ -1,4 +1,4 @@
-//! The commands of README.md, the tour and the page on background work run as they stand, one after the other, as a new user types them.
+//! The commands of README.md, the tour and the pages on background work and clusters run as they stand, one after the other, as a new user types them.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -31,6 +31,21 @@ start() {
 }
 "#;
 
+/// Stands in for `sudo` and systemd, which `make test-vm` has: each address is a machine with a directory, whose node starts at once.
+const MACHINES: &str = r#"for n in 1 2; do ip address add 10.0.0.$n/32 dev lo; done
+sudo() {
+  if [ "$4" = TOKEN ]; then set -- "${@:1:3}" "$(grep -o 'hearth1-[^ ]*' 10.0.0.1.out)" "${@:5}"; fi
+  if [ "${*: -2:1}" = --advertise ]; then
+    local host=${*: -1}
+    "$@" --listen "$host" --dir "$host" | tee "$host.out"
+    hearth node --settings "$host/node.toml" &
+    HEARTH_SETTINGS_FILE=$host/node.toml hearth ready --wait 60s
+  else
+    HEARTH_SETTINGS_FILE=10.0.0.1/node.toml "$@"
+  fi
+}
+"#;
+
 /// A code block of a page.
 struct Block {
     section: String,
@@ -51,6 +66,25 @@ fn commands_of_the_tour_run_as_they_stand() {
 #[test]
 fn commands_of_the_page_on_background_work_run_as_they_stand() {
     check("docs/guides/background-work.md", 4);
+}
+
+#[test]
+fn commands_that_set_up_a_cluster_run_as_they_stand() {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/cluster.md");
+    let blocks = blocks(&std::fs::read_to_string(page).expect("read the page"));
+    let with_dir = blocks.iter().find(|block| block.text.contains("--dir one"));
+    let (first, with_dir) = (
+        &blocks[0].text,
+        &with_dir.expect("the page shows --dir").text,
+    );
+    let output = run(&format!(
+        "{BEGIN}{MACHINES}{first}{with_dir}hearth cluster machines"
+    ));
+    for host in ["10.0.0.2", "127.0.0.2"] {
+        let is_row = |line: &str| line.split_whitespace().nth(1) == Some(host);
+        assert!(output.lines().any(is_row), "{host} is not listed: {output}");
+    }
+    assert!(output.contains("Two machines survive no loss"), "{output}");
 }
 
 /// Runs the shell blocks of a page, and looks for its `text` blocks in the output of their sections.

@@ -19,6 +19,7 @@ mod history;
 mod inner;
 mod inside;
 mod lambda_runtime;
+mod machines;
 mod misbehaving;
 mod new;
 mod openapi;

@@ -4,13 +4,15 @@
 //! `scripts/stored-data.sh` made `tests/stored_data/` with those releases, and describes how.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_tests::api::{client, send};
+use cluster_tests::api::send;
+use cluster_tests::machines::{Site, wait_healthy, wait_survived};
 use cluster_tests::stored_data::{
-    Backend, Credentials, Expected, FIRST_RELEASE, Fixture, data_dir, received_dir,
+    Backend, Credentials, Expected, FIRST_RELEASE, Fixture, RECEIVED, data_dir, received_dir,
 };
 use cluster_tests::{Answer, Does, Etcd, Node, Sandbox, Webhook, native, until};
 use reqwest::Method;
@@ -49,13 +51,66 @@ async fn data_folder_with_code_moves_to_etcd_whole() {
     let cluster = restored_cluster(fixture).await;
     let (node, _etcd) = start_on_etcd(fixture, &cluster).await;
     assert!(node.data_dir().join("store.redb.before-etcd").exists());
+    let expected = expected_after_move(fixture);
+    check_node(fixture, &expected, &node, &received_dir(&cluster)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_single_node_grows_to_three_machines_whole() {
+    let fixture = Fixture {
+        release: "497197d",
+        backend: Backend::Embedded,
+    };
+    let _lock = fixture.lock();
+    let site = Site::namespaces(3).set("packages.sweep_interval=1s");
+    let [first, second, third] = site.machines();
+    let received = site.dir().join(RECEIVED);
+    std::fs::create_dir(&received).expect("make a directory");
+    fixture.restore_files(&first.data_dir());
+
+    let settings = fixture.settings(site.dir());
+    let words: Vec<_> = settings
+        .iter()
+        .flat_map(|it| ["--set", it.as_str()])
+        .collect();
+    let token = first.init(&words).await;
+    first.start().await;
+    tokio::join!(second.join(&token), third.join(&token));
+    wait_healthy(&[&first, &second, &third]).await;
+    let (node, expected) = (third.node(), expected_after_move(fixture));
+    check_records(&expected, &node, &received, site.test_address()).await;
+
+    // Every node copies the two zip archives, but only one more the configuration and the layer of the image.
+    until("other machines have the code", WAIT_MAX, || async {
+        let copies = |kind: &str| [&second, &third].map(|it| count_code(&it.data_dir(), kind));
+        copies("archives") == [2, 2] && copies("blobs").iter().any(|count| *count >= 2)
+    })
+    .await;
+    first.destroy().await;
+    wait_survived(&[&second, &third]).await;
+    stored_code_runs(&node).await;
+    functions_run_as_before(&node).await;
+}
+
+/// The number of complete files in `packages/archives` or `packages/blobs`.
+fn count_code(data_dir: &Path, kind: &str) -> usize {
+    let files = data_dir.join("packages").join(kind).read_dir();
+    let names = files
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| file.file_name());
+    names.filter(|name| name.len() == 64).count()
+}
+
+fn expected_after_move(fixture: Fixture<'_>) -> Expected {
     let mut expected = fixture.expected();
     for (path, answer) in &mut expected.answers {
         if path.starts_with("/v1/dead-letters") {
             remove_positions(answer);
         }
     }
-    check_node(fixture, &expected, &node, &received_dir(&cluster)).await;
+    expected
 }
 
 /// Does what `hearth cluster init` does to the data directory and the settings of a single node, and starts the node.
@@ -97,6 +152,16 @@ async fn restored_cluster(fixture: Fixture<'_>) -> Sandbox {
 
 /// Checks that a node has all the stored data.
 async fn check_node(fixture: Fixture<'_>, expected: &Expected, node: &Node, received: &Path) {
+    check_records(expected, node, received, Ipv4Addr::LOCALHOST).await;
+    if fixture.has_code() {
+        stored_code_runs(node).await;
+        node.kill9();
+        native::remove_all(&node.data_dir(), &fixture.cluster_id());
+    }
+}
+
+/// Checks all but the code. The node reaches the test at `test_address`.
+async fn check_records(expected: &Expected, node: &Node, received: &Path, test_address: Ipv4Addr) {
     let mut differences = Vec::new();
     for (path, before) in &expected.answers {
         let now = node.config(Method::GET, path, None).await;
@@ -112,12 +177,7 @@ async fn check_node(fixture: Fixture<'_>, expected: &Expected, node: &Node, rece
     functions_run_as_before(node).await;
     waiting_execution_ends_once(node, &expected.waiting).await;
     queued_events_come_once(node, received, &expected.queued).await;
-    dead_letter_is_delivered_again(node, &expected.dead_letter).await;
-    if fixture.has_code() {
-        stored_code_runs(node).await;
-        node.kill9();
-        native::remove_all(&node.data_dir(), &fixture.cluster_id());
-    }
+    dead_letter_is_delivered_again(node, &expected.dead_letter, test_address).await;
 }
 
 /// Checks that an imported image runs, and a zip package with its layer.
@@ -170,7 +230,8 @@ async fn credentials_work(node: &Node, user: &Credentials) {
         ),
         ("/api/v1/keys", token, user.keys.clone()),
     ] {
-        let request = client()
+        let request = node
+            .client()
             .get(node.functions_url(path))
             .bearer_auth(credential);
         let answer = send(request).await.expect("the node answers");
@@ -185,6 +246,9 @@ async fn credentials_work(node: &Node, user: &Credentials) {
         .args(["--aws-sigv4", "aws:amz:eu-west-1:lambda", "--user"])
         .arg(format!("{}:{}", user.access_key_id, user.secret_access_key))
         .arg(node.functions_url("/2015-03-31/functions"));
+    if let Some(file) = node.ca_file() {
+        curl.args(["--noproxy", "*", "--cacert"]).arg(file);
+    }
     let signed = curl.output().expect("run curl");
     assert!(signed.status.success(), "{signed:?}");
     let listed: Value = serde_json::from_slice(&signed.stdout).expect("an answer is JSON");
@@ -260,13 +324,13 @@ fn read_events(received: &Path) -> Option<Vec<Value>> {
     events.collect()
 }
 
-async fn dead_letter_is_delivered_again(node: &Node, id: &str) {
+async fn dead_letter_is_delivered_again(node: &Node, id: &str, test_address: Ipv4Addr) {
     let path = format!("/v1/dead-letters/{id}");
     let letter = node.config(Method::GET, &path, None).await.json();
     let event = letter["eventId"]
         .as_str()
         .expect("a dead letter has an event");
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start_on(test_address, Does::Answer("")).await;
     node.update(&json!({"functionId": "orders", "type": "http", "provider": {"url": hook.url()}}))
         .await;
     let redriven = node
@@ -277,6 +341,6 @@ async fn dead_letter_is_delivered_again(node: &Node, id: &str) {
 }
 
 async fn post(node: &Node, path: &str, body: &Value) -> Answer {
-    let request = client().post(node.functions_url(path)).json(body);
+    let request = node.client().post(node.functions_url(path)).json(body);
     send(request).await.expect("the node answers")
 }

@@ -48,6 +48,31 @@ impl Settings {
         Self::merge(Some(data_dir), file, variables, flags)
     }
 
+    /// Reads the text of a settings file alone, without the environment.
+    ///
+    /// # Errors
+    /// Those of [`Settings::load`], with this origin.
+    pub fn parse(text: &str, origin: Origin) -> Result<Self, Error> {
+        let unreadable = |why: String| Error::new("settings", "not readable", why);
+        let table: toml::Table = text
+            .parse()
+            .map_err(|error: toml::de::Error| unreadable(error.message().to_owned()))?;
+        let values = Value::serialize(table).map_err(|error| unreadable(error.to_string()))?;
+        let mut layers = Layers::default();
+        layers.push(origin, values.into_dict().unwrap_or_default());
+        layers.settings()
+    }
+
+    /// Converts a flag to the table that a settings file would have for it. The value is not checked.
+    ///
+    /// # Errors
+    /// When TOML cannot hold the value.
+    pub fn parse_flag(key: &str, text: &str) -> Result<toml::Table, Error> {
+        let path: Vec<String> = key.split('.').map(str::to_owned).collect();
+        let table = toml::Table::try_from(nest(&path, from_variable(text, &path)));
+        table.map_err(|error| Error::new(key, "not readable", error.to_string()))
+    }
+
     /// The directory for the data of a node that runs here, unless `node.data_dir` is set: `.hearth` in the project's root, or an existing
     /// `hearth-data`.
     pub fn project_data_dir() -> PathBuf {

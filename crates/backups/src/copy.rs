@@ -59,7 +59,7 @@ pub(crate) async fn copy(
 }
 
 /// Reads up to `size` bytes of a small file.
-pub(crate) async fn read_whole(file: &Location, size: u64) -> io::Result<Vec<u8>> {
+pub(crate) async fn read_to_end(file: &Location, size: u64) -> io::Result<Vec<u8>> {
     let (mut pieces, mut bytes) = (file.read(size), Vec::new());
     while let Some(piece) = pieces.try_next().await? {
         bytes.extend_from_slice(&piece);

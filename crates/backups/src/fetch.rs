@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use protocol::image::Blob;
 
-use crate::copy::{CopyError, copy, describe, read_whole, verify};
+use crate::copy::{CopyError, copy, describe, read_to_end, verify};
 use crate::location::Location;
 use crate::manifest::{Manifest, SNAPSHOT, STATE, WHOLE_BYTES_MAX};
 use crate::series::{Series, backup_number};
@@ -52,7 +52,7 @@ pub async fn fetch(
     let mut state = None;
     if let Some(expected) = manifest.state {
         let file = backup.join(STATE);
-        let bytes = read_whole(&file, expected.size.min(WHOLE_BYTES_MAX)).await;
+        let bytes = read_to_end(&file, expected.size.min(WHOLE_BYTES_MAX)).await;
         let bytes = bytes.and_then(|bytes| verify(describe(&bytes), expected).map(|()| bytes));
         state = Some(bytes.map_err(|error| file.unreadable(&error))?);
     }

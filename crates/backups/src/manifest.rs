@@ -5,7 +5,7 @@ use protocol::image::Blob;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::copy::read_whole;
+use crate::copy::read_to_end;
 use crate::location::{Location, whole};
 
 /// A later format that this version cannot read has a higher number.
@@ -43,7 +43,7 @@ impl Manifest {
             return Ok(None);
         };
         let file = backup.join(MANIFEST);
-        let json = read_whole(&file, size.min(WHOLE_BYTES_MAX)).await;
+        let json = read_to_end(&file, size.min(WHOLE_BYTES_MAX)).await;
         let json = json.map_err(|error| file.unreadable(&error))?;
         let damaged = |error: serde_json::Error| file.damaged(error.to_string());
         let Header { format } = serde_json::from_slice(&json).map_err(damaged)?;

@@ -16,7 +16,7 @@ use protocol::Space;
 use protocol::image::Blob;
 use protocol::package::Digest;
 
-use crate::copy::{CopyError, copy, read_whole};
+use crate::copy::{CopyError, copy, read_to_end};
 use crate::directory::final_name;
 use crate::location::{Location, whole};
 use crate::manifest::{FORMAT, MANIFEST, Manifest, SNAPSHOT, STATE};
@@ -61,7 +61,7 @@ impl Series {
     pub(crate) async fn probe(&self) -> Result<(), Error> {
         let file = self.0.join(PROBE);
         file.write(whole(vec![0])).await?;
-        let read = read_whole(&file, 1).await;
+        let read = read_to_end(&file, 1).await;
         file.remove().await?;
         read.map_err(|error| file.failed("reading", &error))?;
         self.0.list().await.map(drop)

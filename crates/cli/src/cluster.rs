@@ -1,4 +1,4 @@
-//! `hearth cluster`: shows the nodes, as one of them sees them, and replaces the cluster's secret.
+//! `hearth cluster`: shows the nodes, as one of them sees them. Its subcommands set up and maintain the cluster.
 
 use clap::{Args, Subcommand};
 use protocol::api::{Cluster, ClusterHint, ClusterNode};
@@ -11,10 +11,16 @@ use crate::table::{short_id, table};
 
 mod backup;
 pub(crate) mod drain;
+mod machines;
 mod rotate_secret;
+pub(crate) mod setup;
+mod token;
 
 use drain::{DrainArgs, UndrainArgs};
+use machines::RemoveArgs;
 use rotate_secret::RotateSecretArgs;
+use setup::SetupCommand;
+use token::TokenArgs;
 
 /// A longer silence of the config store is reported. A shorter one is normal between two requests.
 const STALENESS_SHOWN_SECONDS: f64 = 5.0;
@@ -34,6 +40,16 @@ pub struct ClusterArgs {
 /// Subcommands of `hearth cluster`.
 #[derive(Debug, Clone, Subcommand)]
 enum ClusterCommand {
+    #[command(flatten)]
+    Setup(SetupCommand),
+    /// Print a token with which machines join
+    Token(TokenArgs),
+    /// List the machines, and their roles in etcd
+    Machines,
+    /// Remove a running or lost machine, and lock it out
+    Remove(RemoveArgs),
+    /// Replace the admin token of `hearth cluster init`, and print the new one
+    RotateAdminToken,
     /// Replace the cluster's secret without a restart
     #[command(after_help = rotate_secret::AFTER_HELP)]
     RotateSecret(RotateSecretArgs),
@@ -44,6 +60,13 @@ enum ClusterCommand {
     Undrain(UndrainArgs),
     /// Show, schedule or take backups to a directory or S3
     Backup(backup::BackupArgs),
+}
+
+impl ClusterArgs {
+    /// Whether the command changes this machine, and sends no request to a node.
+    pub(crate) fn is_setup(&self) -> bool {
+        matches!(self.command, Some(ClusterCommand::Setup(_)))
+    }
 }
 
 /// Prints the cluster's nodes, or runs the subcommand.
@@ -57,6 +80,13 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     if let Some(command) = &args.command {
         return match command {
+            ClusterCommand::Setup(command) => setup::run(options, command, console).await,
+            ClusterCommand::Token(args) => token::run(options, args, console).await,
+            ClusterCommand::Machines => machines::list(options, console).await,
+            ClusterCommand::Remove(args) => machines::remove(options, args, console).await,
+            ClusterCommand::RotateAdminToken => {
+                machines::rotate_admin_token(options, console).await
+            }
             ClusterCommand::RotateSecret(args) => rotate_secret::run(options, args, console).await,
             ClusterCommand::Backup(args) => Box::pin(backup::run(options, args, console)).await,
             ClusterCommand::Drain(args) => drain::run(options, args, console).await,

@@ -216,7 +216,12 @@ pub(crate) async fn execute(options: &Options, command: &Command, console: &mut 
 
 /// Runs a subcommand, which prints text or JSON.
 async fn execute_as_text(options: &Options, command: &Command, console: &mut Console<'_>) -> u8 {
-    let outcome = Box::pin(perform_in_cluster(options, command, console)).await;
+    let outcome = match command {
+        Command::Cluster(args) if args.is_setup() => {
+            Box::pin(cluster::run(options, args, console)).await
+        }
+        _ => Box::pin(perform_in_cluster(options, command, console)).await,
+    };
     for warning in options.warnings.take() {
         // If the stream is closed, nobody can read the warning.
         let _ = writeln!(console.err, "warning: {warning}");

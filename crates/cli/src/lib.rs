@@ -56,6 +56,7 @@ mod user;
 mod user_file;
 mod version;
 
+pub use cluster::setup::{MachineArgs, SetUpMachine, SetupCommand, SetupError, parse_setting};
 pub use command::{Command, run};
 pub use command_groups::group_commands;
 pub use failure::{EXIT_CODES, usage_error};

@@ -177,6 +177,10 @@ pub struct Options {
     #[arg(skip)]
     pub(crate) local: LocalSettings,
 
+    /// Sets up this machine, if the program can
+    #[arg(skip)]
+    pub(crate) set_up_machine: Option<crate::SetUpMachine>,
+
     /// Opens an AWS account, if the program can
     #[arg(skip)]
     pub(crate) connect_account: Option<crate::ConnectAccount>,
@@ -204,6 +208,15 @@ impl Options {
     pub fn with_aws(self, connect: crate::ConnectAccount) -> Self {
         Self {
             connect_account: Some(connect),
+            ..self
+        }
+    }
+
+    /// Lets commands make this machine part of a cluster.
+    #[must_use]
+    pub fn with_setup(self, set_up: crate::SetUpMachine) -> Self {
+        Self {
+            set_up_machine: Some(set_up),
             ..self
         }
     }
@@ -302,7 +315,7 @@ impl Options {
         match context {
             Some(context) if context.api == *api => {}
             Some(context) if is_overruled || is_same_host(&context.api, api) => {
-                self.assumed.clear()
+                self.assumed.clear();
             }
             _ => {
                 self.functions_api = with_default_port(api, Endpoint::Functions);

@@ -38,6 +38,7 @@ mod findings;
 mod functions;
 mod health;
 mod images;
+mod machines;
 mod meters;
 mod named;
 mod records;
@@ -77,6 +78,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
             stored_images::delete_imported
         ))
         .merge(stored_images::routes())
+        .merge(machines::routes())
         .merge(blobs::routes())
         .merge(shared_images::routes())
         .merge(scheduled_backups::routes())

@@ -23,6 +23,7 @@ use tracing::Span;
 use crate::body::EdgeLimits;
 use crate::error::Error;
 use crate::headers;
+use crate::machines::Machines;
 use crate::meters::{EventMeters, InvocationMeters};
 use crate::node::Node;
 use crate::shares::{Holder, SharePermit, Shares};
@@ -61,6 +62,8 @@ pub struct Shared {
     pub emitter: Arc<Emitter>,
     /// Reports what the cluster is doing.
     pub monitor: OnceLock<Arc<Monitor>>,
+    /// The machines, in a cluster that `hearth cluster init` made.
+    pub machines: OnceLock<Arc<dyn Machines>>,
     /// Checks the queues of event source mappings.
     pub sqs: OnceLock<Arc<dyn events::sources::SqsApi>>,
     /// Schedules backups, if the store is etcd.

@@ -221,6 +221,7 @@ impl Edge {
             events: EventMeters::register(),
             emitter,
             monitor: OnceLock::new(),
+            machines: OnceLock::new(),
             sqs: OnceLock::new(),
             backups: OnceLock::new(),
             queued_age_max: settings.queue.max_age,
@@ -267,6 +268,15 @@ impl Edge {
     #[must_use]
     pub fn with_monitor(self, monitor: Arc<Monitor>) -> Self {
         self.shared.monitor.get_or_init(|| monitor);
+        self
+    }
+
+    /// Adds the machines of a managed cluster, whose admin token the node then accepts too.
+    #[must_use]
+    pub fn with_machines(self, machines: Option<Arc<dyn gateway_core::Machines>>) -> Self {
+        if let Some(machines) = machines {
+            self.shared.machines.get_or_init(|| machines);
+        }
         self
     }
 

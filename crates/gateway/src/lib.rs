@@ -18,5 +18,5 @@ mod tls;
 pub use auth::{Access, Callers, CallingInstance, UnknownCaller};
 pub use edge::{Addresses, BindError, Edge, InnerListener, ListenError, Listeners, Serving};
 pub use gateway_core::spans::incoming_trace;
-pub use gateway_core::{Node, Propagate, RenderMetrics};
+pub use gateway_core::{Machines, Node, Propagate, RenderMetrics};
 pub use tls::CertificateError;

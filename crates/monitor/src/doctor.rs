@@ -31,6 +31,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time that gathering takes: at most two probes follow each other.
 pub(crate) const TIME_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
 
+/// The machines that belong to a cluster, whatever gossip remembers.
+pub trait MachineList: std::fmt::Debug + Send + Sync {
+    /// Their names, and the addresses of their peer ports as `HOST:PORT`.
+    fn peers(&self) -> Vec<(String, String)>;
+}
+
 /// What the checks need besides the services of the node.
 #[derive(Debug)]
 pub struct DoctorArgs {
@@ -46,6 +52,8 @@ pub struct DoctorArgs {
     pub store: Arc<dyn Store>,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
+    /// The machines, in a cluster that `hearth cluster init` made.
+    pub machines: Option<Arc<dyn MachineList>>,
     /// The bridges of containers whose firewall rules could not be set, each with the error.
     pub firewall_failures: watch::Receiver<BTreeMap<String, String>>,
 }

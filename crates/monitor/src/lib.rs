@@ -17,7 +17,7 @@ pub mod matching;
 mod monitor;
 mod query;
 
-pub use doctor::{CHECKS, DoctorArgs};
+pub use doctor::{CHECKS, DoctorArgs, MachineList};
 pub use export::call_duration_bounds;
 pub use live::STREAMS_MAX;
 pub use monitor::{Monitor, Scope};

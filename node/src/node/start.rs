@@ -55,6 +55,7 @@ struct Startup<'a> {
     metrics: &'a Metrics,
     aws: wire::AwsClient,
     default_engine: Option<String>,
+    agent: Option<Arc<machines::Agent>>,
     base: LocalState,
     store: Arc<dyn Store>,
     firewall_failures: watch::Sender<BTreeMap<String, String>>,
@@ -88,6 +89,7 @@ impl Node {
             metrics,
             aws,
             default_engine: self.default_engine,
+            agent: self.agent,
             base: wire::local_state(settings, ports.clients.addresses()),
             store,
             firewall_failures: watch::Sender::default(),
@@ -158,6 +160,11 @@ impl Startup<'_> {
         let edge = self
             .edge(ports.clients, control, &events, admin_token, accounts)
             .with_monitor(monitor)
+            .with_machines(
+                self.agent
+                    .clone()
+                    .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
+            )
             .with_sqs(sqs)
             .with_backups(self.start_backups(control))
             .with_inner(ports.inner, Arc::new(wire::Instances(callers)));
@@ -393,6 +400,10 @@ impl Startup<'_> {
             address: membership.advertised(),
             store: Arc::clone(&self.store),
             members: membership.members(),
+            machines: self
+                .agent
+                .clone()
+                .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
             firewall_failures: self.firewall_failures.subscribe(),
         };
         let monitor = Monitor::new(control.clone(), emitter, shares_dead_letters, doctor);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-pub use backups::Fetched;
+use backups::Fetched;
 use backups::{Backups, ClusterSource};
 use config::{Settings, Store};
 use packages::Packages;
@@ -41,7 +41,11 @@ pub(crate) fn open(
 ///
 /// # Errors
 /// When there is no backup or those of several clusters, a file is damaged, or a later version wrote it.
-pub async fn fetch(settings: &Settings, location: &str, into: &Path) -> anyhow::Result<Fetched> {
+pub(crate) async fn fetch(
+    settings: &Settings,
+    location: &str,
+    into: &Path,
+) -> anyhow::Result<Fetched> {
     let mut location = location.to_owned();
     if !location.contains("://") {
         let path = tokio::fs::canonicalize(&location).await;

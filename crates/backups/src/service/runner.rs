@@ -101,7 +101,7 @@ impl Backups {
         let began_at = now_ms();
         let outcome = tokio::select! {
             biased;
-            error = self.keep_claim(claimed_at) => Err(error),
+            error = self.hold_claim(claimed_at) => Err(error),
             () = sleep(BACKUP_TIMEOUT) => {
                 Err(Error::Unavailable(format!("not complete within {BACKUP_TIMEOUT:?}")))
             }
@@ -151,7 +151,7 @@ impl Backups {
     }
 
     /// Renews the claim until it is lost, or may have been.
-    async fn keep_claim(&self, mut renewed_at: Instant) -> Error {
+    async fn hold_claim(&self, mut renewed_at: Instant) -> Error {
         loop {
             sleep(RENEW_INTERVAL).await;
             let (began, expiry) = (Instant::now(), renewed_at + CLAIM_VALID);

@@ -29,6 +29,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const FRESH: Duration = Duration::from_secs(60 * 60);
 
 pub(super) const AFTER_HELP: &str = "\
+A cluster of `hearth cluster init` needs no option: its nodes replace the secret and the authority together. The rest is for other clusters.
+
 FILE has the secrets of cluster.secret_file, one per line. Nodes encrypt gossip with the first secret and decrypt it with all of them. This \
 command adds a new secret, moves it to the front, and removes the old one. Before each step it waits until all nodes have read FILE.
 
@@ -41,14 +43,14 @@ A secret that is less than an hour old is replaced only with --again. Without it
 /// Arguments of `hearth cluster rotate-secret`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RotateSecretArgs {
-    /// File with the cluster's secrets, with the same content as on the nodes
+    /// File with the cluster's secrets, with the same content as on the nodes; not for a cluster of `hearth cluster init`
     #[arg(
         long,
         value_name = "FILE",
         env = "HEARTH_CLUSTER__SECRET_FILE",
         hide_env_values = true
     )]
-    secret_file: PathBuf,
+    secret_file: Option<PathBuf>,
 
     /// Time limit for all nodes to read the file, in each step
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
@@ -81,12 +83,21 @@ pub(super) async fn run(
     args: &RotateSecretArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    let Some(file) = &args.secret_file else {
+        return super::machines::rotate(options, console).await;
+    };
+    if file.with_file_name("trust.pem").exists() && file.with_file_name("state.json").exists() {
+        let message = format!(
+            "the node writes {} itself, since `hearth cluster init` made this cluster",
+            file.display()
+        );
+        return Err(Failure::usage(message).hint("leave out --secret-file"));
+    }
     let api = Api::config(options)?;
-    let file = &args.secret_file;
     let note = Note::beside(file);
     loop {
         let secrets = read(file)?;
-        let dead = agree(&api, args, &secrets).await?;
+        let dead = agree(&api, file, args.wait, &secrets).await?;
         let begun = note.read();
         let (secrets, said) = match next(&secrets, begun.as_deref(), args.again, SystemTime::now())?
         {
@@ -211,10 +222,11 @@ fn too_early(at: SystemTime, due: SystemTime) -> Failure {
 /// Waits until all live nodes have these secrets, in this order, and returns the names of dead nodes.
 async fn agree(
     api: &Api,
-    args: &RotateSecretArgs,
+    file: &Path,
+    wait: Duration,
     secrets: &[String],
 ) -> Result<Vec<String>, Failure> {
-    let until = Instant::now() + args.wait;
+    let until = Instant::now() + wait;
     loop {
         let answer = api.get(&["v1", "cluster"]).await?;
         let cluster: Cluster = answer.json()?;
@@ -233,7 +245,7 @@ async fn agree(
             return Ok(dead.iter().map(|node| node.name.clone()).collect());
         }
         if Instant::now() >= until {
-            let file = args.secret_file.display();
+            let file = file.display();
             let behind = behind.join(", ");
             let message = format!("these nodes do not have the content of {file}: {behind}");
             return Err(Failure::new(Exit::Failed, message).hint(

@@ -123,7 +123,6 @@ pub(crate) async fn delete_drain_mark(shared: &Shared, node_name: &str) -> Resul
 
 /// Describes the functions, versions and layers with an archive or a stored image that no other live node and no bucket has. The
 /// node may be dead or unknown.
-#[allow(dead_code, reason = "for the removal of a node")]
 pub(crate) async fn code_only_on(shared: &Shared, node_name: &str) -> Result<Vec<String>, Error> {
     let Some(packages) = shared.catalog().packages() else {
         return Ok(Vec::new());
@@ -151,7 +150,7 @@ fn require_node(nodes: &[ClusterNode], name: &str) -> Result<(), Error> {
     )))
 }
 
-fn conflict(message: String) -> Error {
+pub(super) fn conflict(message: String) -> Error {
     Failure::new(
         ErrorCode::Conflict,
         Component::Gateway,

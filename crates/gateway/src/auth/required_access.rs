@@ -97,6 +97,8 @@ fn config_api_access(method: &Method, path: &str) -> RequiredAccess {
         "/v1/spaces" | "/v1/access" => RequiredAccess::Credential,
         // A client needs the address of the functions API to log in.
         "/v1/addresses" => RequiredAccess::Nothing,
+        // A client that knows only its hash fetches it before it trusts the node with a token.
+        "/v1/cluster/authority" => RequiredAccess::Nothing,
         "/v1/cluster/addresses" => RequiredAccess::Credential,
         // The paths from before there were spaces.
         _ if is_under(path, "/v1/functions") || is_under(path, "/v1/subscriptions") => {

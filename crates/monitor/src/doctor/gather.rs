@@ -65,20 +65,30 @@ impl Doctor {
                 peers.push(probe_live(member, queries));
             }
         }
+        let machines = args.machines.as_ref().map(|machines| machines.peers());
+        let is_listed = |name: &str| {
+            machines
+                .as_ref()
+                .is_none_or(|all| all.iter().any(|(listed, _)| listed == name))
+        };
         for member in members.values() {
-            if !member.is_alive && !self.is_replaced(member, &live) {
+            if !member.is_alive && !self.is_replaced(member, &live) && is_listed(&member.state.name)
+            {
                 let is_probed = dead.len() < PROBED_MAX;
                 dead.push(probe_dead(member, is_probed));
             }
         }
-        let (peers, dead, seeds, (disk, certificates), etcd, backup) = tokio::join!(
+        let unheard = self.unheard_machines(&members, machines.unwrap_or_default());
+        let (peers, mut dead, unheard, seeds, (disk, certificates), etcd, backup) = tokio::join!(
             join_all(peers),
             join_all(dead),
+            unheard,
             self.probe_seeds(members.is_empty()),
             machine::read(Arc::clone(&args.settings)),
-            Box::pin(self.ask_etcd(checks_store)),
+            Box::pin(self.query_etcd(checks_store)),
             self.read_backup(checks_store),
         );
+        dead.extend(unheard);
         let mut versions = BTreeSet::from([args.version.clone()]);
         versions.extend(live.iter().map(|member| member.state.version.clone()));
         let mut hosts: BTreeSet<IpAddr> = BTreeSet::from([args.address.ip()]);
@@ -98,6 +108,31 @@ impl Doctor {
             etcd,
             backup,
         }
+    }
+
+    /// The listed machines that gossip has forgotten, or has never heard of.
+    async fn unheard_machines(
+        &self,
+        members: &Members,
+        mut machines: Vec<(String, String)>,
+    ) -> Vec<DeadPeer> {
+        machines.retain(|(name, _)| {
+            *name != self.args.settings.node.name
+                && !members.values().any(|member| member.state.name == *name)
+        });
+        let mut probes = Vec::new();
+        for (name, address) in machines.into_iter().take(PROBED_MAX) {
+            probes.push(async move {
+                let (address, reach) = self.probe_seed(&address).await?;
+                Some(DeadPeer {
+                    name,
+                    address,
+                    has_drained: false,
+                    accepts_tcp: reach == Reach::Open,
+                })
+            });
+        }
+        join_all(probes).await.into_iter().flatten().collect()
     }
 
     /// Whether a live node has taken the name or the address of a dead one.
@@ -139,7 +174,7 @@ impl Doctor {
         Some((address, connect(address).await))
     }
 
-    async fn ask_etcd(&self, checks_store: bool) -> Etcd {
+    async fn query_etcd(&self, checks_store: bool) -> Etcd {
         let store = &self.args.store;
         let Some(etcd) = store.etcd() else {
             return Etcd::Unused;

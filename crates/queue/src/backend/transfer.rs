@@ -14,7 +14,7 @@ pub struct Export {
     /// Oldest first.
     pub(super) waiting: Vec<ExportedDelivery>,
     /// In the order of their positions.
-    pub(super) dead: Vec<ExportedLetter>,
+    pub(super) dead: Vec<ExportedDeadLetter>,
 }
 
 /// A delivery with its state.
@@ -29,7 +29,7 @@ pub(super) struct ExportedDelivery {
 
 /// A dead letter.
 #[derive(Debug)]
-pub(super) struct ExportedLetter {
+pub(super) struct ExportedDeadLetter {
     pub(super) delivery: ExportedDelivery,
     pub(super) position: u64,
     /// The size that it counts for.
@@ -98,7 +98,7 @@ impl Export {
                 answer: letter.answer.clone(),
             });
         }
-        self.dead.push(ExportedLetter {
+        self.dead.push(ExportedDeadLetter {
             delivery: ExportedDelivery::new(delivery, put),
             position,
             bytes: (room(delivery) + letter.answer.len() + letter.reason.message.len()) as u64,

@@ -29,8 +29,9 @@ fn production_set_ups_close_sign_up() {
     assert!(!exposes_sign_up(&packaged));
     let compose = project_file("docker-compose.cluster.yml");
     assert!(compose.contains("HEARTH_AUTH__SIGN_UP: admin"));
-    let page =
-        project_file("docs/get-started/install.md") + &project_file("docs/operate/cluster.md");
+    let page = project_file("docs/get-started/install.md")
+        + &project_file("docs/operate/cluster.md")
+        + &project_file("docs/operate/manual-cluster.md");
     for example in page.split("```").skip(1).step_by(2) {
         let is_set_up = example.contains("auth.mode = \"required\"")
             || example.contains("docker run --detach --name hearth ");

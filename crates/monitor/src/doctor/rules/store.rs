@@ -152,7 +152,12 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
     );
     if errors.any(|error| error.contains(NO_SPACE_ALARM)) {
         let text = "etcd is out of space (alarm NOSPACE), and refuses writes";
-        let remedy = format!("{remedy}. Then run `etcdctl alarm disarm`");
+        let then = if manages_etcd(facts.settings) {
+            "The nodes then clear the alarm"
+        } else {
+            "Then run `etcdctl alarm disarm`"
+        };
+        let remedy = format!("{remedy}. {then}");
         return Some(vec![Problem::new(Error, text, remedy)]);
     }
     let (severity, percent) = match size.saturating_mul(100) / quota.as_u64().max(1) {

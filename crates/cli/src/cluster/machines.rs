@@ -1,0 +1,210 @@
+//! `hearth cluster machines`, `remove` and the replacement of credentials, for a cluster that `hearth cluster init` made.
+
+use std::time::Duration;
+
+use clap::Args;
+use protocol::api::{AdminToken, EtcdRole, Machines};
+use reqwest::Method;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::drain::drain_and_wait;
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::{Options, duration};
+use crate::table::table;
+
+const PATH: [&str; 3] = ["v1", "cluster", "machines"];
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// For new credentials, which take about ten seconds, and for the new voter to copy the data.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+const NEW_AUTHORITY: &str = "Join tokens have ended. Give clients the new ca.pem of any node; contexts fetch it themselves. The old one still works \
+                             for a client, but then whoever has the old key can pose as a node to it.";
+
+/// Arguments of `hearth cluster remove`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct RemoveArgs {
+    /// Name of the node, as `hearth cluster machines` shows it
+    node: String,
+
+    /// Time limit for a running node to become empty
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
+    wait: Duration,
+
+    /// Do not drain a running node, and give up code that no other node has
+    #[arg(long)]
+    force: bool,
+}
+
+/// Prints the machines.
+///
+/// # Errors
+/// When the request fails.
+pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    let answer = Api::config(options)?.get(&PATH).await?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let machines: Machines = answer.json()?;
+    let rows = machines.machines.iter().map(|machine| {
+        let state = match (machine.is_up, machine.is_healthy) {
+            (false, _) => "down",
+            (true, false) => "no etcd",
+            (true, true) => "healthy",
+        };
+        [
+            machine.name.as_str(),
+            &machine.host,
+            machine.role.as_str(),
+            state,
+        ]
+        .map(str::to_owned)
+    });
+    console.text(&table(["NODE", "HOST", "ETCD", "STATE"], rows))?;
+    let rotation = machines
+        .is_rotating
+        .then_some("The cluster is replacing its secret and its authority.");
+    for line in machines.resilience().into_iter().chain(rotation) {
+        console.text(line)?;
+    }
+    Ok(())
+}
+
+/// Drains a running machine, removes it, and waits until it is locked out and replaced in etcd.
+///
+/// # Errors
+/// When the cluster refuses, or does not finish in time.
+pub(super) async fn remove(
+    options: &Options,
+    args: &RemoveArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let (api, node) = (Api::config(options)?, args.node.as_str());
+    let mut before: Machines = api.get(&PATH).await?.json()?;
+    if before.is_rotating {
+        before = wait_until(&api, |machines| !machines.is_rotating).await?;
+    }
+    let others = before
+        .machines
+        .iter()
+        .filter(|machine| machine.name != node && machine.role == EtcdRole::Voter);
+    let keeps_quorum = before.is_etcd_shared
+        || others.clone().filter(|voter| voter.is_healthy).count() * 2 > others.count();
+    let is_running = before
+        .machines
+        .iter()
+        .any(|machine| machine.name == node && machine.is_healthy);
+    // A removal that the cluster will refuse drains nothing.
+    if is_running && keeps_quorum && node != before.node && !args.force {
+        drain_and_wait(&api, node, true, args.wait, console).await?;
+    }
+    let path = ["v1", "cluster", "machines", node];
+    let call = Call::delete(&path);
+    api.call(if args.force {
+        call.query("force=true")
+    } else {
+        call
+    })
+    .await?
+    .accept()?;
+    writeln!(
+        console.err,
+        "node {node} is removed; replacing the cluster's secret and authority"
+    )?;
+    let after = wait_until(&api, is_settled).await?;
+    if options.json {
+        return Ok(console.json(&json!(after).to_string())?);
+    }
+    let access = if after.is_etcd_shared {
+        "It still has the credentials of the shared etcd: replace them there"
+    } else {
+        "etcd no longer accepts it"
+    };
+    console.text(&format!("Node {node} is removed, and the cluster has a new secret and a new authority. {access}.\n\n{NEW_AUTHORITY}\n"))?;
+    console.text(
+        "If the machine was stolen: it knew all stored secrets, and could sign users' tokens and derive their access keys. Replace the secrets \
+         of functions and registries, check `hearth admin users`, and run `hearth cluster rotate-admin-token`.",
+    )?;
+    Ok(after
+        .resilience()
+        .map_or(Ok(()), |line| console.text(&format!("\n{line}")))?)
+}
+
+/// Replaces the secret and the authority, and waits for the end.
+///
+/// # Errors
+/// When the cluster was set up by hand, or does not finish in time.
+pub(super) async fn rotate(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    let api = Api::config(options)?;
+    let answer = api
+        .call(Call::new(
+            Method::POST,
+            &["v1", "cluster", "rotation"],
+            None,
+        ))
+        .await?;
+    answer
+        .accept()
+        .map_err(|failure| failure.hint("a cluster that was set up by hand needs --secret-file"))?;
+    wait_until(&api, |machines| !machines.is_rotating).await?;
+    Ok(console.text(&format!(
+        "replaced the cluster's secret and its authority on all running nodes\n\n{NEW_AUTHORITY}"
+    ))?)
+}
+
+/// Replaces the admin token, and prints the new one.
+///
+/// # Errors
+/// When the request fails.
+pub(super) async fn rotate_admin_token(
+    options: &Options,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let call = Call::new(Method::POST, &["v1", "cluster", "admin-token"], None);
+    let answer = Api::config(options)?.call(call).await?.accept()?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    writeln!(
+        console.err,
+        "the old admin token no longer works; save this one, since it cannot be shown again"
+    )?;
+    Ok(console.text(&answer.json::<AdminToken>()?.token)?)
+}
+
+/// Whether the credentials are replaced, and no running machine is about to become a voter.
+fn is_settled(machines: &Machines) -> bool {
+    let running = || machines.machines.iter().filter(|machine| machine.is_up);
+    let voters = machines
+        .machines
+        .iter()
+        .filter(|machine| machine.role == EtcdRole::Voter)
+        .count();
+    let has_voters = machines.is_etcd_shared
+        || voters >= 3
+        || running().all(|machine| machine.role == EtcdRole::Voter);
+    !machines.is_rotating && has_voters && running().all(|machine| machine.is_healthy)
+}
+
+async fn wait_until(api: &Api, is_done: impl Fn(&Machines) -> bool) -> Result<Machines, Failure> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    while Instant::now() < deadline {
+        let answer = api
+            .get(&PATH)
+            .await
+            .and_then(|answer| answer.json::<Machines>());
+        if let Some(machines) = answer.ok().filter(&is_done) {
+            return Ok(machines);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let message = format!(
+        "the cluster has not finished its change within {}",
+        humantime::format_duration(SETTLE_TIMEOUT)
+    );
+    Err(Failure::new(Exit::Failed, message).hint(
+        "it keeps trying; `hearth cluster machines` and `hearth doctor` show what it waits for",
+    ))
+}

@@ -1,0 +1,229 @@
+//! `hearth cluster init`, `join` and `recover`: their options and their output. They change this machine, which the node's binary does.
+
+use std::io::IsTerminal;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+
+use clap::{Args, Subcommand};
+use protocol::ErrorCode;
+use protocol::api::{JOIN_TOKEN_PREFIX, MachineSetup};
+use serde_json::json;
+
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+/// Changes this machine. The token of `join` is its text.
+pub type SetUpMachine =
+    fn(SetupCommand) -> Pin<Box<dyn Future<Output = Result<MachineSetup, SetupError>>>>;
+
+/// Why a machine was not set up.
+#[derive(Debug)]
+pub struct SetupError {
+    /// The kind of error.
+    pub code: ErrorCode,
+    /// What went wrong.
+    pub cause: String,
+    /// What the user can do.
+    pub remedy: String,
+}
+
+/// The subcommands that change this machine.
+#[derive(Debug, Clone, Subcommand)]
+pub enum SetupCommand {
+    /// Make this machine the first of a secure cluster; a single node keeps its data
+    Init {
+        #[command(flatten)]
+        machine: MachineArgs,
+        /// Client URLs of a shared etcd, separated by commas [default: the cluster runs the installed etcd]
+        #[arg(long, value_name = "URL", value_delimiter = ',')]
+        etcd: Vec<String>,
+        /// Further name in the certificates of all nodes, such as that of a load balancer; repeatable
+        #[arg(long, value_name = "HOST")]
+        tls_name: Vec<String>,
+    },
+    /// Add this machine to a cluster
+    Join {
+        /// Token of `hearth cluster init` or `hearth cluster token`, a file that has it, or - for standard input [default: --token-file, or standard input]
+        #[arg(value_name = "TOKEN")]
+        join_token: Option<String>,
+        #[command(flatten)]
+        machine: MachineArgs,
+    },
+    /// Make a working cluster from this machine after etcd has lost its quorum, or from a backup
+    Recover {
+        /// Directory or `s3://BUCKET/PREFIX` of scheduled backups, one backup in it, or a snapshot of etcd [default: this machine's member of etcd]
+        #[arg(long, value_name = "LOCATION")]
+        from: Option<String>,
+        #[command(flatten)]
+        machine: MachineArgs,
+    },
+}
+
+/// The options of all three.
+#[derive(Debug, Clone, Args)]
+pub struct MachineArgs {
+    /// Address or host name at which other machines reach this one
+    #[arg(long, value_name = "HOST")]
+    pub advertise: Option<String>,
+    /// Name of the node [default: the host name, with a number if that is taken]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Address for all ports [default: all addresses for clients, and that of --advertise for other machines]
+    #[arg(long, value_name = "HOST", value_parser = listen_address)]
+    pub listen: Option<IpAddr>,
+    /// Directory for settings and data; needs no root, and starts no service [default: /etc/hearth and /var/lib/hearth]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Any setting of the node, such as node.zone=a; repeatable. Machines that join take over those of init that are not about one machine
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_setting)]
+    pub set: Vec<(String, String)>,
+}
+
+/// Reads the value of `--set`.
+///
+/// # Errors
+/// When it has no key.
+pub fn parse_setting(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err("expected KEY=VALUE, such as queue.permits=100".to_owned()),
+    }
+}
+
+fn listen_address(text: &str) -> Result<IpAddr, String> {
+    let text = if text == "localhost" {
+        "127.0.0.1"
+    } else {
+        text.trim_matches(['[', ']'])
+    };
+    text.parse()
+        .map_err(|_| "expected an IP address without a port, such as 0.0.0.0".to_owned())
+}
+
+/// Runs one of the subcommands.
+///
+/// # Errors
+/// When the token cannot be read, or the machine cannot be set up.
+pub(super) async fn run(
+    options: &Options,
+    command: &SetupCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let set_up = options
+        .set_up_machine
+        .ok_or_else(|| Failure::usage("this program cannot set up a machine"))?;
+    let mut command = command.clone();
+    if let SetupCommand::Join { join_token, .. } = &mut command {
+        *join_token = Some(read_token(options, join_token.as_deref(), console)?);
+    }
+    let (SetupCommand::Init { machine, .. }
+    | SetupCommand::Join { machine, .. }
+    | SetupCommand::Recover { machine, .. }) = &command;
+    let is_service = machine.dir.is_none();
+    let setup = set_up(command.clone()).await.map_err(|error| {
+        let exit = match error.code {
+            ErrorCode::InvalidRequest => Exit::Usage,
+            ErrorCode::Unauthorized | ErrorCode::Forbidden => Exit::Unauthorised,
+            ErrorCode::Unreachable | ErrorCode::StoreUnavailable => Exit::Unreachable,
+            _ => Exit::Failed,
+        };
+        Failure::new(exit, error.cause).hint(error.remedy)
+    })?;
+    if options.json {
+        return Ok(console.json(&json!(setup).to_string())?);
+    }
+    Ok(console.text(&describe(&command, &setup, is_service))?)
+}
+
+fn read_token(
+    options: &Options,
+    argument: Option<&str>,
+    console: &mut Console<'_>,
+) -> Result<String, Failure> {
+    let file = match (argument, &options.token_file) {
+        (Some("-"), _) => Path::new("-"),
+        (Some(text), _) if text.starts_with(JOIN_TOKEN_PREFIX) || !Path::new(text).exists() => {
+            return Ok(text.to_owned());
+        }
+        (Some(file), _) => Path::new(file),
+        (None, Some(file)) if options.explicit.has("token_file") => file,
+        (None, _) if std::io::stdin().is_terminal() => {
+            return Err(Failure::usage("the token is missing")
+                .hint("`sudo hearth cluster token` on a machine of the cluster prints one"));
+        }
+        (None, _) => Path::new("-"),
+    };
+    Ok(String::from_utf8_lossy(&console.read(file)?).into_owned())
+}
+
+fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> String {
+    let MachineSetup {
+        node,
+        settings_file,
+        ca_file,
+        ca_hash,
+        api,
+        ..
+    } = setup;
+    let settings_file = shell_word(settings_file);
+    let (here, there) = if is_service {
+        (
+            "sudo hearth".to_owned(),
+            "sudo hearth cluster join TOKEN --advertise ADDRESS",
+        )
+    } else {
+        (
+            format!("HEARTH_SETTINGS_FILE={settings_file} hearth"),
+            "hearth cluster join TOKEN --advertise ADDRESS --dir DIR",
+        )
+    };
+    let mut parts = vec![match command {
+        SetupCommand::Init { .. } => {
+            format!("This machine is the first of its cluster, as node {node}.")
+        }
+        SetupCommand::Join { .. } => {
+            format!("This machine has joined the cluster, as node {node}.")
+        }
+        SetupCommand::Recover { .. } => {
+            format!("The cluster is recovered on this machine, as node {node}.")
+        }
+    }];
+    if !setup.is_running {
+        parts.push(format!(
+            "Run the node:\n  hearth node --settings {settings_file}"
+        ));
+    }
+    match &setup.join_token {
+        Some(token) => parts.push(format!(
+            "On each further machine, within a day:\n  {}",
+            there.replace("TOKEN", token)
+        )),
+        None if matches!(command, SetupCommand::Join { .. }) => {}
+        None => parts.push(format!(
+            "Get a token for further machines:\n  {here} cluster token"
+        )),
+    }
+    if let Some(file) = &setup.admin_token_file {
+        parts.extend([
+            format!("Become admin, on this machine (scripts can use the token in {file}):\n  {here} admin recover YOUR@EMAIL"),
+            format!("The console is at {api}/console/. Its certificate is from the cluster's authority, {ca_file}."),
+            format!("From your own computer:\n  hearth context add production --api {api} --ca-hash {ca_hash}"),
+        ]);
+    }
+    parts.extend(setup.notes.iter().cloned());
+    parts.join("\n\n")
+}
+
+/// Quotes a path for a command that the user copies.
+fn shell_word(path: &str) -> String {
+    if path
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter))
+    {
+        path.to_owned()
+    } else {
+        format!("'{}'", path.replace('\'', r"'\''"))
+    }
+}

@@ -1,0 +1,243 @@
+//! The machines of a cluster that `hearth cluster init` made, its join tokens and its credentials.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use gateway_core::{Error, Query, Segments, Shared};
+use http::StatusCode;
+use protocol::api::{AdminToken, ClusterAuthority, Errors, JoinToken, JoinTokens, Machines};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::JsonLine;
+use super::drain::{code_only_on, conflict, delete_drain_mark};
+
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+const TOKEN_SECONDS_MAX: u64 = 365 * DAY_SECONDS;
+/// How many functions the refusal of a removal names.
+const NAMED_MAX: usize = 5;
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct RemoveQuery {
+    /// Whether to remove the machine even if no other has some of its code.
+    force: Option<bool>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(rename_all = "camelCase")]
+struct TokenQuery {
+    /// Seconds until the token expires, up to a year. The default is a day.
+    expires_in_seconds: Option<u64>,
+}
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(remove))
+        .routes(routes!(list_tokens, create_token))
+        .routes(routes!(revoke_token))
+        .routes(routes!(authority))
+        .routes(routes!(rotate))
+        .routes(routes!(replace_admin_token))
+}
+
+fn machines(shared: &Shared) -> Result<&Arc<dyn gateway_core::Machines>, Error> {
+    let message = "this node is in no cluster that `hearth cluster init` made, so it manages no machines and no authority";
+    shared
+        .machines
+        .get()
+        .ok_or_else(|| Error::not_found(message))
+}
+
+/// List the machines, and their roles in etcd.
+#[utoipa::path(
+    get,
+    operation_id = "list_machines",
+    path = "/v1/cluster/machines",
+    tag = "config",
+    responses(
+        (status = 200, description = "The machines", body = Machines),
+        (status = 404, description = "The cluster was set up by hand", body = Errors),
+    ),
+)]
+async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Machines>, Error> {
+    Ok(JsonLine(machines(&shared)?.list().await))
+}
+
+/// Remove a machine, and lock it out.
+///
+/// Drain a running one first. The machine is locked out when `GET /v1/cluster/machines` no longer has `isRotating`.
+#[utoipa::path(
+    delete,
+    operation_id = "remove_machine",
+    path = "/v1/cluster/machines/{name}",
+    tag = "config",
+    params(("name" = String, Path, description = "The name of its node"), RemoveQuery),
+    responses(
+        (status = 202, description = "The machine is no longer listed"),
+        (status = 404, description = "There is no such machine", body = Errors),
+        (status = 409, description = "It is the machine that answers, etcd needs it for its quorum, it has the last copy of code, or another removal is not finished", body = Errors),
+    ),
+)]
+async fn remove(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Query(query): Query<RemoveQuery>,
+) -> Result<StatusCode, Error> {
+    let machines = machines(&shared)?;
+    let is_other = name != **shared.node.name()
+        && machines
+            .list()
+            .await
+            .machines
+            .iter()
+            .any(|machine| machine.name == name);
+    if is_other && query.force != Some(true) {
+        let code = code_only_on(&shared, &name).await?;
+        if !code.is_empty() {
+            let (named, more) = (
+                code[..code.len().min(NAMED_MAX)].join(", "),
+                code.len().saturating_sub(NAMED_MAX),
+            );
+            let more = if more > 0 {
+                format!(" and {more} more")
+            } else {
+                String::new()
+            };
+            return Err(conflict(format!(
+                "no running node other than {name} has the code of {named}{more}: start the nodes that are down, deploy it again, or give it up with --force (?force=true)"
+            )));
+        }
+    }
+    machines.remove(&name).await?;
+    // Otherwise a machine that takes the name would be drained.
+    if let Err(error) = delete_drain_mark(&shared, &name).await {
+        tracing::warn!(
+            ?error,
+            node = name,
+            "drain mark of a removed machine not deleted; `hearth cluster undrain` deletes it"
+        );
+    }
+    Ok(StatusCode::ACCEPTED)
+}
+
+/// Replace the cluster's secret and its authority.
+///
+/// It is finished when `GET /v1/cluster/machines` no longer has `isRotating`. Join tokens end.
+#[utoipa::path(
+    post,
+    operation_id = "rotate_cluster_credentials",
+    path = "/v1/cluster/rotation",
+    tag = "config",
+    responses(
+        (status = 202, description = "The replacement has begun"),
+        (status = 404, description = "The cluster was set up by hand", body = Errors),
+    ),
+)]
+async fn rotate(State(shared): State<Arc<Shared>>) -> Result<StatusCode, Error> {
+    machines(&shared)?.rotate().await?;
+    Ok(StatusCode::ACCEPTED)
+}
+
+/// Create a token with which any number of machines can join.
+#[utoipa::path(
+    post,
+    operation_id = "create_join_token",
+    path = "/v1/cluster/tokens",
+    tag = "config",
+    params(TokenQuery),
+    responses(
+        (status = 200, description = "The token, which cannot be shown again", body = JoinToken),
+        (status = 400, description = "The time is out of range", body = Errors),
+        (status = 404, description = "The cluster was set up by hand", body = Errors),
+        (status = 409, description = "There are too many tokens, or the authority is being replaced", body = Errors),
+    ),
+)]
+async fn create_token(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<TokenQuery>,
+) -> Result<JsonLine<JoinToken>, Error> {
+    let seconds = query.expires_in_seconds.unwrap_or(DAY_SECONDS);
+    if !(1..=TOKEN_SECONDS_MAX).contains(&seconds) {
+        return Err(Error::invalid(format!(
+            "expiresInSeconds is {seconds}, expected 1 to {TOKEN_SECONDS_MAX}, which is a year"
+        )));
+    }
+    Ok(JsonLine(
+        machines(&shared)?
+            .create_token(Duration::from_secs(seconds))
+            .await?,
+    ))
+}
+
+/// List the join tokens that have not expired, without their secrets.
+#[utoipa::path(
+    get,
+    operation_id = "list_join_tokens",
+    path = "/v1/cluster/tokens",
+    tag = "config",
+    responses(
+        (status = 200, description = "The tokens", body = JoinTokens),
+        (status = 404, description = "The cluster was set up by hand", body = Errors),
+    ),
+)]
+async fn list_tokens(State(shared): State<Arc<Shared>>) -> Result<JsonLine<JoinTokens>, Error> {
+    Ok(JsonLine(machines(&shared)?.tokens().await?))
+}
+
+/// Revoke a join token. Machines that have joined with it stay.
+#[utoipa::path(
+    delete,
+    operation_id = "revoke_join_token",
+    path = "/v1/cluster/tokens/{id}",
+    tag = "config",
+    params(("id" = String, Path, description = "The token's ID")),
+    responses(
+        (status = 204, description = "The token is revoked"),
+        (status = 404, description = "There is no such token", body = Errors),
+    ),
+)]
+async fn revoke_token(
+    State(shared): State<Arc<Shared>>,
+    Segments(id): Segments<String>,
+) -> Result<StatusCode, Error> {
+    machines(&shared)?.revoke_token(&id).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Show the cluster's certificate authority.
+#[utoipa::path(
+    get,
+    operation_id = "show_cluster_authority",
+    path = "/v1/cluster/authority",
+    tag = "config",
+    responses(
+        (status = 200, description = "The authority", body = ClusterAuthority),
+        (status = 404, description = "The cluster was set up by hand", body = Errors),
+    ),
+)]
+async fn authority(State(shared): State<Arc<Shared>>) -> Result<JsonLine<ClusterAuthority>, Error> {
+    Ok(JsonLine(machines(&shared)?.authority()))
+}
+
+/// Replace the admin token that `hearth cluster init` made.
+#[utoipa::path(
+    post,
+    operation_id = "replace_admin_token",
+    path = "/v1/cluster/admin-token",
+    tag = "config",
+    responses(
+        (status = 200, description = "The new token, which cannot be shown again", body = AdminToken),
+        (status = 404, description = "The cluster was set up by hand", body = Errors),
+    ),
+)]
+async fn replace_admin_token(
+    State(shared): State<Arc<Shared>>,
+) -> Result<JsonLine<AdminToken>, Error> {
+    Ok(JsonLine(machines(&shared)?.replace_admin_token().await?))
+}

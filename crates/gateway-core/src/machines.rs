@@ -1,0 +1,38 @@
+//! What the APIs need of a cluster that `hearth cluster init` made.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use protocol::Failure;
+use protocol::api::{self, AdminToken, ClusterAuthority, JoinToken, JoinTokens};
+
+/// The machines of a cluster, their credentials, and the tokens with which more join.
+#[async_trait]
+pub trait Machines: Send + Sync {
+    /// Asks all machines how they are.
+    async fn list(&self) -> api::Machines;
+
+    /// Removes a machine. The cluster then replaces its secret and its authority.
+    async fn remove(&self, name: &str) -> Result<(), Failure>;
+
+    /// Begins to replace the secret and the authority.
+    async fn rotate(&self) -> Result<(), Failure>;
+
+    /// Creates a join token.
+    async fn create_token(&self, lifetime: Duration) -> Result<JoinToken, Failure>;
+
+    /// Lists the join tokens that have not expired.
+    async fn tokens(&self) -> Result<JoinTokens, Failure>;
+
+    /// Revokes a join token.
+    async fn revoke_token(&self, id: &str) -> Result<(), Failure>;
+
+    /// Replaces the admin token of all nodes.
+    async fn replace_admin_token(&self) -> Result<AdminToken, Failure>;
+
+    /// Whether this is the admin token of all nodes.
+    fn is_admin_token(&self, token: &[u8]) -> bool;
+
+    /// The authority that clients should trust.
+    fn authority(&self) -> ClusterAuthority;
+}

@@ -1,0 +1,362 @@
+//! Runs beside the node of a managed machine, and makes its files and its member of etcd agree with the roster.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use config::Settings;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use protocol::api::EtcdRole;
+use rcgen::KeyPair;
+use support::failure_log::FailureLog;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::authority::key_hash;
+use crate::etcd::process::Launcher;
+use crate::etcd::program::Program;
+use crate::etcd::store::RosterStore;
+use crate::layout::Layout;
+use crate::messages::Status;
+use crate::roster::{Machine, Roster};
+use crate::state::State;
+use crate::{Error, link, ports};
+
+mod admin;
+mod coordinator;
+mod files;
+mod health;
+mod maintenance;
+mod member;
+mod server;
+mod sync;
+
+/// How often each task looks for work.
+const TICK: Duration = Duration::from_millis(500);
+
+/// A machine is healthy for this long after it has read the roster.
+const READ_VALIDITY: Duration = Duration::from_secs(3);
+
+/// The agent of this machine.
+#[derive(Debug)]
+pub struct Agent {
+    settings: Settings,
+    layout: Layout,
+    key: KeyPair,
+    /// This machine. Its role is in the roster.
+    machine: Machine,
+    client: link::Client,
+    store: RosterStore,
+    /// As on disk. Only `change_state` writes it.
+    state: watch::Sender<Arc<State>>,
+    /// Locked while the state is changed.
+    changing: tokio::sync::Mutex<()>,
+    progress: Mutex<Progress>,
+    is_admitting: AtomicBool,
+    etcd_version: Option<(u32, u32)>,
+    _lock: File,
+}
+
+/// What the tasks have achieved.
+#[derive(Debug, Default)]
+struct Progress {
+    /// The state that the files were last derived from, and since when they have its step.
+    files: Option<(Arc<State>, Instant)>,
+    /// The authority that the running member of etcd trusts.
+    etcd_trusts: Option<String>,
+    read_at: Option<Instant>,
+    /// When this machine's own member last answered.
+    member_answered_at: Option<Instant>,
+}
+
+/// An agent and its tasks.
+#[derive(Debug)]
+pub struct RunningAgent {
+    agent: Arc<Agent>,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl RunningAgent {
+    /// Renews the certificate, and starts the tasks. etcd is not ready yet when this returns.
+    ///
+    /// # Errors
+    /// When the machine is in no cluster, its settings differ from those it joined with, or a port or etcd is unavailable.
+    pub async fn start(settings: &Settings) -> Result<Self, Error> {
+        let layout = Layout::new(&settings.node.data_dir);
+        crate::setup::refuse_commands_as_root(settings)?;
+        let lock = layout.lock()?;
+        let key = layout.key_or_new()?;
+        let machine = Machine::new(settings, key_hash(&key));
+        let state = load_state(&layout, &machine)?;
+        state.write_certificate(&layout, settings, &key)?;
+        state.write_files(&layout, &key)?;
+        let address = SocketAddr::new(settings.listen.peer.ip(), machine.port);
+        let listener = TcpListener::bind(address)
+            .await
+            .map_err(|error| ports::bind_error("machine.port", address, &error))?;
+        let launcher = if state.roster().is_etcd_shared {
+            None
+        } else {
+            Some(Launcher {
+                program: Program::find(&settings.machine.etcd_program).await?,
+                layout: layout.clone(),
+                machine: machine.clone(),
+                listen: address.ip(),
+                cluster_uid: state.roster().uid.clone(),
+            })
+        };
+        let agent = Arc::new(Agent {
+            settings: settings.clone(),
+            client: link::Client::new(&key)?,
+            store: RosterStore::new(settings).await?,
+            state: watch::Sender::new(Arc::new(state)),
+            changing: tokio::sync::Mutex::default(),
+            progress: Mutex::default(),
+            is_admitting: AtomicBool::new(false),
+            etcd_version: launcher.as_ref().map(|launcher| launcher.program.version),
+            layout,
+            key,
+            machine,
+            _lock: lock,
+        });
+        let running = Self {
+            agent,
+            stop: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        };
+        running.spawn_tasks(listener, launcher);
+        Ok(running)
+    }
+
+    fn spawn_tasks(&self, listener: TcpListener, launcher: Option<Launcher>) {
+        let agent = || Arc::clone(&self.agent);
+        self.spawn(server::run(agent(), listener));
+        self.spawn(sync::run(agent()));
+        self.spawn(files::run(agent()));
+        self.spawn(coordinator::run(agent()));
+        if let Some(launcher) = launcher {
+            self.spawn(sync::watch_other_voters(agent()));
+            self.spawn(health::run(agent()));
+            self.spawn(maintenance::run(agent()));
+            self.tasks
+                .spawn(member::run(agent(), launcher, self.stop.clone()));
+        }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// The agent, for the requests of admins.
+    pub fn agent(&self) -> Arc<Agent> {
+        Arc::clone(&self.agent)
+    }
+
+    /// Lets machines join. Call it when the node has started, since it may first move its records to etcd.
+    pub fn admit_machines(&self) {
+        self.agent.is_admitting.store(true, Ordering::Relaxed);
+    }
+
+    /// Resolves when the cluster has removed this machine, and no longer needs its member of etcd.
+    pub async fn removed(&self) {
+        while !self.agent.state().is_removed || self.agent.progress.lock().etcd_trusts.is_some() {
+            sleep(TICK).await;
+        }
+    }
+
+    /// Stops the tasks and etcd.
+    pub async fn stop(self) {
+        self.stop.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
+
+fn load_state(layout: &Layout, machine: &Machine) -> Result<State, Error> {
+    let join = "run `hearth cluster join` with a new token";
+    let Some(state) = State::load(layout)? else {
+        let cause = format!(
+            "machine.managed is true, but {} does not exist",
+            layout.state.display()
+        );
+        return Err(Error::invalid(
+            cause,
+            format!("remove this machine from its cluster, and {join}"),
+        ));
+    };
+    let Some(known) = state
+        .roster()
+        .machine(&machine.key)
+        .filter(|_| !state.is_removed)
+    else {
+        return Err(Error::invalid(
+            "this machine was removed from its cluster",
+            join,
+        ));
+    };
+    let place = |machine: &Machine| {
+        format!(
+            "{} at {} with etcd at {} and {}",
+            machine.name,
+            machine.address(),
+            machine.etcd_client_port,
+            machine.etcd_peer_port
+        )
+    };
+    if place(known) != place(machine) {
+        let cause = format!(
+            "the settings describe {}, but the cluster knows this machine as {}",
+            place(machine),
+            place(known)
+        );
+        return Err(Error::invalid(
+            cause,
+            format!(
+                "change node.name, node.advertise and [machine] back, or remove this machine and {join}"
+            ),
+        ));
+    }
+    Ok(state)
+}
+
+impl Agent {
+    fn state(&self) -> Arc<State> {
+        Arc::clone(&self.state.borrow())
+    }
+
+    /// This machine's role. `None` once it is removed.
+    fn role(&self, roster: &Roster) -> Option<EtcdRole> {
+        roster
+            .machine(&self.machine.key)
+            .map(|machine| machine.role)
+    }
+
+    /// The client of this machine's member of etcd, once that is a voter.
+    fn own_member(&self) -> Option<Arc<config::etcd::Member>> {
+        let url = self.machine.etcd_client_url();
+        self.store
+            .members
+            .all()
+            .into_iter()
+            .find(|member| member.url == url)
+    }
+
+    /// Saves a changed state, and then publishes it.
+    async fn change_state(&self, change: impl FnOnce(&mut State)) -> Result<(), Error> {
+        let _changing = self.changing.lock().await;
+        let before = self.state();
+        let mut state = State::clone(&before);
+        change(&mut state);
+        if state != *before {
+            let state = Arc::new(state);
+            let (saved, layout) = (Arc::clone(&state), self.layout.clone());
+            blocking(move || saved.save(&layout)).await?;
+            self.state.send_replace(state);
+        }
+        Ok(())
+    }
+
+    fn status(&self) -> Status {
+        let state = self.state();
+        let roster = state.roster();
+        let progress = self.progress.lock();
+        // The node has read the files after this time. It reads those for etcd twice a second.
+        let reload = self
+            .settings
+            .cluster
+            .secret_reload_interval
+            .max(self.settings.tls.reload_interval)
+            + TICK;
+        let runs_etcd = self
+            .role(roster)
+            .is_some_and(|role| role != EtcdRole::Client);
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < READ_VALIDITY);
+        let is_healthy =
+            is_recent(progress.read_at) && (!runs_etcd || is_recent(progress.member_answered_at));
+        let has_files = progress.files.as_ref().is_some_and(|(written, since)| {
+            files::is_same_step(written, &state) && since.elapsed() >= reload
+        });
+        let has_trust = progress
+            .etcd_trusts
+            .as_ref()
+            .is_none_or(|trusted| trusted == state.trusted());
+        Status {
+            generation: roster.generation,
+            step: (has_files && has_trust).then_some(roster.step),
+            is_healthy,
+        }
+    }
+
+    /// Asks these machines at once. One that does not answer has no status.
+    async fn statuses<'a>(
+        &self,
+        machines: impl IntoIterator<Item = &'a Machine>,
+    ) -> Vec<(&'a Machine, Option<Status>)> {
+        let machines: Vec<_> = machines.into_iter().collect();
+        let mut asked = Vec::new();
+        for machine in &machines {
+            asked.push(self.status_of(machine));
+        }
+        machines.into_iter().zip(join_all(asked).await).collect()
+    }
+
+    async fn status_of(&self, machine: &Machine) -> Option<Status> {
+        if machine.key == self.machine.key {
+            Some(self.status())
+        } else {
+            self.client.status(machine).await
+        }
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let failed = |error| {
+        Err(Error::new(
+            protocol::ErrorCode::Internal,
+            error,
+            "try again",
+        ))
+    };
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(failed)
+}
+
+/// Logs the failures of a task that repeats, once they have lasted longer than etcd needs to start or to elect a leader.
+#[derive(Debug)]
+struct TaskLog {
+    message: &'static str,
+    failures: FailureLog,
+}
+
+impl TaskLog {
+    fn new(message: &'static str) -> Self {
+        Self {
+            message,
+            failures: FailureLog::default(),
+        }
+    }
+
+    fn record(&mut self, outcome: Result<(), Error>) {
+        let Err(error) = outcome else {
+            self.failures.reset(Instant::now());
+            return;
+        };
+        match self.failures.record(Instant::now()) {
+            Some(summary) if summary.seconds > 0 => {
+                tracing::warn!(%error, seconds = summary.seconds, "{}", self.message);
+            }
+            _ => tracing::debug!(%error, "{}", self.message),
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! What admins ask of the cluster through the config API.
+
+use std::time::Duration;
+
+use protocol::ErrorCode;
+use protocol::api::{AdminToken, ClusterAuthority, JoinToken, JoinTokens, MachineState, Machines};
+use protocol::time::duration_ms;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use support::clock::now_ms;
+
+use super::Agent;
+use crate::Error;
+use crate::authority::{random_hex, sha256_hex};
+use crate::roster::{AdminTokenHash, Machine, Roster, host_and_port};
+use crate::token::TokenRecord;
+
+impl Agent {
+    /// Asks all machines how they are. Needs no etcd.
+    pub async fn machines(&self) -> Machines {
+        let state = self.state();
+        let roster = state.roster();
+        let statuses = self.statuses(&roster.machines).await;
+        let is_behind = statuses
+            .iter()
+            .filter_map(|(_, status)| status.as_ref())
+            .any(|status| {
+                roster.generation > 1
+                    && status.is_healthy
+                    && (status.generation, status.step) != (roster.generation, Some(roster.step))
+            });
+        let machines = statuses.into_iter().map(|(machine, status)| MachineState {
+            name: machine.name.clone(),
+            host: machine.host.clone(),
+            role: machine.role,
+            is_up: status.is_some(),
+            is_healthy: status.is_some_and(|status| status.is_healthy),
+        });
+        Machines {
+            node: self.machine.name.clone(),
+            is_etcd_shared: roster.is_etcd_shared,
+            is_rotating: roster.is_rotating() || is_behind,
+            machines: machines.collect(),
+        }
+    }
+
+    /// The names of the machines, and the addresses of their peer ports.
+    pub fn peers(&self) -> Vec<(String, String)> {
+        let peer = |machine: &Machine| {
+            (
+                machine.name.clone(),
+                host_and_port(&machine.host, machine.peer_port),
+            )
+        };
+        self.state().roster().machines.iter().map(peer).collect()
+    }
+
+    /// Removes a machine from the roster. The agents then remove its member of etcd, and replace the credentials.
+    ///
+    /// # Errors
+    /// When it is unknown or this machine, when etcd would lose its quorum, or does not answer.
+    pub async fn remove(&self, name: &str) -> Result<(), Error> {
+        if name == self.machine.name {
+            return Err(Error::conflict(
+                format!("{name} cannot remove itself"),
+                "send the command to another node",
+            ));
+        }
+        let machines = self.machines().await.machines;
+        let is_healthy = |machine: &Machine| {
+            machines
+                .iter()
+                .any(|state| state.name == machine.name && state.is_healthy)
+        };
+        let was_member = machines.iter().any(|machine| machine.name == name);
+        self.change_roster(|roster| match roster.remove(name, is_healthy) {
+            // The answer to an earlier attempt was lost.
+            Err(error) if was_member && error.code() == ErrorCode::NotFound => Ok(()),
+            outcome => outcome,
+        })
+        .await?;
+        tracing::warn!(machine = name, "machine removed");
+        Ok(())
+    }
+
+    /// Makes the agents replace the cluster's secret and authority.
+    ///
+    /// # Errors
+    /// When etcd does not answer.
+    pub async fn rotate(&self) -> Result<(), Error> {
+        self.change_roster(|roster| {
+            if !roster.is_rotating() {
+                roster.request_rotation();
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Creates a join token.
+    ///
+    /// # Errors
+    /// When there are too many, the authority is being replaced, or etcd does not answer.
+    pub async fn create_token(&self, lifetime: Duration) -> Result<JoinToken, Error> {
+        let now = now_ms();
+        let expires_at = now.saturating_add(duration_ms(lifetime));
+        let token = self
+            .change_roster(|roster| roster.add_token(&self.machine.key, now, expires_at))
+            .await?;
+        Ok(JoinToken {
+            token: Some(token.expose()),
+            ..describe(&token.record(expires_at))
+        })
+    }
+
+    /// Lists the join tokens that have not expired.
+    ///
+    /// # Errors
+    /// When etcd does not answer.
+    pub async fn tokens(&self) -> Result<JoinTokens, Error> {
+        let tokens = self
+            .change_roster(|roster| Ok(roster.tokens.clone()))
+            .await?;
+        let valid = tokens.iter().filter(|token| token.expires_at > now_ms());
+        Ok(JoinTokens {
+            tokens: valid.map(describe).collect(),
+        })
+    }
+
+    /// Revokes a join token.
+    ///
+    /// # Errors
+    /// When no token has this ID, or etcd does not answer.
+    pub async fn revoke_token(&self, id: &str) -> Result<(), Error> {
+        if !self
+            .tokens()
+            .await?
+            .tokens
+            .iter()
+            .any(|token| token.id == id)
+        {
+            return Err(Error::new(
+                ErrorCode::NotFound,
+                format!("no join token has the ID {id:?}"),
+                "`hearth cluster token list` shows the IDs",
+            ));
+        }
+        self.change_roster(|roster: &mut Roster| {
+            roster.tokens.retain(|token| token.id() != id);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Replaces the admin token. Other nodes follow within a second.
+    ///
+    /// # Errors
+    /// When etcd does not answer.
+    pub async fn replace_admin_token(&self) -> Result<AdminToken, Error> {
+        let token = random_hex::<32>();
+        self.change_roster(|roster| {
+            roster.admin_token = AdminTokenHash::of(&token);
+            Ok(())
+        })
+        .await?;
+        tracing::warn!("admin token replaced");
+        Ok(AdminToken { token })
+    }
+
+    /// Whether this is the cluster's admin token.
+    pub fn is_admin_token(&self, token: &[u8]) -> bool {
+        self.state.borrow().roster().admin_token.matches(token)
+    }
+
+    /// The authority that clients should trust.
+    pub fn authority(&self) -> ClusterAuthority {
+        let certificate = self.state().trusted().to_owned();
+        let hash = CertificateDer::from_pem_slice(certificate.as_bytes())
+            .map(|der| sha256_hex(&der))
+            .unwrap_or_default();
+        ClusterAuthority {
+            certificate,
+            hash: format!("sha256:{hash}"),
+        }
+    }
+}
+
+fn describe(token: &TokenRecord) -> JoinToken {
+    JoinToken {
+        id: token.id().to_owned(),
+        expires_at: token.expires_at,
+        token: None,
+    }
+}

@@ -1,0 +1,249 @@
+//! What one machine decides for all: who becomes a voter, and when the credentials take their next step.
+//!
+//! That is the first machine of the roster that answers. Two may believe it at once, since each decision is a conditional write.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::api::EtcdRole;
+use tokio::time::{Instant, sleep};
+
+use super::{Agent, TICK, TaskLog};
+use crate::Error;
+use crate::credentials::Step;
+use crate::etcd::members;
+use crate::messages::Status;
+use crate::roster::{Machine, Roster};
+use crate::state::State;
+
+/// A learner that is silent for this long makes room for another, since etcd takes one at a time.
+const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The same for a learner that answers, but gets no vote. Copying etcd's 8 GiB takes about this long.
+const LEARNER_TIME_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long a step of a rotation waits for a machine that answers, but does not take it, as with a full disk.
+const STEP_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// What the coordinator has been waiting for. The next one begins to count again.
+#[derive(Debug, Default)]
+struct Waits {
+    /// When each learner got its role, and when it last answered, by its key.
+    learners: HashMap<String, (Instant, Instant)>,
+    /// The keys of the machines that did not become voters.
+    failed: HashSet<String>,
+    step: Option<((u64, Step), Instant)>,
+}
+
+pub(super) async fn run(agent: Arc<Agent>) {
+    let mut failures = TaskLog::new("change of the cluster not finished");
+    let mut waits = Waits::default();
+    loop {
+        sleep(TICK).await;
+        let state = agent.state();
+        let roster = state.roster();
+        let has_work = roster.is_rotating()
+            || roster.lacks_voter()
+            || roster.with_role(EtcdRole::Learner).next().is_some();
+        if has_work
+            && !state.is_removed
+            && state.bootstrap.is_none()
+            && agent.is_coordinator(roster).await
+        {
+            let roles = agent.assign_roles(roster, &mut waits).await;
+            failures.record(roles.and(agent.advance_rotation(&state, &mut waits).await));
+        } else {
+            waits = Waits::default();
+        }
+    }
+}
+
+impl Agent {
+    async fn is_coordinator(&self, roster: &Roster) -> bool {
+        // Voters first, since every machine asks them for new credentials.
+        let mut candidates: Vec<_> = roster.machines.iter().collect();
+        candidates.sort_by_key(|machine| machine.role != EtcdRole::Voter);
+        for machine in candidates {
+            if self
+                .status_of(machine)
+                .await
+                .is_some_and(|status| status.is_healthy)
+            {
+                return machine.key == self.machine.key;
+            }
+        }
+        false
+    }
+
+    async fn assign_roles(&self, roster: &Roster, waits: &mut Waits) -> Result<(), Error> {
+        let learners: Vec<_> = roster.with_role(EtcdRole::Learner).collect();
+        for (learner, status) in self.statuses(learners).await {
+            let now = Instant::now();
+            let (since, answered_at) = waits
+                .learners
+                .entry(learner.key.clone())
+                .or_insert((now, now));
+            if status.is_some() {
+                *answered_at = now;
+            }
+            if now - *answered_at >= LEARNER_SILENCE_MAX || now - *since >= LEARNER_TIME_MAX {
+                waits.learners.remove(&learner.key);
+                waits.failed.insert(learner.key.clone());
+                self.give_up_on(learner).await?;
+            }
+        }
+        // A rotation restarts the members, so a new one waits for its end.
+        if !roster.lacks_voter() || roster.is_rotating() {
+            return Ok(());
+        }
+        let mut clients: Vec<_> = roster.with_role(EtcdRole::Client).collect();
+        clients.sort_by_key(|machine| waits.failed.contains(&machine.key));
+        for machine in clients {
+            if self
+                .status_of(machine)
+                .await
+                .is_some_and(|status| status.is_healthy)
+            {
+                let assign = |roster: &mut Roster| {
+                    if roster.lacks_voter() {
+                        roster.change_role(&machine.key, EtcdRole::Client, EtcdRole::Learner);
+                    }
+                    Ok(())
+                };
+                return self.change_roster(assign).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn give_up_on(&self, learner: &Machine) -> Result<(), Error> {
+        let listed = members::list(&self.store.members).await?;
+        let has_vote = listed
+            .iter()
+            .any(|member| member.peer_url == learner.etcd_peer_url() && !member.is_learner);
+        let role = if has_vote {
+            EtcdRole::Voter
+        } else {
+            EtcdRole::Client
+        };
+        tracing::warn!(
+            machine = learner.name,
+            role = role.as_str(),
+            "learner of etcd did not finish"
+        );
+        self.change_roster(|roster| {
+            roster.change_role(&learner.key, EtcdRole::Learner, role);
+            Ok(())
+        })
+        .await
+    }
+
+    async fn advance_rotation(&self, state: &State, waits: &mut Waits) -> Result<(), Error> {
+        let roster = state.roster();
+        if roster.needs_rotation {
+            return self.propose_credentials(state).await;
+        }
+        let next = match roster.step {
+            Step::Distribute => Step::Switch,
+            Step::Switch
+                if self
+                    .store
+                    .opens_data_key(&state.credentials().secret)
+                    .await? =>
+            {
+                Step::Done
+            }
+            Step::Switch | Step::Done => return Ok(()),
+        };
+        // A machine that is down catches up when it returns.
+        let statuses = self.statuses(&roster.machines).await;
+        let step = (roster.generation, roster.step);
+        waits.step.take_if(|(waited, _)| *waited != step);
+        let is_late = waits
+            .step
+            .get_or_insert_with(|| (step, Instant::now()))
+            .1
+            .elapsed()
+            >= STEP_TIME_MAX;
+        let has_taken = |status: &Status| {
+            (status.generation, status.step) == (roster.generation, Some(roster.step))
+        };
+        let voters = statuses
+            .iter()
+            .filter(|(machine, _)| machine.role == EtcdRole::Voter);
+        let ready = voters
+            .clone()
+            .filter(|(_, status)| status.as_ref().is_some_and(has_taken));
+        let has_majority = roster.is_etcd_shared || ready.count() * 2 > voters.count();
+        let have_all = statuses
+            .iter()
+            .filter_map(|(_, status)| status.as_ref())
+            .all(has_taken);
+        if !(have_all || (is_late && has_majority)) {
+            return Ok(());
+        }
+        self.change_roster(|stored| {
+            if (stored.generation, stored.step, stored.needs_rotation)
+                == (roster.generation, roster.step, false)
+            {
+                stored.step = next;
+            }
+            Ok(())
+        })
+        .await?;
+        tracing::info!(step = ?next, "replacement of the cluster's secret and authority advanced");
+        Ok(())
+    }
+
+    async fn propose_credentials(&self, state: &State) -> Result<(), Error> {
+        let roster = state.roster();
+        // The removed member goes first, since the others restart.
+        if !roster.is_etcd_shared
+            && !super::member::strays(roster, &members::list(&self.store.members).await?).is_empty()
+        {
+            return Ok(());
+        }
+        let proposed = state.credentials().successor(roster.step)?;
+        let authority = proposed.authority.hash();
+        self.change_state(|state| state.proposed = Some(proposed))
+            .await?;
+        self.change_roster(|stored| {
+            if stored.needs_rotation && stored.generation == roster.generation {
+                stored.begin_rotation(authority.clone(), Step::Distribute);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Replaces credentials that only a lost machine has, which made them just before. Nobody relies on them in their first step.
+    pub(super) async fn request_other_credentials(&self, roster: &Roster) -> Result<(), Error> {
+        let statuses = self.statuses(&roster.machines).await;
+        let first = statuses.iter().find(|(_, status)| status.is_some());
+        let is_first = first.is_some_and(|(machine, _)| machine.key == self.machine.key);
+        let is_known = statuses.iter().any(|(_, status)| {
+            status
+                .as_ref()
+                .is_some_and(|status| status.generation >= roster.generation)
+        });
+        let Some(mut stored) = self
+            .store
+            .read()
+            .await?
+            .filter(|stored| stored.roster == *roster)
+        else {
+            return Ok(());
+        };
+        if is_first && !is_known && roster.step == Step::Distribute {
+            let state = self.state();
+            let proposed = state.credentials().successor(state.roster().step)?;
+            stored
+                .roster
+                .begin_rotation(proposed.authority.hash(), Step::Distribute);
+            stored.roster.version += 1;
+            self.change_state(|state| state.proposed = Some(proposed))
+                .await?;
+            self.store.write(&stored.roster, stored.revision).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,298 @@
+//! Runs this machine's member of etcd: adds it as a learner, promotes it, restarts it, and removes the members of removed machines.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::api::EtcdRole;
+use support::Backoff;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{Agent, TICK, TaskLog, blocking};
+use crate::Error;
+use crate::credentials::Step;
+use crate::etcd::members::{self, Change, Listed};
+use crate::etcd::process::{Launcher, Origin, Process};
+use crate::roster::Roster;
+use crate::state::{Bootstrap, State};
+
+/// The pauses before a member that exits is started again.
+const RESTART_BACKOFF: Backoff =
+    Backoff::capped(Duration::from_millis(200), Duration::from_secs(30));
+/// A member that ran for this long is started again without the pauses of earlier exits.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// How often a voter lists the members while the roster stays the same.
+const LIST_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a removed machine keeps a member that no quorum lists.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+struct Supervisor {
+    agent: Arc<Agent>,
+    launcher: Launcher,
+    running: Option<Running>,
+    backoff: Backoff,
+    start_at: Instant,
+    /// When the members last agreed with the roster, and its version then.
+    checked: Option<(Instant, u64)>,
+    /// When the member of a removed machine was last listed.
+    listed_at: Option<Instant>,
+}
+
+struct Running {
+    process: Process,
+    since: Instant,
+    /// Whether it started with data.
+    is_resumed: bool,
+    trusts: String,
+}
+
+pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: CancellationToken) {
+    let mut supervisor = Supervisor {
+        agent,
+        launcher,
+        running: None,
+        backoff: RESTART_BACKOFF,
+        start_at: Instant::now(),
+        checked: None,
+        listed_at: None,
+    };
+    let mut failures = TaskLog::new("member of etcd not checked");
+    let supervise = async {
+        loop {
+            failures.record(supervisor.step().await);
+            sleep(TICK).await;
+        }
+    };
+    stop.run_until_cancelled(Box::pin(supervise)).await;
+    supervisor.stop().await;
+}
+
+/// The members that belong to no machine that should run one.
+pub(super) fn strays(roster: &Roster, listed: &[Listed]) -> Vec<Listed> {
+    let is_stray = |member: &&Listed| {
+        !roster
+            .etcd_machines()
+            .any(|machine| machine.etcd_peer_url() == member.peer_url)
+    };
+    listed.iter().filter(is_stray).cloned().collect()
+}
+
+impl Supervisor {
+    async fn step(&mut self) -> Result<(), Error> {
+        // etcd reads the files, so it follows the state that they have.
+        let Some((state, _)) = self.agent.progress.lock().files.clone() else {
+            return Ok(());
+        };
+        self.notice_exit();
+        if state.is_removed {
+            self.leave().await;
+            return Ok(());
+        }
+        let role = self.agent.role(state.roster()).unwrap_or(EtcdRole::Client);
+        let has_data = self.launcher.layout.has_etcd_data();
+        if self
+            .running
+            .as_ref()
+            .is_some_and(|running| running.trusts != state.trusted())
+            && self.may_restart(&state).await
+        {
+            tracing::info!("restarting etcd, which must trust the new authority");
+            self.stop().await;
+        }
+        // Without waiting for a quorum, of which this member may be a part.
+        match state.bootstrap {
+            Some(Bootstrap::New) => return self.start(&state, Origin::Own).await,
+            Some(Bootstrap::ForceNew) => return self.start(&state, Origin::Alone).await,
+            None if has_data && role != EtcdRole::Client => self.start(&state, Origin::Own).await?,
+            None if !has_data && role == EtcdRole::Client && self.running.is_none() => {
+                return Ok(());
+            }
+            None => {}
+        }
+        let version = state.roster().version;
+        let is_checked = self
+            .checked
+            .is_some_and(|(at, checked)| checked == version && at.elapsed() < LIST_INTERVAL);
+        if is_checked && self.running.is_some() {
+            return Ok(());
+        }
+        self.checked = self
+            .reconcile(&state)
+            .await?
+            .then(|| (Instant::now(), version));
+        Ok(())
+    }
+
+    /// Keeps the member of a removed machine for as long as the others list it, since they may need its vote. Its removal ends it.
+    async fn leave(&mut self) {
+        let url = self.agent.machine.etcd_peer_url();
+        let listed = members::list(&self.agent.store.members).await;
+        if listed.is_ok_and(|listed| listed.iter().any(|member| member.peer_url == url)) {
+            self.listed_at = None;
+        }
+        if self.listed_at.get_or_insert_with(Instant::now).elapsed() >= REMOVAL_TIMEOUT {
+            self.stop().await;
+        }
+    }
+
+    /// Takes one step towards the members that the roster names. Returns whether none was needed.
+    async fn reconcile(&mut self, state: &State) -> Result<bool, Error> {
+        let agent = Arc::clone(&self.agent);
+        let etcd = &agent.store.members;
+        // In this order: a machine has its role before it adds its member, so no new member counts as a stray.
+        let listed = members::list(etcd).await?;
+        let roster = agent.change_roster(|roster| Ok(roster.clone())).await?;
+        let Some(role) = agent.role(&roster) else {
+            return Ok(false);
+        };
+        let url = agent.machine.etcd_peer_url();
+        let has_data = self.launcher.layout.has_etcd_data();
+        let change = match listed.iter().find(|member| member.peer_url == url) {
+            None => {
+                self.discard_data().await?;
+                self.change_role(EtcdRole::Voter, EtcdRole::Learner).await?;
+                (role != EtcdRole::Client).then_some(Change::Add(url))
+            }
+            Some(_) if role == EtcdRole::Client => None,
+            Some(own) if !has_data && own.name.is_empty() => {
+                self.start(state, Origin::Members(self.initial_members(&listed)))
+                    .await?;
+                None
+            }
+            // It has lost its data, and with it what it has promised to the others.
+            Some(own) if !has_data => self.running.is_none().then_some(Change::Remove(own.id)),
+            // A learner that was killed may not even know its peers. Beginning again costs nobody a vote.
+            Some(own)
+                if own.is_learner
+                    && self
+                        .running
+                        .as_ref()
+                        .is_some_and(|running| running.is_resumed) =>
+            {
+                Some(Change::Remove(own.id))
+            }
+            Some(own) if own.is_learner => {
+                (self.running.is_some() && !own.name.is_empty()).then_some(Change::Promote(own.id))
+            }
+            Some(_) => {
+                let layout = self.launcher.layout.clone();
+                blocking(move || layout.mark_voter()).await?;
+                self.change_role(EtcdRole::Learner, EtcdRole::Voter).await?;
+                let Some(stray) = strays(&roster, &listed).pop() else {
+                    return Ok(true);
+                };
+                Some(Change::Remove(stray.id))
+            }
+        };
+        if let Some(change) = change
+            && change.attempt(etcd).await
+        {
+            tracing::info!(?change, "members of etcd changed");
+        }
+        Ok(false)
+    }
+
+    fn initial_members(&self, listed: &[Listed]) -> Vec<(String, String)> {
+        let own = &self.agent.machine;
+        let name = |member: &Listed| match member.name.as_str() {
+            _ if member.peer_url == own.etcd_peer_url() => own.name.clone(),
+            "" => format!("{:x}", member.id),
+            name => name.to_owned(),
+        };
+        listed
+            .iter()
+            .map(|member| (name(member), member.peer_url.clone()))
+            .collect()
+    }
+
+    async fn change_role(&self, from: EtcdRole, to: EtcdRole) -> Result<(), Error> {
+        let agent = &self.agent;
+        if agent.role(agent.state().roster()) != Some(from) {
+            return Ok(());
+        }
+        let change = |roster: &mut Roster| {
+            roster.change_role(&agent.machine.key, from, to);
+            Ok(())
+        };
+        agent.change_roster(change).await
+    }
+
+    /// Three members restart one after another, so that two keep the quorum. Two lose it anyway, and for less time if both go at once.
+    async fn may_restart(&self, state: &State) -> bool {
+        let roster = state.roster();
+        let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
+        let place = voters
+            .iter()
+            .position(|machine| machine.key == self.agent.machine.key);
+        let Some(place) = place.filter(|_| {
+            voters.len() > 2 && roster.step == Step::Switch && self.agent.status().is_healthy
+        }) else {
+            return true;
+        };
+        let earlier = self.agent.statuses(voters[..place].to_vec()).await;
+        let mut answers = earlier.iter().filter_map(|(_, status)| status.as_ref());
+        answers.all(|status| {
+            status.generation == roster.generation
+                && status.step >= Some(Step::Switch)
+                && status.is_healthy
+        })
+    }
+
+    async fn start(&mut self, state: &State, origin: Origin) -> Result<(), Error> {
+        if self.running.is_some() || Instant::now() < self.start_at {
+            return Ok(());
+        }
+        let is_resumed = self.launcher.layout.has_etcd_data();
+        let process = self.launcher.start(&origin).await?;
+        tracing::info!(
+            url = self.launcher.machine.etcd_client_url(),
+            "etcd started"
+        );
+        let trusts = state.trusted().to_owned();
+        self.agent.progress.lock().etcd_trusts = Some(trusts.clone());
+        self.running = Some(Running {
+            process,
+            since: Instant::now(),
+            is_resumed,
+            trusts,
+        });
+        Ok(())
+    }
+
+    fn notice_exit(&mut self) {
+        let Some((why, since)) = self
+            .running
+            .as_ref()
+            .and_then(|running| Some((running.process.exit()?, running.since)))
+        else {
+            return;
+        };
+        if !self.agent.state().is_removed {
+            tracing::warn!(why, "etcd exited");
+        }
+        if since.elapsed() >= STABLE_AFTER {
+            self.backoff.reset();
+        }
+        (self.running, self.start_at) = (None, Instant::now() + self.backoff.next_pause());
+        self.report_stop();
+    }
+
+    async fn stop(&mut self) {
+        if let Some(running) = self.running.take() {
+            running.process.stop().await;
+        }
+        self.report_stop();
+    }
+
+    fn report_stop(&self) {
+        let mut progress = self.agent.progress.lock();
+        (progress.etcd_trusts, progress.member_answered_at) = (None, None);
+    }
+
+    /// Gives up the data of a member that a quorum no longer lists.
+    async fn discard_data(&mut self) -> Result<(), Error> {
+        self.stop().await;
+        let layout = self.launcher.layout.clone();
+        blocking(move || layout.discard_etcd()).await
+    }
+}

@@ -1,0 +1,214 @@
+//! Keeps this machine's copy of the roster equal to that in etcd, and fetches the credentials that it names.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::ErrorCode;
+use protocol::api::EtcdRole;
+use rand::seq::SliceRandom;
+use tokio::time::{Instant, sleep};
+
+use super::{Agent, TICK, TaskLog};
+use crate::Error;
+use crate::credentials::Credentials;
+use crate::etcd::store::Stored;
+use crate::messages::{Request, Response};
+use crate::roster::{Machine, Roster};
+use crate::state::Membership;
+
+/// How often a change is tried while other machines change the roster too.
+const ATTEMPTS_MAX: u32 = 20;
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(20);
+const VOTERS_INTERVAL: Duration = Duration::from_secs(10);
+/// How many machines are asked in one round, besides those with a member of etcd.
+const OTHERS_ASKED_MAX: usize = 3;
+
+pub(super) async fn run(agent: Arc<Agent>) {
+    let mut failures = TaskLog::new("list of machines not read");
+    let mut known_revision = None;
+    loop {
+        let outcome = agent.follow_store(&mut known_revision).await;
+        if outcome.is_err() {
+            known_revision = None;
+            // etcd refuses a machine that missed new credentials, and may have moved to other machines.
+            agent.catch_up(agent.state().roster()).await;
+        }
+        failures.record(outcome);
+        sleep(TICK).await;
+    }
+}
+
+/// Two voters that missed a recovery on the third keep their own quorum. They learn from it that they were removed.
+pub(super) async fn watch_other_voters(agent: Arc<Agent>) {
+    loop {
+        let state = agent.state();
+        if agent.role(state.roster()) == Some(EtcdRole::Voter) {
+            agent.catch_up(state.roster()).await;
+        }
+        sleep(VOTERS_INTERVAL).await;
+    }
+}
+
+impl Agent {
+    async fn follow_store(&self, known_revision: &mut Option<i64>) -> Result<(), Error> {
+        if known_revision.is_none() || Some(self.store.revision().await?) != *known_revision {
+            let stored = self.read_roster().await?;
+            self.adopt(stored.roster).await?;
+            *known_revision = Some(stored.revision);
+        }
+        self.progress.lock().read_at = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Reads the roster. If etcd has none or an older one, as at the first start or after a restore, it gets this machine's.
+    async fn read_roster(&self) -> Result<Stored, Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            let state = self.state();
+            let own = state.roster();
+            match self.store.read().await? {
+                Some(stored) if stored.roster.uid != own.uid => {
+                    return Err(Error::conflict(
+                        "etcd has the machines of another cluster with this cluster.id",
+                        "give each cluster its own ID",
+                    ));
+                }
+                Some(stored) if !own.is_newer_than(&stored.roster) => return Ok(stored),
+                older => {
+                    self.store
+                        .write(own, older.map_or(0, |stored| stored.revision))
+                        .await?
+                }
+            };
+        }
+        Err(contended())
+    }
+
+    /// Changes the roster in etcd. `change` may be called several times, also with a roster that has its change already.
+    pub(super) async fn change_roster<T>(
+        &self,
+        change: impl Fn(&mut Roster) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        for attempt in 1..=ATTEMPTS_MAX {
+            let stored = self.read_roster().await?;
+            let mut roster = stored.roster.clone();
+            let outcome = change(&mut roster)?;
+            if roster != stored.roster {
+                roster.version += 1;
+                if !self.store.write(&roster, stored.revision).await? {
+                    sleep(support::with_jitter(ATTEMPT_PAUSE * attempt)).await;
+                    continue;
+                }
+            }
+            self.adopt(roster).await?;
+            return Ok(outcome);
+        }
+        Err(contended())
+    }
+
+    /// Takes over a roster of etcd, with the credentials that it names.
+    async fn adopt(&self, roster: Roster) -> Result<(), Error> {
+        if self.role(&roster).is_none() {
+            return self.mark_removed().await;
+        }
+        if self.credentials_for(&roster).is_none() {
+            self.catch_up(&roster).await;
+        }
+        if self.state().roster().is_newer_than(&roster) {
+            return Ok(());
+        }
+        let Some(credentials) = self.credentials_for(&roster) else {
+            self.request_other_credentials(&roster).await?;
+            return Err(Error::unreachable(
+                "no machine that answers has the cluster's new credentials",
+                "the cluster makes others",
+            ));
+        };
+        self.change_state(|state| {
+            if state.proposed.as_ref() == Some(&credentials) {
+                state.proposed = None;
+            }
+            if !state.roster().is_newer_than(&roster) {
+                (
+                    state.membership.roster,
+                    state.membership.credentials,
+                    state.bootstrap,
+                ) = (roster, credentials, None);
+            }
+        })
+        .await
+    }
+
+    fn credentials_for(&self, roster: &Roster) -> Option<Credentials> {
+        let state = self.state();
+        let mut known = std::iter::once(state.credentials()).chain(&state.proposed);
+        known
+            .find(|credentials| credentials.authority.hash() == roster.authority)
+            .cloned()
+    }
+
+    /// Asks the machines of a roster for a newer state than this machine has.
+    async fn catch_up(&self, roster: &Roster) {
+        for machine in self.sources(roster) {
+            let state = self.state();
+            let own = state.roster();
+            let outcome = match self.client.call(&machine, &Request::Membership).await {
+                Ok(Response::Membership(theirs)) if theirs.roster.is_newer_than(own) => {
+                    self.take_over(*theirs).await
+                }
+                Ok(Response::NoMember {
+                    generation,
+                    version,
+                }) if (generation, version) > (own.generation, own.version) => {
+                    self.mark_removed().await
+                }
+                _ => continue,
+            };
+            if let Err(error) = outcome {
+                tracing::debug!(%error, "state of the cluster not saved");
+            }
+        }
+    }
+
+    /// The machines with a member of etcd, of which one makes new credentials, and some others.
+    fn sources(&self, roster: &Roster) -> Vec<Machine> {
+        let others = roster
+            .machines
+            .iter()
+            .filter(|machine| machine.key != self.machine.key)
+            .cloned();
+        let (mut first, mut rest): (Vec<_>, Vec<_>) =
+            others.partition(|machine| machine.role != EtcdRole::Client);
+        if first.is_empty() && !rest.is_empty() {
+            first.push(rest.remove(0));
+        }
+        rest.shuffle(&mut rand::rng());
+        first.extend(rest.into_iter().take(OTHERS_ASKED_MAX));
+        first
+    }
+
+    async fn take_over(&self, membership: Membership) -> Result<(), Error> {
+        self.change_state(|state| {
+            if membership.roster.uid == state.roster().uid
+                && membership.roster.is_newer_than(state.roster())
+            {
+                state.membership = membership;
+            }
+        })
+        .await
+    }
+
+    async fn mark_removed(&self) -> Result<(), Error> {
+        if !self.state().is_removed {
+            tracing::warn!("this machine was removed from the cluster, so the node stops");
+        }
+        self.change_state(|state| state.is_removed = true).await
+    }
+}
+
+fn contended() -> Error {
+    Error::new(
+        ErrorCode::StoreUnavailable,
+        "other machines change the list of machines all the time",
+        "try again",
+    )
+}

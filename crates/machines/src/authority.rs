@@ -1,0 +1,153 @@
+//! The cluster's certificate authority, and the keys of machines.
+
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::Error;
+
+#[cfg(test)]
+mod tests;
+
+const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+
+/// A certificate is valid from this long before it was made, for clients whose clock is behind.
+const BACKDATING: Duration = Duration::from_secs(60 * 60);
+
+/// For how many replacements a client's old authority keeps working. Verifiers limit the length of a chain; that of rustls to six.
+const CROSS_SIGNED_MAX: usize = 4;
+
+/// A certificate authority with its key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Authority {
+    name: String,
+    key: String,
+    /// In PEM format.
+    pub(crate) certificate: String,
+    /// This authority as signed by the one before, that one by its predecessor, and so on.
+    cross_signed: Vec<String>,
+}
+
+impl fmt::Debug for Authority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Authority")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Authority {
+    pub(crate) fn generate() -> Result<Self, Error> {
+        let (name, key) = (
+            format!("Hearth authority {}", random_hex::<6>()),
+            KeyPair::generate()?,
+        );
+        Ok(Self {
+            certificate: authority_parameters(&name).self_signed(&key)?.pem(),
+            name,
+            key: key.serialize_pem(),
+            cross_signed: Vec::new(),
+        })
+    }
+
+    /// Generates the next authority. Whoever trusts this one also accepts the certificates of the next, but not the reverse.
+    pub(crate) fn successor(&self) -> Result<Self, Error> {
+        let mut next = Self::generate()?;
+        let mut parameters = authority_parameters(&next.name);
+        parameters.use_authority_key_identifier_extension = true;
+        let signed = parameters.signed_by(&KeyPair::from_pem(&next.key)?, &self.issuer()?)?;
+        let earlier = self.cross_signed.iter().take(CROSS_SIGNED_MAX - 1).cloned();
+        next.cross_signed = std::iter::once(signed.pem()).chain(earlier).collect();
+        Ok(next)
+    }
+
+    /// The SHA-256 of the certificate, in hexadecimal.
+    pub(crate) fn hash(&self) -> String {
+        sha256_hex(&self.der())
+    }
+
+    /// Issues the certificate of a node, as server and as client. Returns it with the cross-signed certificates, in PEM format.
+    pub(crate) fn issue(
+        &self,
+        key: &KeyPair,
+        node: &str,
+        hosts: Vec<String>,
+        lifetime: Duration,
+    ) -> Result<String, Error> {
+        let mut parameters = CertificateParams::new(hosts)?;
+        parameters.distinguished_name.push(DnType::CommonName, node);
+        set_validity(&mut parameters, lifetime);
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        parameters.use_authority_key_identifier_extension = true;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
+        let leaf = parameters.signed_by(key, &self.issuer()?)?;
+        Ok(leaf.pem() + &self.cross_signed.concat())
+    }
+
+    /// The chain for the port of machines: a certificate without names that is valid at any time, so that a wrong clock can be
+    /// reported as such, and the authority, which a joining machine knows only by its hash.
+    pub(crate) fn link_chain(&self, key: &KeyPair) -> Result<Vec<CertificateDer<'static>>, Error> {
+        let mut parameters = CertificateParams::default();
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let leaf = parameters.signed_by(key, &self.issuer()?)?;
+        Ok(vec![leaf.der().clone(), self.der()])
+    }
+
+    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Error> {
+        Ok(Issuer::new(
+            authority_parameters(&self.name),
+            KeyPair::from_pem(&self.key)?,
+        ))
+    }
+
+    /// Empty for a damaged certificate, whose hash then matches nothing.
+    fn der(&self) -> CertificateDer<'static> {
+        CertificateDer::from_pem_slice(self.certificate.as_bytes())
+            .unwrap_or_else(|_| Vec::new().into())
+    }
+}
+
+fn authority_parameters(name: &str) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    set_validity(&mut parameters, AUTHORITY_LIFETIME);
+    parameters
+}
+
+fn set_validity(parameters: &mut CertificateParams, lifetime: Duration) {
+    let now = SystemTime::now();
+    parameters.not_before = (now - BACKDATING.min(lifetime / 10)).into();
+    parameters.not_after = (now + lifetime.min(AUTHORITY_LIFETIME)).into();
+    // The default is derived from the key, which a renewal keeps. Browsers refuse a serial number that was used twice.
+    let mut serial: [u8; 16] = rand::random();
+    serial[0] = serial[0] & 0x3f | 0x40;
+    parameters.serial_number = Some(serial.to_vec().into());
+}
+
+/// What identifies a machine: the hash of its public key.
+pub(crate) fn key_hash(key: &KeyPair) -> String {
+    sha256_hex(&key.subject_public_key_info())
+}
+
+pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}
+
+/// `N` random bytes, in hexadecimal.
+pub(crate) fn random_hex<const N: usize>() -> String {
+    hex::encode(rand::random::<[u8; N]>())
+}

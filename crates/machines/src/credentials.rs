@@ -1,0 +1,131 @@
+//! The keys that all machines have, and that are never in the store. They are replaced in steps, so that no call fails.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Error;
+use crate::authority::{Authority, random_hex};
+
+/// How far the replacement of the credentials is. A step begins when all machines that answer have taken the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Step {
+    /// Machines fetch the new credentials. They show new certificates, and also decrypt with the new secret.
+    Distribute,
+    /// Machines trust only the new authority, for which etcd restarts. They encrypt with the new secret.
+    Switch,
+    /// Machines no longer accept the old secret.
+    Done,
+}
+
+/// The authority and the secret of the cluster.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Credentials {
+    pub(crate) authority: Authority,
+    pub(crate) secret: String,
+    /// The certificate of the authority that these replace.
+    previous_authority: String,
+    previous_secrets: Vec<String>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials")
+            .field("authority", &self.authority)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Credentials {
+    /// Generates those of a new cluster. A node that has sealed data keeps its secret.
+    pub(crate) fn generate(secret: Option<String>) -> Result<Self, Error> {
+        let authority = Authority::generate()?;
+        Ok(Self {
+            previous_authority: authority.certificate.clone(),
+            previous_secrets: Vec::new(),
+            authority,
+            secret: secret.unwrap_or_else(random_hex::<32>),
+        })
+    }
+
+    /// Generates the credentials that replace these, which are at this step.
+    pub(crate) fn successor(&self, step: Step) -> Result<Self, Error> {
+        let mut previous_secrets = self.secrets(step);
+        // The last one is kept, since the data key may be wrapped for no other.
+        while previous_secrets.len() >= config::settings::SECRETS_MAX {
+            previous_secrets.remove(1);
+        }
+        Ok(Self {
+            authority: self.authority.successor()?,
+            secret: random_hex::<32>(),
+            previous_authority: self.trusted(step).to_owned(),
+            previous_secrets,
+        })
+    }
+
+    /// Makes these credentials open restored data, which was sealed with one of those secrets.
+    pub(crate) fn open_data_of(&mut self, secrets: Vec<String>) {
+        let others = self
+            .previous_secrets
+            .drain(..)
+            .filter(|secret| !secrets.contains(secret))
+            .collect();
+        self.previous_secrets = [secrets, others].concat();
+        self.previous_secrets
+            .truncate(config::settings::SECRETS_MAX - 1);
+    }
+
+    /// The certificate of the authority that etcd and its clients trust.
+    pub(crate) fn trusted(&self, step: Step) -> &str {
+        match step {
+            Step::Distribute => &self.previous_authority,
+            Step::Switch | Step::Done => &self.authority.certificate,
+        }
+    }
+
+    /// The lines of `cluster.secret_file`.
+    pub(crate) fn secrets(&self, step: Step) -> Vec<String> {
+        let (new, old) = (
+            std::slice::from_ref(&self.secret),
+            self.previous_secrets.as_slice(),
+        );
+        match step {
+            Step::Distribute => [old, new].concat(),
+            Step::Switch => [new, old].concat(),
+            Step::Done => new.to_vec(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_one_step_apart_decrypt_each_others_gossip() {
+        let old = Credentials::generate(None).unwrap();
+        let new = old.successor(Step::Done).unwrap();
+        let steps = [
+            old.secrets(Step::Done),
+            new.secrets(Step::Distribute),
+            new.secrets(Step::Switch),
+            new.secrets(Step::Done),
+        ];
+        for pair in steps.windows(2) {
+            assert!(pair[0].contains(&pair[1][0]) && pair[1].contains(&pair[0][0]));
+        }
+        assert!(!steps[3].contains(&old.secret));
+    }
+
+    #[test]
+    fn repeated_recoveries_keep_the_first_secret_within_the_limit() {
+        let first = Credentials::generate(None).unwrap();
+        let last = (0..9).fold(first.clone(), |last, _| {
+            last.successor(Step::Switch).unwrap()
+        });
+        let secrets = last.secrets(Step::Switch);
+        assert_eq!(secrets.len(), config::settings::SECRETS_MAX);
+        assert!(secrets.contains(&first.secret));
+    }
+}

@@ -1,0 +1,99 @@
+//! The one error of this crate: a cause, and what to do about it.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use protocol::{Component, Effect, ErrorCode, Failure};
+use serde::{Deserialize, Serialize};
+
+/// Why a machine or the cluster was not changed. It also travels between machines.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{cause}; {remedy}")]
+pub struct Error {
+    code: ErrorCode,
+    cause: String,
+    remedy: String,
+}
+
+impl Error {
+    /// Creates an error.
+    pub fn new(code: ErrorCode, cause: impl Display, remedy: impl Display) -> Self {
+        Self {
+            code,
+            cause: cause.to_string(),
+            remedy: remedy.to_string(),
+        }
+    }
+
+    /// What the user gave is wrong.
+    pub fn invalid(cause: impl Display, remedy: impl Display) -> Self {
+        Self::new(ErrorCode::InvalidRequest, cause, remedy)
+    }
+
+    /// The state of the machine or the cluster does not allow it.
+    pub fn conflict(cause: impl Display, remedy: impl Display) -> Self {
+        Self::new(ErrorCode::Conflict, cause, remedy)
+    }
+
+    /// Another machine or a program cannot be reached.
+    pub(crate) fn unreachable(cause: impl Display, remedy: impl Display) -> Self {
+        Self::new(ErrorCode::Unreachable, cause, remedy)
+    }
+
+    pub(crate) fn file(verb: &str, path: &Path, why: impl Display) -> Self {
+        let cause = format!("cannot {verb} {}: {why}", path.display());
+        Self::new(
+            ErrorCode::Internal,
+            cause,
+            "check its permissions and the free space",
+        )
+    }
+
+    /// The error's code.
+    pub fn code(&self) -> ErrorCode {
+        self.code
+    }
+
+    /// What went wrong.
+    pub fn cause(&self) -> &str {
+        &self.cause
+    }
+
+    /// What the user can do.
+    pub fn remedy(&self) -> &str {
+        &self.remedy
+    }
+}
+
+impl From<config::store::Error> for Error {
+    fn from(error: config::store::Error) -> Self {
+        let remedy =
+            "try again; `hearth doctor` on a machine of the cluster shows the state of etcd";
+        Self::new(ErrorCode::StoreUnavailable, error, remedy)
+    }
+}
+
+impl From<config::settings::Error> for Error {
+    fn from(error: config::settings::Error) -> Self {
+        Self::invalid(error, "correct the setting")
+    }
+}
+
+impl From<rcgen::Error> for Error {
+    fn from(error: rcgen::Error) -> Self {
+        let remedy =
+            "check the names of this machine, and the files in cluster/ of its data directory";
+        Self::invalid(format!("cannot make a certificate: {error}"), remedy)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::new(
+            error.code,
+            Component::Store,
+            Effect::Refused,
+            error.to_string(),
+        )
+    }
+}

@@ -1,0 +1,217 @@
+//! The process of this machine's member of etcd. It ends with the node, also after `kill -9`.
+
+use std::collections::VecDeque;
+use std::ffi::OsString;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, getppid};
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+use super::program::{Program, clear_environment};
+use crate::Error;
+use crate::layout::Layout;
+use crate::roster::Machine;
+
+/// The first argument with which the node's binary becomes etcd.
+pub const ETCD_COMMAND: &str = "__etcd";
+
+/// The largest size that etcd recommends.
+pub(crate) const QUOTA_BYTES: u64 = 8 << 30;
+
+/// A leader first hands over its role, which takes seconds if the other member is gone.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How many lines of its log explain an exit.
+const LAST_LINES: usize = 3;
+
+/// Where a member gets its data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// From its directory. Without data there, it is the first member.
+    Own,
+    /// From its directory, and it forgets the other members.
+    Alone,
+    /// From these members, which include itself: names and peer URLs.
+    Members(Vec<(String, String)>),
+}
+
+/// What is the same for each start.
+#[derive(Debug)]
+pub(crate) struct Launcher {
+    pub(crate) program: Program,
+    pub(crate) layout: Layout,
+    pub(crate) machine: Machine,
+    pub(crate) listen: IpAddr,
+    pub(crate) cluster_uid: String,
+}
+
+/// A member that was started.
+#[derive(Debug)]
+pub(crate) struct Process {
+    pid: Pid,
+    /// Why it ended.
+    exit: watch::Receiver<Option<String>>,
+}
+
+impl Launcher {
+    pub(crate) async fn start(&self, origin: &Origin) -> Result<Process, Error> {
+        // The path of the binary may name a later version by now.
+        let mut command = Command::new("/proc/self/exe");
+        command
+            .arg(ETCD_COMMAND)
+            .arg(std::process::id().to_string())
+            .arg(&self.program.path)
+            .args(self.arguments(origin));
+        clear_environment(&mut command);
+        // In a group of its own, so that it outlasts the drain after Ctrl-C.
+        command
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        let ((started, pid), (exited, exit)) = (oneshot::channel(), watch::channel(None));
+        // The kernel kills the child when this thread ends, so it cannot be one of the runtime.
+        let thread =
+            std::thread::Builder::new()
+                .name("etcd".to_owned())
+                .spawn(move || match command.spawn() {
+                    Ok(child) => {
+                        let _ = started.send(Ok(child.id()));
+                        exited.send_replace(Some(follow(child)));
+                    }
+                    Err(error) => drop(started.send(Err(error))),
+                });
+        let pid = match thread {
+            Ok(_) => pid
+                .await
+                .unwrap_or_else(|error| Err(std::io::Error::other(error))),
+            Err(error) => Err(error),
+        };
+        let pid = pid.map_err(|error| Error::file("run", &self.program.path, error))?;
+        Ok(Process {
+            pid: Pid::from_raw(pid.cast_signed()),
+            exit,
+        })
+    }
+
+    fn arguments(&self, origin: &Origin) -> Vec<String> {
+        let Self {
+            layout, machine, ..
+        } = self;
+        let listen = |port| format!("https://{}", SocketAddr::new(self.listen, port));
+        let (members, state) = match origin {
+            Origin::Members(members) => (members.clone(), "existing"),
+            Origin::Own | Origin::Alone => {
+                (vec![(machine.name.clone(), machine.etcd_peer_url())], "new")
+            }
+        };
+        let members: Vec<_> = members
+            .iter()
+            .map(|(name, url)| format!("{name}={url}"))
+            .collect();
+        let experimental = if self.program.version < (3, 6) {
+            "experimental-"
+        } else {
+            ""
+        };
+        let mut arguments = vec![
+            format!("--name={}", machine.name),
+            format!("--data-dir={}", layout.etcd.display()),
+            format!("--listen-client-urls={}", listen(machine.etcd_client_port)),
+            format!("--listen-peer-urls={}", listen(machine.etcd_peer_port)),
+            format!("--advertise-client-urls={}", machine.etcd_client_url()),
+            format!("--initial-advertise-peer-urls={}", machine.etcd_peer_url()),
+            format!("--initial-cluster={}", members.join(",")),
+            format!("--initial-cluster-state={state}"),
+            format!("--initial-cluster-token={}", self.cluster_uid),
+            format!("--force-new-cluster={}", *origin == Origin::Alone),
+            format!("--quota-backend-bytes={QUOTA_BYTES}"),
+            // The source address of a machine with several addresses, or behind an address translation, is not in its certificate.
+            format!("--{experimental}peer-skip-client-san-verification=true"),
+        ];
+        // The queue in etcd compacts far sooner. Fewer entries between snapshots need less memory.
+        let fixed = [
+            "--auto-compaction-retention=1h",
+            "--snapshot-count=10000",
+            "--pre-vote=true",
+            "--logger=zap",
+            "--log-level=warn",
+        ];
+        arguments.extend(fixed.map(str::to_owned));
+        for side in ["", "peer-"] {
+            arguments.extend([
+                format!("--{side}client-cert-auth=true"),
+                format!("--{side}cert-file={}", layout.certificate.display()),
+                format!("--{side}key-file={}", layout.key.display()),
+                format!("--{side}trusted-ca-file={}", layout.trust.display()),
+            ]);
+        }
+        arguments
+    }
+}
+
+impl Process {
+    /// Why it ended, if it has.
+    pub(crate) fn exit(&self) -> Option<String> {
+        self.exit.borrow().clone()
+    }
+
+    pub(crate) async fn stop(mut self) {
+        for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+            if self.exit().is_none() && kill(self.pid, signal).is_ok() {
+                let _ = timeout(STOP_TIMEOUT, self.exit.wait_for(Option::is_some)).await;
+            }
+        }
+    }
+}
+
+/// Copies the log of etcd to that of the node until it exits, and returns why it did.
+fn follow(mut child: Child) -> String {
+    let mut last = VecDeque::new();
+    let lines = child
+        .stderr
+        .take()
+        .into_iter()
+        .flat_map(|log| BufReader::new(log).split(b'\n').map_while(Result::ok));
+    for line in lines {
+        let line = String::from_utf8_lossy(&line).into_owned();
+        tracing::debug!(target: "etcd", "{line}");
+        // The stack of a panic follows its message.
+        let is_message = line.starts_with('{') || line.starts_with("panic") || last.is_empty();
+        if is_message {
+            last.push_back(line);
+        }
+        if last.len() > LAST_LINES {
+            last.pop_front();
+        }
+    }
+    let status = child
+        .wait()
+        .map_or_else(|error| error.to_string(), |status| status.to_string());
+    format!("{status}: {}", Vec::from(last).join(" "))
+}
+
+/// Becomes the program of the arguments, which the kernel kills when its parent is gone. They are the parent's ID and a command.
+pub fn exec_etcd(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let (Some(parent), Some(program)) = (arguments.next(), arguments.next()) else {
+        return ExitCode::FAILURE;
+    };
+    // The parent may have died before the request.
+    if nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).is_err() || parent != *getppid().to_string()
+    {
+        return ExitCode::FAILURE;
+    }
+    let error = Command::new(&program).args(arguments).exec();
+    let _ = writeln!(
+        std::io::stderr(),
+        "cannot run {}: {error}",
+        program.display()
+    );
+    ExitCode::FAILURE
+}

@@ -1,0 +1,147 @@
+//! The installed programs of etcd.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use tokio::process::Command;
+
+use crate::Error;
+use crate::link::within;
+use crate::roster::Machine;
+
+const INSTALL: &str = "install it with `apt install etcd-server etcd-client`, `dnf install etcd` or from https://etcd.io; \
+                       the service of that package is not needed";
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// The program `etcd`.
+#[derive(Debug, Clone)]
+pub(crate) struct Program {
+    pub(crate) path: PathBuf,
+    /// Major and minor.
+    pub(crate) version: (u32, u32),
+}
+
+impl Program {
+    /// Checks that the program runs, and has learners, which came with 3.4.
+    pub(crate) async fn find(path: &Path) -> Result<Self, Error> {
+        let output = run(Command::new(path).arg("--version"), VERSION_TIMEOUT).await;
+        let output = output.map_err(|error| match error.kind() {
+            ErrorKind::NotFound => Error::unreachable(
+                format!("the program {} is not installed", path.display()),
+                INSTALL,
+            ),
+            _ => Error::unreachable(format!("cannot run {}: {error}", path.display()), INSTALL),
+        })?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        match parse_version(&text) {
+            Some(version) if version >= (3, 4) => Ok(Self {
+                path: path.to_owned(),
+                version,
+            }),
+            _ => {
+                let line = text.lines().next().unwrap_or_default();
+                Err(Error::conflict(
+                    format!(
+                        "`{} --version` prints {line:?}, expected etcd 3.4 or later",
+                        path.display()
+                    ),
+                    INSTALL,
+                ))
+            }
+        }
+    }
+
+    /// Checks that a member of this version can join one of that version.
+    pub(crate) fn check_can_join(&self, (major, minor): (u32, u32)) -> Result<(), Error> {
+        if [(major, minor), (major, minor + 1)].contains(&self.version) {
+            return Ok(());
+        }
+        let cause = format!(
+            "this machine has etcd {}.{}, expected {major}.{minor} as in the cluster, or the next version",
+            self.version.0, self.version.1
+        );
+        Err(Error::conflict(
+            cause,
+            "install that version from https://etcd.io, and name it with --set machine.etcd_program=PATH",
+        ))
+    }
+
+    /// Makes a data directory for a new cluster of one member from a snapshot.
+    pub(crate) async fn restore(
+        &self,
+        snapshot: &Path,
+        into: &Path,
+        machine: &Machine,
+    ) -> Result<(), Error> {
+        let peer_url = machine.etcd_peer_url();
+        // From etcd 3.6 on only the first can restore, and 3.4 has only the second.
+        for tool in ["etcdutl", "etcdctl"] {
+            let mut command = Command::new(self.path.with_file_name(tool));
+            command
+                .args(["snapshot", "restore"])
+                .arg(snapshot)
+                .arg("--data-dir")
+                .arg(into);
+            command.args([
+                "--name",
+                &machine.name,
+                "--initial-advertise-peer-urls",
+                &peer_url,
+            ]);
+            command.args(["--initial-cluster", &format!("{}={peer_url}", machine.name)]);
+            command.args([
+                "--initial-cluster-token",
+                &crate::authority::random_hex::<8>(),
+            ]);
+            let why = match run(&mut command, RESTORE_TIMEOUT).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                Err(error) => error.to_string(),
+                Ok(output) if output.status.success() => return Ok(()),
+                Ok(output) => String::from_utf8_lossy(&output.stderr)
+                    .lines()
+                    .last()
+                    .unwrap_or_default()
+                    .to_owned(),
+            };
+            return Err(Error::invalid(
+                format!("{tool} cannot restore {}: {why}", snapshot.display()),
+                "try an earlier snapshot or backup",
+            ));
+        }
+        Err(Error::unreachable(
+            "neither etcdutl nor etcdctl is installed, and one of them restores the snapshot",
+            INSTALL,
+        ))
+    }
+}
+
+async fn run(command: &mut Command, time: Duration) -> std::io::Result<Output> {
+    clear_environment(command.as_std_mut());
+    within(
+        time,
+        command.stdin(Stdio::null()).kill_on_drop(true).output(),
+    )
+    .await
+}
+
+/// etcd reads its options from variables too, and would use a proxy for its peers.
+pub(super) fn clear_environment(command: &mut std::process::Command) {
+    command
+        .env_clear()
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    if cfg!(target_arch = "aarch64") {
+        // etcd 3.4 refuses to start without it.
+        command.env("ETCD_UNSUPPORTED_ARCH", "arm64");
+    }
+}
+
+fn parse_version(output: &str) -> Option<(u32, u32)> {
+    let version = output
+        .lines()
+        .find_map(|line| line.strip_prefix("etcd Version:"))?;
+    let mut numbers = version.trim().split('.').map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
+}

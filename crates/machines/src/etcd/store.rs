@@ -1,0 +1,111 @@
+//! The roster in etcd. Its key is beside those of the cluster's records, so that no export has it.
+
+use std::sync::Arc;
+
+use config::Settings;
+use config::etcd::{Member, Members};
+use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
+use protocol::ErrorCode;
+
+use crate::Error;
+use crate::roster::Roster;
+
+/// Reads and writes the roster.
+#[derive(Debug)]
+pub(crate) struct RosterStore {
+    pub(crate) members: Members,
+    key: String,
+    /// The prefix of the cluster's records.
+    records: String,
+    cluster_id: String,
+}
+
+/// The roster, and the revision of its last change.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(crate) roster: Roster,
+    pub(crate) revision: i64,
+}
+
+impl RosterStore {
+    pub(crate) async fn new(settings: &Settings) -> Result<Self, Error> {
+        let root = format!("{}/{}", settings.store.etcd.prefix, settings.cluster.id);
+        Ok(Self {
+            members: Members::new(&settings.store.etcd).await?,
+            // No cluster ID has a colon.
+            key: format!("{root}:machines"),
+            records: format!("{root}/"),
+            cluster_id: settings.cluster.id.clone(),
+        })
+    }
+
+    /// The revision of the last change, or 0 if there is no roster.
+    pub(crate) async fn revision(&self) -> Result<i64, Error> {
+        let found = self
+            .get(&self.key, GetOptions::new().with_keys_only())
+            .await?;
+        Ok(found.map_or(0, |(_, revision)| revision))
+    }
+
+    pub(crate) async fn read(&self) -> Result<Option<Stored>, Error> {
+        let Some((value, revision)) = self.get(&self.key, GetOptions::new()).await? else {
+            return Ok(None);
+        };
+        let roster = serde_json::from_slice(&value).map_err(|error| {
+            let remedy = "delete that key, and the nodes write their copy back";
+            Error::new(
+                ErrorCode::Internal,
+                format!("the key {} of etcd is damaged: {error}", self.key),
+                remedy,
+            )
+        })?;
+        Ok(Some(Stored { roster, revision }))
+    }
+
+    /// Writes the roster if its last change had this revision. After `false`, an attempt whose answer was lost may have written it.
+    pub(crate) async fn write(&self, roster: &Roster, revision: i64) -> Result<bool, Error> {
+        let value = serde_json::to_vec(roster).expect("a roster has texts as keys");
+        let key = self.key.as_str();
+        let transaction = Txn::new()
+            .when([Compare::mod_revision(key, CompareOp::Equal, revision)])
+            .and_then([TxnOp::put(key, value, None)]);
+        let commit = |member: Arc<Member>| {
+            let transaction = transaction.clone();
+            async move { member.kv().await?.txn(transaction).await }
+        };
+        Ok(self.members.read(commit).await?.succeeded())
+    }
+
+    /// Whether etcd has a roster or a record of a cluster with this ID.
+    pub(crate) async fn has_cluster(&self) -> Result<bool, Error> {
+        let first = GetOptions::new()
+            .with_prefix()
+            .with_keys_only()
+            .with_limit(1);
+        Ok(self.revision().await? != 0 || self.get(&self.records, first).await?.is_some())
+    }
+
+    /// Whether the cluster's data key opens with this secret, so that no other is needed any more.
+    pub(crate) async fn opens_data_key(&self, secret: &str) -> Result<bool, Error> {
+        let key = format!("{}{}", self.records, vault::RECORD);
+        let Some((value, _)) = self.get(&key, GetOptions::new()).await? else {
+            return Ok(true);
+        };
+        let record: serde_json::Value = serde_json::from_slice(&value).unwrap_or_default();
+        Ok(record["wraps"]
+            .get(protocol::secret_id(&self.cluster_id, secret.as_bytes()))
+            .is_some())
+    }
+
+    async fn get(&self, key: &str, options: GetOptions) -> Result<Option<(Vec<u8>, i64)>, Error> {
+        let get = |member: Arc<Member>| {
+            let (key, options) = (key.to_owned(), options.clone());
+            async move { member.kv().await?.get(key, Some(options)).await }
+        };
+        let answer = self.members.read(get).await?;
+        Ok(answer
+            .kvs()
+            .first()
+            .map(|entry| (entry.value().to_vec(), entry.mod_revision())))
+    }
+}

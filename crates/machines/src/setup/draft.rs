@@ -1,0 +1,352 @@
+//! The settings that a command is about to write, and the places of its files.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::{Path, PathBuf};
+
+use config::Settings;
+use config::settings::{Flags, Origin};
+use toml::Value;
+
+use super::settings_file::{self, Values};
+use super::{Target, service};
+use crate::etcd::process::QUOTA_BYTES;
+use crate::layout::{self, Layout};
+use crate::state::SharedSettings;
+use crate::{Error, ports};
+
+/// Leaves room for the number of a name that is taken.
+const DEFAULT_NAME_LEN_MAX: usize = 56;
+
+/// The settings of a machine, before they are written.
+#[derive(Debug, Clone)]
+pub(super) struct Draft {
+    pub(super) is_service: bool,
+    pub(super) settings_file: PathBuf,
+    pub(super) ca_file: PathBuf,
+    pub(super) admin_token_file: PathBuf,
+    pub(super) layout: Layout,
+    /// Those of the file, as it is now.
+    pub(super) before: Settings,
+    values: Values,
+    /// The keys that the file or the command line sets, as opposed to this command.
+    chosen: Vec<String>,
+    /// Those of the command line.
+    given: Vec<String>,
+}
+
+impl Draft {
+    /// Reads the settings that the machine has, and adds those of `--set` and `--name`. Changes no file.
+    pub(super) fn open(target: &Target) -> Result<Self, Error> {
+        let (directory, data_dir) = match &target.dir {
+            Some(dir) => {
+                let dir =
+                    std::path::absolute(dir).map_err(|error| Error::file("use", dir, error))?;
+                // The data directory of a single node may be the directory itself.
+                let is_data_dir = dir.join("node-id").exists();
+                (
+                    dir.clone(),
+                    if is_data_dir { dir } else { dir.join("data") },
+                )
+            }
+            None => {
+                service::check_available()?;
+                (service::SETTINGS_DIR.into(), service::DATA_DIR.into())
+            }
+        };
+        let settings_file = directory.join("node.toml");
+        let text = layout::read(&settings_file)?;
+        let before = Settings::load_in(
+            &data_dir,
+            text.as_ref().map(|_| settings_file.as_path()),
+            &Flags::new(),
+        )?;
+        let table = text
+            .unwrap_or_default()
+            .parse()
+            .map_err(|error| Error::file("read", &settings_file, error))?;
+        let mut draft = Self {
+            is_service: target.dir.is_none(),
+            ca_file: directory.join("ca.pem"),
+            admin_token_file: directory.join("admin-token"),
+            settings_file,
+            layout: Layout::new(&data_dir),
+            before,
+            values: settings_file::flatten(table),
+            chosen: Vec::new(),
+            given: target.settings.iter().map(|(key, _)| key.clone()).collect(),
+        };
+        for (key, text) in &target.settings {
+            draft
+                .values
+                .extend(Settings::parse_flag(key, text).map(settings_file::flatten)?);
+        }
+        draft.values.extend(
+            target
+                .name
+                .iter()
+                .map(|name| ("node.name".to_owned(), name.as_str().into())),
+        );
+        draft.chosen = draft.values.keys().cloned().collect();
+        let data_dir = draft.text("node.data_dir").map_or(data_dir, PathBuf::from);
+        draft.layout = Layout::new(
+            &std::path::absolute(&data_dir)
+                .map_err(|error| Error::file("use", &data_dir, error))?,
+        );
+        Ok(draft)
+    }
+
+    pub(super) fn is_chosen(&self, key: &str) -> bool {
+        self.chosen.iter().any(|chosen| chosen == key)
+    }
+
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
+        self.values.get(key).and_then(Value::as_str)
+    }
+
+    pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
+        self.values.insert(key.to_owned(), value.into());
+    }
+
+    fn set_path(&mut self, key: &str, path: &Path) {
+        self.set(key, path.to_string_lossy().as_ref());
+    }
+
+    fn set_default(&mut self, key: &str, value: impl Into<Value>) {
+        self.values
+            .entry(key.to_owned())
+            .or_insert_with(|| value.into());
+    }
+
+    /// Refuses a machine of a cluster that was set up by hand.
+    pub(super) fn refuse_manual_cluster(&self) -> Result<(), Error> {
+        if self.before.store.etcd.is_used() && !self.before.machine.managed {
+            let cause = format!(
+                "this machine belongs to a cluster that was set up by hand: {} names an etcd",
+                self.settings_file.display()
+            );
+            return Err(Error::conflict(
+                cause,
+                "that cluster needs no change; to leave it, move that file and the data directory away",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Sets the name, the addresses, and all that makes the node secure.
+    pub(super) async fn describe_machine(&mut self, target: &Target) -> Result<(), Error> {
+        self.set_default("node.name", default_name());
+        let advertise = target
+            .advertise
+            .as_deref()
+            .or_else(|| self.text("node.advertise"))
+            .map(|host| host.trim_matches(['[', ']']).to_owned());
+        let advertise = advertise.ok_or_else(|| {
+            Error::invalid(
+                "--advertise is missing",
+                "give it the address at which other machines reach this one",
+            )
+        })?;
+        let mut named = Settings::default();
+        named.node.advertise = Some(advertise.clone());
+        named.validate()?;
+        if target.listen.is_some()
+            || !self.before.machine.managed
+            || self.before.node.advertise.as_ref() != Some(&advertise)
+        {
+            self.bind_ports(target, &advertise).await?;
+        }
+        self.set("node.advertise", advertise);
+        let layout = self.layout.clone();
+        self.set_path("node.data_dir", &layout.data_dir);
+        self.set_path("cluster.secret_file", &layout.secret);
+        self.set_path("auth.admin_token_file", &layout.local_token);
+        self.set_path("machine.ca_file", &self.ca_file.clone());
+        self.set("machine.managed", true);
+        self.set("auth.mode", "required");
+        if !target.settings.iter().any(|(key, _)| key == "auth.sign_up")
+            && !self.before.machine.managed
+        {
+            self.set("auth.sign_up", "admin");
+        }
+        // A certificate that the node has stays that of the client ports.
+        if self.text("tls.cert_file").is_none() {
+            self.set_path("tls.cert_file", &layout.certificate);
+            self.set_path("tls.key_file", &layout.key);
+        }
+        // Each step of a removal waits for these.
+        self.set_default("tls.reload_interval", "1s");
+        self.set_default("cluster.secret_reload_interval", "1s");
+        Ok(())
+    }
+
+    /// Clients reach all addresses, and other machines the advertised one. Ports stay as they are.
+    async fn bind_ports(&mut self, target: &Target, advertise: &str) -> Result<(), Error> {
+        let (clients, peers) = match target.listen {
+            Some(host) => (host, host),
+            None => own_address(advertise)
+                .await
+                .map(|host| (ports::unspecified(host), host))?,
+        };
+        let listen = self.before.listen.clone();
+        for (key, before, host) in [
+            ("listen.functions", listen.functions, clients),
+            ("listen.events", listen.events, clients),
+            ("listen.config", listen.config, clients),
+            ("listen.peer", listen.peer, peers),
+        ] {
+            let is_kept = target.listen.is_none()
+                && key != "listen.peer"
+                && !before.ip().is_loopback()
+                && !self.before.machine.managed;
+            if !is_kept && !target.settings.iter().any(|(set, _)| set == key) {
+                self.set(key, SocketAddr::new(host, before.port()).to_string());
+            }
+        }
+        Ok(())
+    }
+
+    /// Points the node to the etcd that the cluster runs.
+    pub(super) fn use_own_etcd(&mut self) {
+        let layout = self.layout.clone();
+        self.set_path("store.etcd.endpoints_file", &layout.endpoints);
+        self.set_path("store.etcd.ca_file", &layout.trust);
+        self.set_path("store.etcd.cert_file", &layout.certificate);
+        self.set_path("store.etcd.key_file", &layout.key);
+        self.set_default("queue.storage_max", format!("{}GiB", QUOTA_BYTES >> 30));
+    }
+
+    /// Collects the settings for other machines, with the files that they name.
+    pub(super) fn shared_settings(&self) -> Result<SharedSettings, Error> {
+        let mut shared = SharedSettings::default();
+        for (key, value) in self
+            .values
+            .iter()
+            .filter(|(key, _)| self.is_chosen(key) && settings_file::is_shared(key))
+        {
+            if let Some(path) = value
+                .as_str()
+                .filter(|_| key.ends_with("_file"))
+                .map(Path::new)
+            {
+                let content = layout::read(path)?.ok_or_else(|| {
+                    Error::invalid(
+                        format!("{key} is {}, which does not exist", path.display()),
+                        "correct the setting",
+                    )
+                })?;
+                shared.files.insert(key.clone(), content);
+            } else {
+                shared.values.insert(key.clone(), value.clone());
+            }
+        }
+        Ok(shared)
+    }
+
+    /// Takes over the settings of the cluster. This machine's own choices win, except for those that say where the records are.
+    /// The command line can give newer credentials of a shared etcd.
+    pub(super) fn take_over(&mut self, shared: &SharedSettings, is_etcd_shared: bool) {
+        let given = self.given.clone();
+        let is_credential =
+            |key: &str| key != "store.etcd.prefix" && given.iter().any(|given| given == key);
+        let names_store = |key: &str| {
+            key == "cluster.id" || (key.starts_with("store.etcd.") && !is_credential(key))
+        };
+        self.values.retain(|key, _| !names_store(key));
+        let paths = shared.files.keys().map(|key| {
+            (
+                key.clone(),
+                self.layout
+                    .shared_files
+                    .join(key)
+                    .to_string_lossy()
+                    .as_ref()
+                    .into(),
+            )
+        });
+        for (key, value) in shared
+            .values
+            .clone()
+            .into_iter()
+            .chain(paths)
+            .collect::<Vec<_>>()
+        {
+            if names_store(&key) || key == "auth.sign_up" || !self.is_chosen(&key) {
+                self.set(&key, value);
+            }
+        }
+        if !is_etcd_shared {
+            self.use_own_etcd();
+        }
+    }
+
+    /// Checks the settings, and returns them as the node will read them.
+    pub(super) fn settings(&self) -> Result<Settings, Error> {
+        let settings = Settings::parse(&settings_file::render(&self.values), Origin::Flag)?;
+        if self.is_service {
+            service::user(&settings)?;
+        }
+        Ok(settings)
+    }
+
+    /// Writes the settings. The first file that somebody else wrote is kept beside them, with its comments. Returns whether they changed.
+    pub(super) fn write(&self) -> Result<bool, Error> {
+        let path = &self.settings_file;
+        let before = layout::read(path)?;
+        let table = before.as_ref().and_then(|text| text.parse().ok());
+        if table.is_some_and(|table| settings_file::flatten(table) == self.values) {
+            return Ok(false);
+        }
+        if let Some(text) = before.filter(|_| !self.before.machine.managed) {
+            layout::write(&path.with_extension("toml.before-cluster"), &text)?;
+        }
+        layout::write(path, &settings_file::render(&self.values)).map(|()| true)
+    }
+}
+
+/// The address of this machine that a host names.
+async fn own_address(host: &str) -> Result<IpAddr, Error> {
+    let found = tokio::net::lookup_host((host, 0)).await;
+    let found = found.map_err(|error| {
+        Error::invalid(
+            format!("--advertise is {host:?}, which has no address: {error}"),
+            "give it an IP address",
+        )
+    })?;
+    let own = found
+        .into_iter()
+        .find(|address| UdpSocket::bind(address).is_ok())
+        .map(|address| address.ip());
+    match own {
+        // Debian resolves the machine's own name like this.
+        Some(address)
+            if address.is_loopback() && host != "localhost" && host.parse::<IpAddr>().is_err() =>
+        {
+            Err(Error::invalid(
+                format!("--advertise is {host}, which this machine resolves to {address}"),
+                "give it an IP address that other machines reach, or add --listen 0.0.0.0",
+            ))
+        }
+        Some(address) => Ok(address),
+        None => Err(Error::invalid(
+            format!("--advertise is {host}, expected an address of this machine"),
+            "`ip address` lists them; behind an address translation, add --listen 0.0.0.0",
+        )),
+    }
+}
+
+/// The first label of the machine's host name.
+fn default_name() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let label = host
+        .chars()
+        .take_while(|letter| letter.is_ascii_alphanumeric() || *letter == '-');
+    let label: String = label
+        .skip_while(|letter| *letter == '-')
+        .take(DEFAULT_NAME_LEN_MAX)
+        .collect();
+    if label.is_empty() {
+        "node".to_owned()
+    } else {
+        label.to_ascii_lowercase()
+    }
+}

@@ -1,0 +1,230 @@
+//! `hearth cluster init`: makes this machine the first of a cluster.
+
+use std::time::Duration;
+
+use config::Settings;
+use protocol::api::{EtcdRole, MachineSetup};
+use protocol::time::duration_ms;
+use support::clock::now_ms;
+
+use super::Target;
+use super::draft::Draft;
+use super::finish::{Prepared, Stopped, leave};
+use crate::authority::{key_hash, random_hex};
+use crate::credentials::{Credentials, Step};
+use crate::etcd::program::Program;
+use crate::etcd::store::RosterStore;
+use crate::ports::Bound;
+use crate::roster::{AdminTokenHash, Machine, Roster};
+use crate::state::{Bootstrap, Membership, State};
+use crate::token::Token;
+use crate::{Error, layout};
+
+const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The options that only `init` has.
+#[derive(Debug, Clone, Default)]
+pub struct Init {
+    /// The URLs of a shared etcd.
+    pub etcd: Vec<String>,
+    /// Further names in the certificates of all nodes.
+    pub tls_names: Vec<String>,
+}
+
+/// Sets up the first machine, or finishes an earlier attempt.
+///
+/// # Errors
+/// When an option is wrong, a port or etcd is unavailable, or the machine is in another cluster.
+pub async fn init(target: &Target, options: &Init) -> Result<MachineSetup, Error> {
+    let draft = Draft::open(target)?;
+    let prepared = match State::load(&draft.layout)? {
+        Some(state) if state.first_token.is_none() || state.is_removed => {
+            let cause = if state.is_removed {
+                "this machine still has the data of a cluster that removed it"
+            } else {
+                "this machine is in a cluster already"
+            };
+            return Err(Error::conflict(
+                cause,
+                format!("to make a new cluster, {}", leave(&draft)),
+            ));
+        }
+        Some(state) => {
+            if !draft.before.machine.managed {
+                Stopped::ensure(&draft).await?;
+            }
+            Prepared::resume(draft, state, target).await?
+        }
+        None => Box::pin(create(draft, target, options)).await?,
+    };
+    let roster = prepared.state.roster();
+    let is_valid = |text: &String| {
+        text.parse::<Token>()
+            .is_ok_and(|token| roster.check_token(&token.secret, now_ms()).is_ok())
+    };
+    let join_token = prepared.state.first_token.clone().filter(is_valid);
+    let admin_token_file = Some(prepared.draft.admin_token_file.display().to_string());
+    Ok(MachineSetup {
+        join_token,
+        admin_token_file,
+        ..Box::pin(prepared.finish()).await?
+    })
+}
+
+async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Prepared, Error> {
+    draft.refuse_manual_cluster()?;
+    if !options.etcd.is_empty() {
+        draft.set("store.etcd.endpoints", options.etcd.clone());
+    }
+    let mut shared = draft.shared_settings()?;
+    if !options.etcd.is_empty() {
+        shared.values.insert(
+            "store.etcd.endpoints".to_owned(),
+            options.etcd.clone().into(),
+        );
+    }
+    let is_etcd_shared = shared.values.contains_key("store.etcd.endpoints");
+    let (secret, admin_token) = (existing_secret(&draft)?, admin_token(&draft)?);
+    draft.describe_machine(target).await?;
+    shared.values.extend(
+        draft
+            .text("auth.sign_up")
+            .map(|mode| ("auth.sign_up".to_owned(), mode.into())),
+    );
+    if !is_etcd_shared {
+        draft.use_own_etcd();
+    }
+    let settings = draft.settings()?;
+    options
+        .tls_names
+        .iter()
+        .try_for_each(|name| check_tls_name(name))?;
+    if is_etcd_shared {
+        check_shared_etcd(&settings).await?;
+    } else {
+        Program::find(&settings.machine.etcd_program).await?;
+    }
+    let stopped = Stopped::ensure(&draft).await?;
+    stopped
+        .undo_on_error(Bound::bind(&settings, !is_etcd_shared).await)
+        .await?;
+
+    let lock = draft.layout.lock()?;
+    let (key, credentials) = (draft.layout.key_or_new()?, Credentials::generate(secret)?);
+    let mut machine = Machine::new(&settings, key_hash(&key));
+    machine.role = if is_etcd_shared {
+        EtcdRole::Client
+    } else {
+        EtcdRole::Voter
+    };
+    let mut roster = Roster {
+        uid: random_hex::<8>(),
+        generation: 1,
+        version: 1,
+        authority: credentials.authority.hash(),
+        step: Step::Done,
+        needs_rotation: false,
+        is_etcd_shared,
+        machines: vec![machine],
+        tokens: Vec::new(),
+        admin_token: AdminTokenHash::of(&admin_token),
+        tls_names: options.tls_names.clone(),
+        unknown: serde_json::Map::new(),
+    };
+    let token = roster.add_token(
+        &key_hash(&key),
+        now_ms(),
+        now_ms() + duration_ms(FIRST_TOKEN_LIFETIME),
+    )?;
+    let mut state = State::new(
+        Membership {
+            roster,
+            credentials,
+            settings: shared,
+        },
+        Some(Bootstrap::New),
+    );
+    state.first_token = Some(token.expose());
+
+    let mut notes = Vec::new();
+    draft
+        .admin_token_file
+        .parent()
+        .map_or(Ok(()), layout::create_directory)?;
+    layout::write(&draft.admin_token_file, &format!("{admin_token}\n"))?;
+    if draft.layout.embedded_store.exists() {
+        layout::write(&draft.layout.move_marker, "")?;
+        notes.push("The node keeps its records, secrets, code and waiting events. Its clients now need https and a token.".to_owned());
+    }
+    draft.layout.save_key(&key)?;
+    state.save(&draft.layout)?;
+    Ok(Prepared {
+        draft,
+        key,
+        state,
+        lock: Some(lock),
+        notes,
+    })
+}
+
+/// The secret with which a single node has sealed its data.
+fn existing_secret(draft: &Draft) -> Result<Option<String>, Error> {
+    let mut cluster = draft.before.cluster.clone();
+    let own = draft.layout.data_dir.join("secret");
+    let named = draft
+        .text("cluster.secret_file")
+        .map(Into::into)
+        .filter(|file| *file != draft.layout.secret);
+    cluster.secret_file = named.or_else(|| own.exists().then_some(own));
+    Ok(cluster
+        .read_secrets()?
+        .first()
+        .map(|secret| secret.expose().to_owned()))
+}
+
+/// The token that the node has accepted so far, that of an interrupted attempt, or a new one.
+fn admin_token(draft: &Draft) -> Result<String, Error> {
+    let mut auth = draft.before.auth.clone();
+    let named = draft
+        .text("auth.admin_token_file")
+        .map(Into::into)
+        .filter(|file| *file != draft.layout.local_token);
+    auth.admin_token_file = named.or_else(|| {
+        draft
+            .admin_token_file
+            .exists()
+            .then(|| draft.admin_token_file.clone())
+    });
+    Ok(auth
+        .read_admin_token()?
+        .map_or_else(random_hex::<32>, |token| token.expose().to_owned()))
+}
+
+fn check_tls_name(name: &str) -> Result<(), Error> {
+    match rustls::pki_types::ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(Error::invalid(
+            format!("--tls-name is {name:?}, expected a host name or an IP address"),
+            "leave out scheme and port",
+        )),
+    }
+}
+
+async fn check_shared_etcd(settings: &Settings) -> Result<(), Error> {
+    let remedy = "check --etcd; --set store.etcd.ca_file=FILE and the other settings of [store.etcd] give certificates or a user";
+    let has_cluster = async { RosterStore::new(settings).await?.has_cluster().await };
+    if has_cluster
+        .await
+        .map_err(|error| Error::unreachable(error.cause(), remedy))?
+    {
+        let cause = format!(
+            "this etcd has a cluster with the ID {} already",
+            settings.cluster.id
+        );
+        return Err(Error::conflict(
+            cause,
+            "join that cluster, or choose another ID with --set cluster.id=ID",
+        ));
+    }
+    Ok(())
+}

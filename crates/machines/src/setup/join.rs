@@ -1,0 +1,244 @@
+//! `hearth cluster join`: gets this machine into the roster, and fetches the credentials. Its node then takes its place in etcd.
+
+use std::time::Duration;
+
+use config::Store;
+use config::store::EmbeddedStore;
+use futures_util::future::join_all;
+use protocol::api::MachineSetup;
+use protocol::{ErrorCode, Function, Record};
+use rcgen::KeyPair;
+use support::clock::now_ms;
+use tokio::time::{Instant, sleep};
+
+use super::Target;
+use super::draft::Draft;
+use super::finish::{Prepared, Stopped, leave};
+use crate::Error;
+use crate::authority::{key_hash, random_hex};
+use crate::etcd::program::Program;
+use crate::link::{self, Expected, LinkError};
+use crate::messages::{Join, Request, Response};
+use crate::ports::{self, Bound};
+use crate::roster::Machine;
+use crate::state::State;
+use crate::token::{NEW_TOKEN, Token};
+
+/// For the cluster to check the ports and to write the roster.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the command waits for a first node that has only just been started.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
+/// How long it waits for a cluster that answers, but whose etcd does not.
+const UNAVAILABLE_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Joins the cluster of a token, or finishes an earlier attempt.
+///
+/// # Errors
+/// When the token or an option is wrong, a port is closed, or the machine is in another cluster. Nothing is changed then.
+pub async fn join(target: &Target, token: &str) -> Result<MachineSetup, Error> {
+    let token: Token = token.parse()?;
+    let draft = Draft::open(target)?;
+    let prepared = match State::load(&draft.layout)? {
+        Some(state) if state.roster().uid != token.cluster_uid => {
+            return Err(Error::conflict(
+                "this machine belongs to another cluster than the token",
+                format!("to leave that one, {}", leave(&draft)),
+            ));
+        }
+        Some(state) if !state.is_removed && !was_removed(&draft, &token).await? => {
+            if !draft.before.machine.managed {
+                Stopped::ensure(&draft).await?;
+            }
+            Prepared::resume(draft, state, target).await?
+        }
+        _ => Box::pin(enter(draft, target, &token)).await?,
+    };
+    Box::pin(prepared.finish()).await
+}
+
+/// Whether the cluster has removed this machine while it was down.
+async fn was_removed(draft: &Draft, token: &Token) -> Result<bool, Error> {
+    let client = link::Client::new(&draft.layout.key_or_new()?)?;
+    let ask = |address| {
+        client.send(
+            address,
+            Expected::Authority(&token.authority),
+            &Request::Status,
+            ANSWER_TIMEOUT,
+        )
+    };
+    let answers = join_all(token.addresses.iter().map(String::as_str).map(ask)).await;
+    let has = |wanted: fn(&Response) -> bool| answers.iter().flatten().any(wanted);
+    Ok(has(|answer| matches!(answer, Response::NoMember { .. }))
+        && !has(|answer| matches!(answer, Response::Status(_))))
+}
+
+async fn enter(mut draft: Draft, target: &Target, token: &Token) -> Result<Prepared, Error> {
+    draft.refuse_manual_cluster()?;
+    draft.describe_machine(target).await?;
+    let settings = draft.settings()?;
+    // Somebody may have a copy of a removed machine's key.
+    let was_member = draft.layout.state.exists();
+    let key = if was_member {
+        KeyPair::generate()?
+    } else {
+        draft.layout.key_or_new()?
+    };
+    let mut join = Join {
+        token_secret: token.secret.clone(),
+        machine: Machine::new(&settings, key_hash(&key)),
+        is_name_chosen: draft.is_chosen("node.name"),
+        clock_ms: 0,
+        trial: Some(random_hex::<16>()),
+    };
+    let stopped = Stopped::ensure(&draft).await?;
+    stopped
+        .undo_on_error(check(&draft, &key, token, &join).await)
+        .await?;
+
+    // The key comes first: by it the cluster recognizes a repeat.
+    let lock = draft.layout.lock()?;
+    draft.layout.discard_etcd()?;
+    if was_member {
+        let path = &draft.layout.state;
+        std::fs::remove_file(path).map_err(|error| Error::file("remove", path, error))?;
+    }
+    draft.layout.save_key(&key)?;
+    join.trial = None;
+    let Response::Membership(membership) = stopped
+        .undo_on_error(send(&key, token, &join).await)
+        .await?
+    else {
+        return Err(unexpected());
+    };
+    let state = State::new(*membership, None);
+    let name = state
+        .roster()
+        .machine(&join.machine.key)
+        .ok_or_else(unexpected)?
+        .name
+        .clone();
+    draft.set("node.name", name);
+    draft.take_over(&state.membership.settings, state.roster().is_etcd_shared);
+    state.save(&draft.layout)?;
+    Ok(Prepared {
+        draft,
+        key,
+        state,
+        lock: Some(lock),
+        notes: Vec::new(),
+    })
+}
+
+/// Finds out whether the machine can join, without a change to it or to the cluster.
+async fn check(draft: &Draft, key: &KeyPair, token: &Token, join: &Join) -> Result<(), Error> {
+    refuse_own_functions(draft).await?;
+    let bound = Bound::bind(&draft.settings()?, true).await?;
+    let response = tokio::select! {
+        response = send(key, token, join) => response?,
+        () = bound.answer(join.trial.as_deref().unwrap_or_default()) => return Err(unexpected()),
+    };
+    let Response::Trial(trial) = response else {
+        return Err(unexpected());
+    };
+    ports::check_contact(&trial.contact).await?;
+    let mut joined = draft.clone();
+    joined.take_over(&trial.settings, trial.is_etcd_shared);
+    let settings = joined.settings()?;
+    if let Some(version) = trial.etcd_version {
+        Program::find(&settings.machine.etcd_program)
+            .await?
+            .check_can_join(version)?;
+    }
+    Ok(())
+}
+
+/// The functions of a single node would vanish, since the cluster's store replaces its own.
+async fn refuse_own_functions(draft: &Draft) -> Result<(), Error> {
+    let path = &draft.layout.embedded_store;
+    let count = if path.exists() {
+        EmbeddedStore::open(path)?.count(Function::PREFIX).await?
+    } else {
+        0
+    };
+    if count == 0 {
+        return Ok(());
+    }
+    let remedy = format!(
+        "run `hearth cluster init` here to keep them, or move {} away",
+        draft.layout.data_dir.display()
+    );
+    Err(Error::conflict(
+        format!(
+            "this machine has functions of its own ({count}), which the cluster would not have"
+        ),
+        remedy,
+    ))
+}
+
+/// Sends the request to one address of the token after another.
+async fn send(key: &KeyPair, token: &Token, join: &Join) -> Result<Response, Error> {
+    let (client, started) = (link::Client::new(key)?, Instant::now());
+    loop {
+        let (mut failures, mut unavailable, mut is_stranger) = (Vec::new(), None, false);
+        for address in &token.addresses {
+            let request = Request::Join(Box::new(Join {
+                clock_ms: now_ms(),
+                ..join.clone()
+            }));
+            match client
+                .send(
+                    address,
+                    Expected::Authority(&token.authority),
+                    &request,
+                    ANSWER_TIMEOUT,
+                )
+                .await
+            {
+                Ok(Response::Refused(error)) if error.code() == ErrorCode::StoreUnavailable => {
+                    unavailable = Some(error);
+                }
+                Ok(Response::Refused(error)) => return Err(error),
+                Ok(response) => return Ok(response),
+                Err(error) => {
+                    is_stranger |= matches!(error, LinkError::Stranger);
+                    failures.push(format!("{address} ({error})"));
+                }
+            }
+        }
+        match unavailable {
+            Some(error) if started.elapsed() >= UNAVAILABLE_MAX => return Err(error),
+            None if is_stranger => {
+                let cause = format!(
+                    "the token is for another authority than the cluster has, so nothing was sent to {}",
+                    failures.join(", ")
+                );
+                return Err(Error::new(
+                    ErrorCode::Unauthorized,
+                    cause,
+                    format!("tokens end when a machine is removed; {NEW_TOKEN}"),
+                ));
+            }
+            None if started.elapsed() >= UNREACHABLE_MAX => {
+                let cause = format!(
+                    "this machine does not reach the cluster at {}",
+                    failures.join(", ")
+                );
+                return Err(Error::unreachable(
+                    cause,
+                    "check that the node runs there, and open that TCP port in its firewall",
+                ));
+            }
+            _ => sleep(RETRY_DELAY).await,
+        }
+    }
+}
+
+fn unexpected() -> Error {
+    Error::new(
+        ErrorCode::Internal,
+        "the cluster gave an unexpected answer",
+        "install the cluster's version of Hearth on this machine",
+    )
+}

@@ -1,0 +1,328 @@
+//! `hearth cluster recover`: makes a cluster of this machine, from its own member of etcd, a snapshot or a backup.
+//!
+//! The credentials are replaced, so that a machine which returns cannot disturb the new cluster.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use config::Settings;
+use futures_util::future::join_all;
+use protocol::api::{EtcdRole, MachineSetup};
+use rcgen::KeyPair;
+
+use super::Target;
+use super::draft::Draft;
+use super::finish::{Prepared, Stopped};
+use crate::authority::key_hash;
+use crate::credentials::Step;
+use crate::etcd::program::Program;
+use crate::messages::{Request, Response, Status};
+use crate::ports::Bound;
+use crate::roster::{Machine, Roster};
+use crate::state::{Bootstrap, Membership, State};
+use crate::{Error, layout, link};
+
+/// A recovery that has checked the machine.
+#[derive(Debug)]
+pub struct Recovery {
+    draft: Draft,
+    settings: Settings,
+    key: KeyPair,
+    state: Option<State>,
+}
+
+/// What replaces the machine's own data.
+#[derive(Debug)]
+pub struct Restored {
+    /// A snapshot of etcd.
+    pub snapshot: PathBuf,
+    /// The `state.json` of a backup. Without it, the state is looked for beside the snapshot.
+    pub state: Option<Vec<u8>>,
+}
+
+impl Recovery {
+    /// Checks that the machine's cluster, if it has one, needs a recovery. Changes nothing.
+    ///
+    /// # Errors
+    /// When an option is wrong, or etcd has a quorum.
+    pub async fn begin(target: &Target, has_source: bool) -> Result<Self, Error> {
+        let mut draft = Draft::open(target)?;
+        draft.refuse_manual_cluster()?;
+        let (key, state) = (draft.layout.key_or_new()?, State::load(&draft.layout)?);
+        if state.is_none() && !has_source {
+            let cause = format!(
+                "this machine is in no cluster: {} does not exist",
+                draft.layout.state.display()
+            );
+            return Err(Error::invalid(
+                cause,
+                "run the command on a machine that is left, or name a backup with --from",
+            ));
+        }
+        if state.as_ref().is_some_and(|state| state.is_removed) && !has_source {
+            return Err(Error::conflict(
+                "this machine was removed from its cluster, so its data is old",
+                "run the command on a machine that is left, or name a backup with --from",
+            ));
+        }
+        draft.describe_machine(target).await?;
+        let recovery = Self {
+            settings: draft.settings()?,
+            draft,
+            key,
+            state,
+        };
+        if let Some(state) = &recovery.state {
+            recovery.find_survivors(state.roster(), has_source).await?;
+        }
+        Ok(recovery)
+    }
+
+    /// The settings with which a backup is read.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Writes the new state, and starts the service.
+    ///
+    /// # Errors
+    /// When the machine has no usable data, or the snapshot is damaged.
+    pub async fn finish(mut self, restored: Option<Restored>) -> Result<MachineSetup, Error> {
+        let saved = restored
+            .as_ref()
+            .map(|restored| self.read_saved(restored))
+            .transpose()?
+            .flatten();
+        let old = match (&self.state, &saved) {
+            (Some(known), _) | (None, Some(known)) => known.membership.clone(),
+            (None, None) => {
+                let remedy = "run the command on a machine of that cluster, or name a scheduled backup of a cluster that `hearth cluster init` made";
+                return Err(Error::invalid(
+                    "this is a snapshot of etcd without the keys of its cluster",
+                    remedy,
+                ));
+            }
+        };
+        let survivors = self.find_survivors(&old.roster, restored.is_some()).await?;
+        let own_key = key_hash(&self.key);
+        if !self.draft.before.machine.managed {
+            self.draft
+                .take_over(&old.settings, old.roster.is_etcd_shared);
+        }
+        let mut machine = Machine::new(&self.draft.settings()?, own_key);
+        machine.role = if old.roster.is_etcd_shared {
+            EtcdRole::Client
+        } else {
+            EtcdRole::Voter
+        };
+        let stopped = Stopped::ensure(&self.draft).await?;
+        let (lock, bootstrap) = stopped
+            .undo_on_error(self.prepare_etcd(&old, &machine, restored.as_ref()).await)
+            .await?;
+
+        let mut credentials = old.credentials.successor(old.roster.step)?;
+        if let Some(saved) = &saved {
+            credentials.open_data_of(saved.credentials().secrets(saved.roster().step));
+        }
+        let mut roster = old.roster.clone();
+        let generations = survivors
+            .iter()
+            .map(|(_, status)| status.generation)
+            .chain(saved.iter().map(|saved| saved.roster().generation));
+        roster.generation = generations.fold(roster.generation, u64::max);
+        roster.request_rotation();
+        roster.begin_rotation(credentials.authority.hash(), Step::Switch);
+        let is_kept = |other: &Machine| !other.name.eq_ignore_ascii_case(&machine.name);
+        let kept = survivors
+            .into_iter()
+            .map(|(survivor, _)| Machine {
+                role: EtcdRole::Client,
+                ..survivor
+            })
+            .filter(is_kept);
+        roster.machines = std::iter::once(machine.clone()).chain(kept).collect();
+        let lost = old
+            .roster
+            .machines
+            .iter()
+            .filter(|machine| roster.machine(&machine.key).is_none());
+        let notes = notes(
+            &lost
+                .map(|machine| machine.name.as_str())
+                .collect::<Vec<_>>(),
+            roster.is_etcd_shared,
+        );
+
+        let state = State::new(
+            Membership {
+                roster,
+                credentials,
+                settings: old.settings,
+            },
+            Some(bootstrap),
+        );
+        let layout = &self.draft.layout;
+        layout.save_key(&self.key)?;
+        if self.restoring().exists() {
+            layout.discard_etcd()?;
+            layout::move_directory(&self.restoring(), &layout.etcd)?;
+        }
+        state.save(layout)?;
+        let prepared = Prepared {
+            draft: self.draft,
+            key: self.key,
+            state,
+            lock: Some(lock),
+            notes,
+        };
+        Box::pin(prepared.finish()).await
+    }
+
+    /// The state at the time of a snapshot, if it was saved.
+    fn read_saved(&self, restored: &Restored) -> Result<Option<State>, Error> {
+        let beside = layout::state_of_snapshot(&restored.snapshot);
+        let Some(bytes) = restored
+            .state
+            .clone()
+            .or_else(|| std::fs::read(&beside).ok())
+        else {
+            return Ok(None);
+        };
+        let saved: State = serde_json::from_slice(&bytes).map_err(|error| {
+            Error::invalid(
+                format!("the state of the backup is damaged: {error}"),
+                "try an earlier one",
+            )
+        })?;
+        let has_other_data = match &self.state {
+            Some(own) => own.roster().uid != saved.roster().uid,
+            None => self.draft.layout.embedded_store.exists(),
+        };
+        if has_other_data {
+            let remedy = format!(
+                "use another machine, or move {} and {} away",
+                self.draft.settings_file.display(),
+                self.draft.layout.data_dir.display()
+            );
+            return Err(Error::conflict(
+                "this machine has other data than the backup's cluster",
+                remedy,
+            ));
+        }
+        Ok(Some(saved))
+    }
+
+    /// The other machines that run. Refuses if one of them shows that the cluster needs no recovery, or has newer data than a backup.
+    async fn find_survivors(
+        &self,
+        roster: &Roster,
+        has_source: bool,
+    ) -> Result<Vec<(Machine, Status)>, Error> {
+        let (client, own_key) = (link::Client::new(&self.key)?, key_hash(&self.key));
+        let answers = join_all(
+            roster
+                .machines
+                .iter()
+                .map(|machine| client.call(machine, &Request::Status)),
+        )
+        .await;
+        let mut survivors = Vec::new();
+        for (machine, answer) in roster.machines.iter().zip(answers) {
+            let name = &machine.name;
+            let cause = match answer {
+                Ok(Response::Status(status)) if status.is_healthy && !has_source => {
+                    format!("the cluster works: {name} reads from etcd")
+                }
+                Ok(Response::Status(_)) if machine.key == own_key => continue,
+                Ok(Response::Status(status))
+                    if !has_source || (machine.role == EtcdRole::Client && !status.is_healthy) =>
+                {
+                    survivors.push((machine.clone(), status));
+                    continue;
+                }
+                Ok(Response::Status(_) | Response::NoMember { .. }) => {
+                    format!("the node {name} of the cluster is running")
+                }
+                _ => continue,
+            };
+            let remedy = "`hearth cluster remove NODE` removes a lost machine, and `hearth cluster recover` on a running voter keeps the newest \
+                          data; to go back to a backup, stop all nodes first";
+            return Err(Error::conflict(cause, remedy));
+        }
+        Ok(survivors)
+    }
+
+    fn restoring(&self) -> PathBuf {
+        self.draft.layout.etcd.with_extension("restoring")
+    }
+
+    /// Checks the machine's own member, or restores the snapshot beside it.
+    async fn prepare_etcd(
+        &self,
+        old: &Membership,
+        machine: &Machine,
+        restored: Option<&Restored>,
+    ) -> Result<(File, Bootstrap), Error> {
+        let layout = &self.draft.layout;
+        Bound::bind(&self.draft.settings()?, !old.roster.is_etcd_shared).await?;
+        let lock = layout.lock()?;
+        layout::remove_directory(&self.restoring())?;
+        if old.roster.is_etcd_shared {
+            return Ok((lock, Bootstrap::New));
+        }
+        let program = Program::find(&self.settings.machine.etcd_program).await?;
+        if let Some(restored) = restored {
+            program
+                .restore(&restored.snapshot, &self.restoring(), machine)
+                .await?;
+            return Ok((lock, Bootstrap::New));
+        }
+        let known = old
+            .roster
+            .machine(&machine.key)
+            .filter(|known| known.role == EtcdRole::Voter && layout.has_etcd_data());
+        let Some(known) = known else {
+            let voters: Vec<_> = old
+                .roster
+                .with_role(EtcdRole::Voter)
+                .map(|voter| voter.name.as_str())
+                .collect();
+            let remedy = format!(
+                "run the command on one of the voters ({}), or name a backup with --from",
+                voters.join(", ")
+            );
+            return Err(Error::conflict(
+                "this machine has no copy of etcd's data",
+                remedy,
+            ));
+        };
+        if (&known.name, known.etcd_peer_url()) != (&machine.name, machine.etcd_peer_url()) {
+            let remedy = format!(
+                "leave out --name and --advertise, or restore a file of {} with --from",
+                layout.snapshots.display()
+            );
+            return Err(Error::invalid(
+                format!(
+                    "etcd knows this machine as {} at {}",
+                    known.name, known.host
+                ),
+                remedy,
+            ));
+        }
+        Ok((lock, Bootstrap::ForceNew))
+    }
+}
+
+fn notes(lost: &[&str], is_etcd_shared: bool) -> Vec<String> {
+    let mut notes = vec!["The cluster has a new secret and a new authority. Give clients the new ca.pem; the old one still works for them.".to_owned()];
+    if !lost.is_empty() {
+        notes.push(format!(
+            "These machines are no longer members, and can join again with a new token: {}. If one was stolen, it knew all stored secrets: replace them.",
+            lost.join(", ")
+        ));
+    }
+    if is_etcd_shared {
+        notes.push("The shared etcd was not changed. If it has lost its data, restore it with its own tools before the node starts.".to_owned());
+    }
+    notes
+}

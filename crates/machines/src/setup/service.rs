@@ -1,0 +1,213 @@
+//! The systemd service of a machine.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, lchown};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use config::Settings;
+use nix::unistd::{User, geteuid};
+use protocol::ErrorCode;
+use tokio::process::Command;
+
+use super::draft::Draft;
+use crate::Error;
+use crate::link::within;
+
+pub(super) const SETTINGS_DIR: &str = "/etc/hearth";
+pub(super) const DATA_DIR: &str = "/var/lib/hearth";
+
+const UNIT: &str = include_str!("../../../../deploy/systemd/hearth.service");
+const NATIVE_DROP_IN: &str = include_str!("../../../../deploy/systemd/native.conf");
+const BINARY_FILE: &str = "/usr/local/bin/hearth";
+const UNIT_FILE: &str = "/etc/systemd/system/hearth.service";
+const DROP_IN_FILE: &str = "/etc/systemd/system/hearth.service.d/cluster.conf";
+
+/// A node stops after its running jobs, and its first start may move a large queue.
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+pub(super) fn check_available() -> Result<(), Error> {
+    let with_dir = "or give --dir DIR, and run the node yourself";
+    if !Path::new("/run/systemd/system").exists() {
+        return Err(Error::invalid(
+            "this machine does not run systemd",
+            format!("use one that does, {with_dir}"),
+        ));
+    }
+    if !geteuid().is_root() {
+        return Err(Error::new(
+            ErrorCode::Forbidden,
+            "only root can set up the service",
+            format!("use sudo, {with_dir}"),
+        ));
+    }
+    Ok(())
+}
+
+/// Stops the service. Returns whether it was running.
+pub(super) async fn stop() -> Result<bool, Error> {
+    let was_active = systemctl(&["is-active", "hearth"]).await.is_ok();
+    if systemctl(&["cat", "hearth"]).await.is_ok() {
+        // Also one that waits for its next restart.
+        systemctl(&["stop", "hearth"]).await?;
+    }
+    Ok(was_active)
+}
+
+pub(super) async fn start() -> Result<(), Error> {
+    systemctl(&["start", "hearth"]).await
+}
+
+/// The user of the service. It is root (`None`), for the native runtime, unless functions may run commands.
+pub(super) fn user(settings: &Settings) -> Result<Option<User>, Error> {
+    match User::from_name("hearth") {
+        _ if !settings.process.allow => Ok(None),
+        Ok(Some(user)) => Ok(Some(user)),
+        _ => Err(Error::conflict(
+            "process.allow is set, but there is no user hearth to run the commands of functions",
+            "install the package, or run `useradd --system --user-group hearth`",
+        )),
+    }
+}
+
+/// Refuses `process.allow` if it was set after the service was set up to run as root.
+pub(crate) fn refuse_commands_as_root(settings: &Settings) -> Result<(), Error> {
+    let is_service = || {
+        settings
+            .machine
+            .ca_file
+            .as_ref()
+            .is_some_and(|file| file.starts_with(SETTINGS_DIR))
+            && Path::new(DROP_IN_FILE).exists()
+    };
+    if settings.process.allow && geteuid().is_root() && is_service() {
+        let remedy = "repeat `hearth cluster init` or `join` on this machine, which then gives the service to the user hearth";
+        return Err(Error::invalid(
+            "process.allow is set, but the commands of functions would run as root",
+            remedy,
+        ));
+    }
+    Ok(())
+}
+
+/// Installs, enables and starts the service. One that runs is restarted if something has changed.
+pub(super) async fn enable(
+    draft: &Draft,
+    settings: &Settings,
+    are_settings_changed: bool,
+) -> Result<(), Error> {
+    let user = user(settings)?;
+    if systemctl(&["cat", "hearth"]).await.is_err() {
+        let binary = install_binary()
+            .map_err(|error| Error::file("write", Path::new(BINARY_FILE), error))?;
+        write(
+            Path::new(UNIT_FILE),
+            &UNIT.replace("/usr/bin/hearth", &format!("{binary:?}")),
+        )?;
+    }
+    let drop_in = drop_in(&draft.layout.data_dir, user.is_none());
+    if are_settings_changed || fs::read_to_string(DROP_IN_FILE).ok().as_ref() != Some(&drop_in) {
+        stop().await?;
+    }
+    if let Some(user) = user.filter(|_| !draft.layout.is_node_running()) {
+        for path in [Path::new(SETTINGS_DIR), &draft.layout.data_dir] {
+            give_to(path, &user)
+                .map_err(|error| Error::file("change the owner of", path, error))?;
+        }
+    }
+    write(Path::new(DROP_IN_FILE), &drop_in)?;
+    systemctl(&["daemon-reload"]).await?;
+    systemctl(&["enable", "hearth"]).await?;
+    start().await
+}
+
+/// The path of this program for the service, which sees neither home directories nor `/tmp`.
+fn install_binary() -> std::io::Result<PathBuf> {
+    let running = std::env::current_exe()?;
+    if running.starts_with("/usr") {
+        return Ok(running);
+    }
+    fs::copy(running, BINARY_FILE).map(|_| BINARY_FILE.into())
+}
+
+fn drop_in(data_dir: &Path, is_root: bool) -> String {
+    // Without the variable, the node uses an engine where the native runtime is not possible.
+    let is_kept = |line: &&str| {
+        is_root
+            && line.contains('=')
+            && !line.starts_with(['#'])
+            && !line.starts_with("Environment=")
+    };
+    let native: String = NATIVE_DROP_IN
+        .lines()
+        .filter(is_kept)
+        .flat_map(|line| [line, "\n"])
+        .collect();
+    format!(
+        "# Written by `hearth cluster`. The node replaces ca.pem with the authority.\n\n[Service]\nReadWritePaths={SETTINGS_DIR} {data_dir:?}\n{native}"
+    )
+}
+
+fn write(path: &Path, content: &str) -> Result<(), Error> {
+    let write = || {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        support::files::replace(path, content)?;
+        fs::set_permissions(path, fs::Permissions::from_mode(0o644))
+    };
+    write().map_err(|error| Error::file("write", path, error))
+}
+
+/// Changes the owner of what this command wrote as root. Follows no link.
+fn give_to(path: &Path, user: &User) -> std::io::Result<()> {
+    lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
+    if fs::symlink_metadata(path)?.is_dir() {
+        for entry in fs::read_dir(path)? {
+            give_to(&entry?.path(), user)?;
+        }
+    }
+    Ok(())
+}
+
+async fn systemctl(arguments: &[&str]) -> Result<(), Error> {
+    let mut command = Command::new("systemctl");
+    let output = within(
+        SYSTEMCTL_TIMEOUT,
+        command.args(arguments).stdin(Stdio::null()).output(),
+    )
+    .await;
+    let why = match output {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr)
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let cause = format!("`systemctl {}` failed: {why}", arguments.join(" "));
+    Err(Error::new(
+        ErrorCode::StartFailed,
+        cause,
+        "`journalctl -u hearth` has the reason; correct it, and repeat this command",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_without_local_commands_runs_as_root() {
+        let [native, sandboxed] =
+            [true, false].map(|is_root| drop_in(Path::new("/srv/my data"), is_root));
+        assert!(
+            native.contains("\nUser=root\n") && !native.contains("RUNTIME"),
+            "{native}"
+        );
+        assert!(
+            sandboxed.ends_with("[Service]\nReadWritePaths=/etc/hearth \"/srv/my data\"\n"),
+            "{sandboxed}"
+        );
+    }
+}

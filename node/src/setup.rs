@@ -1,0 +1,110 @@
+//! Runs `hearth cluster init`, `join` and `recover` for the command line.
+
+use std::path::Path;
+use std::pin::Pin;
+use std::time::{Duration, UNIX_EPOCH};
+
+use cli::{MachineArgs, SetupCommand, SetupError};
+use machines::Error;
+use machines::setup::{self, Init, Recovery, Restored, Target};
+use protocol::api::MachineSetup;
+
+/// Sets up this machine.
+pub fn run(
+    command: SetupCommand,
+) -> Pin<Box<dyn Future<Output = Result<MachineSetup, SetupError>>>> {
+    Box::pin(async {
+        let outcome = match command {
+            SetupCommand::Init {
+                machine,
+                etcd,
+                tls_name,
+            } => {
+                Box::pin(setup::init(
+                    &target(machine),
+                    &Init {
+                        etcd,
+                        tls_names: tls_name,
+                    },
+                ))
+                .await
+            }
+            SetupCommand::Join {
+                machine,
+                join_token,
+            } => {
+                Box::pin(setup::join(
+                    &target(machine),
+                    &join_token.unwrap_or_default(),
+                ))
+                .await
+            }
+            SetupCommand::Recover { machine, from } => {
+                Box::pin(recover(&target(machine), from)).await
+            }
+        };
+        outcome.map_err(|error| SetupError {
+            code: error.code(),
+            cause: error.cause().to_owned(),
+            remedy: error.remedy().to_owned(),
+        })
+    })
+}
+
+fn target(machine: MachineArgs) -> Target {
+    let MachineArgs {
+        advertise,
+        name,
+        listen,
+        dir,
+        set,
+    } = machine;
+    Target {
+        dir,
+        advertise,
+        listen,
+        name,
+        settings: set,
+    }
+}
+
+async fn recover(target: &Target, from: Option<String>) -> Result<MachineSetup, Error> {
+    let recovery = Box::pin(Recovery::begin(target, from.is_some())).await?;
+    let location = match from {
+        None => return Box::pin(recovery.finish(None)).await,
+        Some(file) if Path::new(&file).is_file() => {
+            return Box::pin(recovery.finish(Some(Restored {
+                snapshot: file.into(),
+                state: None,
+            })))
+            .await;
+        }
+        Some(location) => location,
+    };
+    let download = recovery.settings().node.data_dir.join("backup-download");
+    let outcome = async {
+        let fetched = Box::pin(crate::wire::backups::fetch(
+            recovery.settings(),
+            &location,
+            &download,
+        ))
+        .await;
+        let remedy =
+            "give --from the destination of `hearth cluster backup schedule`, or one backup in it";
+        let fetched = fetched.map_err(|error| Error::invalid(format!("{error:#}"), remedy))?;
+        let mut setup = Box::pin(recovery.finish(Some(Restored {
+            snapshot: fetched.snapshot,
+            state: fetched.state,
+        })))
+        .await?;
+        let taken_at = humantime::format_rfc3339_seconds(
+            UNIX_EPOCH + Duration::from_millis(fetched.taken_at_ms),
+        );
+        setup.notes.insert(0, format!("The backup is of {taken_at}. Later changes and events are lost, and events that were waiting then are delivered again."));
+        Ok(setup)
+    };
+    let outcome = outcome.await;
+    // It only takes space if it stays.
+    let _ = tokio::fs::remove_dir_all(&download).await;
+    outcome
+}

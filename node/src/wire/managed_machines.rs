@@ -1,0 +1,57 @@
+//! Gives the APIs and the checks the agent of a managed machine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use machines::Agent;
+use protocol::Failure;
+use protocol::api::{AdminToken, ClusterAuthority, JoinToken, JoinTokens, Machines};
+
+#[derive(Debug)]
+pub(crate) struct ManagedMachines(pub(crate) Arc<Agent>);
+
+#[async_trait]
+impl gateway::Machines for ManagedMachines {
+    async fn list(&self) -> Machines {
+        self.0.machines().await
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Failure> {
+        Ok(self.0.remove(name).await?)
+    }
+
+    async fn rotate(&self) -> Result<(), Failure> {
+        Ok(self.0.rotate().await?)
+    }
+
+    async fn create_token(&self, lifetime: Duration) -> Result<JoinToken, Failure> {
+        Ok(self.0.create_token(lifetime).await?)
+    }
+
+    async fn tokens(&self) -> Result<JoinTokens, Failure> {
+        Ok(self.0.tokens().await?)
+    }
+
+    async fn revoke_token(&self, id: &str) -> Result<(), Failure> {
+        Ok(self.0.revoke_token(id).await?)
+    }
+
+    async fn replace_admin_token(&self) -> Result<AdminToken, Failure> {
+        Ok(self.0.replace_admin_token().await?)
+    }
+
+    fn is_admin_token(&self, token: &[u8]) -> bool {
+        self.0.is_admin_token(token)
+    }
+
+    fn authority(&self) -> ClusterAuthority {
+        self.0.authority()
+    }
+}
+
+impl monitor::MachineList for ManagedMachines {
+    fn peers(&self) -> Vec<(String, String)> {
+        self.0.peers()
+    }
+}

@@ -33,14 +33,20 @@ pub(crate) fn advertised(settings: &Settings, listeners: [SocketAddr; 3]) -> Nod
 }
 
 fn read(file: &Path, is_selected: bool) -> LocalSettings {
-    if File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+    if !is_selected
+        && File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    {
         return LocalSettings::Unreadable(file.to_owned());
     }
     let data_dir = Path::new(cli::SERVICE_DATA_DIR);
-    let settings = Settings::load_in(data_dir, Some(file), &Flags::new()).ok();
-    match settings.and_then(|settings| local_node(&settings, is_selected)) {
-        Some(node) => LocalSettings::Found(Box::new(node)),
-        None => LocalSettings::Missing,
+    let settings = Settings::load_in(data_dir, Some(file), &Flags::new());
+    match settings.map(|settings| local_node(&settings, is_selected)) {
+        Ok(Some(node)) => LocalSettings::Found(Box::new(node)),
+        Err(error) if is_selected => LocalSettings::Unusable {
+            file: file.to_owned(),
+            cause: error.to_string(),
+        },
+        Ok(None) | Err(_) => LocalSettings::Missing,
     }
 }
 
@@ -73,6 +79,7 @@ fn local_node(settings: &Settings, is_selected: bool) -> Option<LocalNode> {
         token_file: token_file.filter(|_| machine.managed),
         data_dir: settings.node.data_dir.clone(),
         overrides_default: is_selected || machine.managed,
+        overrides_context: is_selected && machine.managed,
     })
 }
 
@@ -139,16 +146,36 @@ mod tests {
     }
 
     #[test]
-    fn unusable_settings_are_ignored() {
+    fn only_selected_managed_node_overrides_the_context() {
+        for (is_selected, is_managed, expected) in [
+            (true, true, true),
+            (true, false, false),
+            (false, true, false),
+        ] {
+            let mut settings = Settings::default();
+            settings.machine.managed = is_managed;
+            let node = local_node(&settings, is_selected).unwrap();
+            assert_eq!(node.overrides_context, expected);
+        }
+    }
+
+    #[test]
+    fn unusable_settings_are_ignored_unless_they_are_selected() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("node.toml");
+        let check = |expected: &str| {
+            assert!(matches!(read(&file, false), LocalSettings::Missing));
+            match read(&file, true) {
+                LocalSettings::Unusable { cause, .. } => {
+                    assert!(cause.contains(expected), "{cause}")
+                }
+                other => panic!("{other:?}"),
+            }
+        };
+        check("No such file");
+        std::fs::write(&file, "listen.config = 7").unwrap();
+        check("listen.config");
+        std::fs::write(&file, "listen.config = \"127.0.0.1:0\"").unwrap();
         assert!(matches!(read(&file, true), LocalSettings::Missing));
-        for text in ["listen.config = 7", "listen.config = \"127.0.0.1:0\""] {
-            std::fs::write(&file, text).unwrap();
-            assert!(
-                matches!(read(&file, true), LocalSettings::Missing),
-                "{text}"
-            );
-        }
     }
 }

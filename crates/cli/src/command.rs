@@ -252,14 +252,28 @@ async fn select_cluster(options: &Options, command: &Command) -> Result<Options,
     ) {
         return Ok(options.with_context(None));
     }
-    let mut options = options.with_context(context::selected(options)?);
-    local::select(&mut options).await;
-    if matches!(command, Command::Admin(AdminCommand::Recover(_))) && options.selected_api.is_none()
-    {
-        // Another node has another data directory.
+    let settings = local::read(options)?;
+    let selected = if settings.node().is_some_and(|node| node.overrides_context) {
+        None
+    } else {
+        context::selected(options)?
+    };
+    let mut options = options.with_context(selected);
+    if options.context.is_none() {
+        local::select(&mut options, settings).await;
+    }
+    if is_about_one_node(command) && options.selected_api.is_none() {
         options.nodes = Nodes::default();
     }
     Ok(options)
+}
+
+/// Whether no other node can answer in place of the named one: each has its own readiness and data directory.
+fn is_about_one_node(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Ready(_) | Command::Admin(AdminCommand::Recover(_))
+    )
 }
 
 /// Finds the address of the functions API or the events API, if the command needs one that is only assumed.
@@ -311,7 +325,9 @@ async fn perform_as_user(
         let login = Box::pin(credentials::find(&options)).await;
         options.login = login.ok().flatten();
     }
-    Box::pin(context::update(&options, refresh)).await;
+    if !is_about_one_node(command) {
+        Box::pin(context::update(&options, refresh)).await;
+    }
     outcome.map_err(|failure| {
         let failure = own_space(&options, failure);
         if uses_login(command) {

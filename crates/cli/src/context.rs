@@ -249,7 +249,7 @@ fn show(options: &Options, args: &ShowArgs, console: &mut Console<'_>) -> Result
     let context = shown.context;
     let ca_file = context.ca_file.as_ref();
     let space = context.space.as_ref();
-    let authority = context.authority.as_ref().map(|authority| {
+    let authority = context.current_authority().map(|authority| {
         let several = || "several certificates".to_owned();
         authority.hash().unwrap_or_else(several)
     });

@@ -130,6 +130,8 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
         return Err(failure.hint(format!("log in again with `hearth login {}`", login.email)));
     }
     let login = Login {
+        // `--api` may name another cluster.
+        api: login.api,
         space: login.space,
         ..Login::new(options, &login.email, answer.accept()?.json()?)
     };

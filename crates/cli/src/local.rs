@@ -26,6 +26,13 @@ pub enum LocalSettings {
     Missing,
     /// The user may not read this file.
     Unreadable(PathBuf),
+    /// `HEARTH_SETTINGS_FILE` names a file that is missing, unreadable or invalid.
+    Unusable {
+        /// The file.
+        file: PathBuf,
+        /// What is wrong with it.
+        cause: String,
+    },
     /// They describe this node.
     Found(Box<LocalNode>),
 }
@@ -45,13 +52,15 @@ pub struct LocalNode {
     pub data_dir: PathBuf,
     /// Whether commands use it although another node, such as that of `hearth dev`, responds at the default address.
     pub overrides_default: bool,
+    /// Whether commands use it although `hearth context use` has selected a context.
+    pub overrides_context: bool,
 }
 
 impl LocalSettings {
     pub(crate) fn node(&self) -> Option<&LocalNode> {
         match self {
             Self::Found(node) => Some(node.as_ref()),
-            Self::Missing | Self::Unreadable(_) => None,
+            Self::Missing | Self::Unreadable(_) | Self::Unusable { .. } => None,
         }
     }
 
@@ -73,13 +82,29 @@ impl LocalSettings {
     }
 }
 
-/// Points the options at the node on this machine, unless they name another one.
-pub(crate) async fn select(options: &mut Options) {
-    let is_free = options.context.is_none() && !options.has_selected_address();
+/// Reads the settings of the node on this machine, unless the options name an address or a context.
+///
+/// # Errors
+/// When the selected file cannot be used. Neither the current context nor the default address may take its place.
+pub(crate) fn read(options: &Options) -> Result<LocalSettings, Failure> {
+    let context_name = options.context_name.as_deref();
+    let is_free = context_name.is_none_or(str::is_empty) && !options.has_selected_address();
     let Some(read) = options.read_local_settings.filter(|_| is_free) else {
-        return;
+        return Ok(LocalSettings::Missing);
     };
-    let settings = read();
+    match read() {
+        LocalSettings::Unusable { file, cause } => {
+            let message = format!("HEARTH_SETTINGS_FILE is {}: {cause}", file.display());
+            Err(Failure::usage(message).hint(
+                "correct or unset the variable, or select a cluster with --context NAME or --api URL",
+            ))
+        }
+        settings => Ok(settings),
+    }
+}
+
+/// Points the options at the node of the settings, if they have one.
+pub(crate) async fn select(options: &mut Options, settings: LocalSettings) {
     if let Some(node) = settings.node() {
         let addresses = &node.addresses;
         let urls = [

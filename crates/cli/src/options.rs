@@ -1,7 +1,7 @@
 //! Options of every subcommand: the context, the addresses of the APIs, the credentials, and the output format.
 //!
 //! A value comes from the command line, from an environment variable, from the context, from the settings of the node on this machine,
-//! or from the defaults, in this order.
+//! or from the defaults, in this order. A managed node in `HEARTH_SETTINGS_FILE` goes before a context that is only the current one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -153,7 +153,7 @@ pub struct Options {
     #[arg(skip = local(EVENTS_PORT))]
     pub(crate) events_api: Url,
 
-    /// The APIs whose address only has the default port, until the node has been asked
+    /// The APIs whose address only has the default port or is that of the context, until the node has been asked
     #[arg(skip)]
     pub(crate) assumed: Vec<Endpoint>,
 
@@ -221,7 +221,7 @@ impl Options {
         }
     }
 
-    /// Lets commands without an address or a context use the node on this machine. Only they call `read`.
+    /// Lets commands that name neither an address nor a context use the node on this machine. Only they call `read`.
     #[must_use]
     pub fn with_local_settings(self, read: fn() -> LocalSettings) -> Self {
         Self {
@@ -295,8 +295,8 @@ impl Options {
             self.selected_space.clone_from(&record.space);
         }
         if self.ca_file.is_none() {
-            match &record.authority {
-                Some(authority) => self.trust = Trust::Authority(authority.clone()),
+            match record.current_authority() {
+                Some(authority) => self.trust = Trust::Authority(authority),
                 None => self.ca_file.clone_from(&record.ca_file),
             }
         }
@@ -304,7 +304,9 @@ impl Options {
 
     fn apply_api(&mut self, api: &Url, context: Option<&Context>) {
         let known = context.map(Context::nodes_in_order).unwrap_or_default();
-        if let Some(node) = known.into_iter().find(|node| node.api == *api) {
+        if self.selected_functions_api.is_none()
+            && let Some(node) = known.into_iter().find(|node| node.api == *api)
+        {
             // The addresses stay those of the context, for which its login is stored.
             self.nodes = Nodes::new(vec![node]);
             return;
@@ -314,8 +316,15 @@ impl Options {
         let is_overruled = self.explicit.has("context_name") && !self.explicit.has("selected_api");
         match context {
             Some(context) if context.api == *api => {}
-            Some(context) if is_overruled || is_same_host(&context.api, api) => {
-                self.assumed.clear();
+            Some(_) if is_overruled => self.assumed.clear(),
+            Some(context) if is_same_host(&context.api, api) => {
+                // Another port may be another cluster. The context's addresses stay if its node reports none.
+                self.assumed = if context.api.port_or_known_default() == api.port_or_known_default()
+                {
+                    Vec::new()
+                } else {
+                    vec![Endpoint::Functions, Endpoint::Events]
+                };
             }
             _ => {
                 self.functions_api = with_default_port(api, Endpoint::Functions);

@@ -37,8 +37,9 @@ pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
         return Ok(());
     };
     for endpoint in std::mem::take(&mut options.assumed) {
-        let url = beside(&options.api, &reported, endpoint);
-        options.set_url(endpoint, url);
+        if let Some(url) = beside(&options.api, &reported, endpoint) {
+            options.set_url(endpoint, url);
+        }
     }
     Ok(())
 }
@@ -48,17 +49,17 @@ pub(crate) fn with_default_port(api: &Url, endpoint: Endpoint) -> Url {
     on_same_host(api, api.scheme(), Some(endpoint.default_port()))
 }
 
-/// The address of another API. The host is always that of `api`, so that no response can send a token elsewhere.
-fn beside(api: &Url, reported: &Node, endpoint: Endpoint) -> Url {
+/// The address of another API. The host is always that of `api`, so that no response can send a token elsewhere. `None` behind a
+/// proxy, whose ports the node does not know.
+fn beside(api: &Url, reported: &Node, endpoint: Endpoint) -> Option<Url> {
     let is_direct = reported.api.scheme() == api.scheme() && reported.api.port() == api.port();
     if !is_direct {
-        // The node does not know the ports of a proxy.
-        return with_default_port(api, endpoint);
+        return None;
     }
     let other = reported.url(endpoint);
     let keeps_tls = api.scheme() == "https" && !is_loopback(api);
     let scheme = if keeps_tls { "https" } else { other.scheme() };
-    on_same_host(api, scheme, other.port_or_known_default())
+    Some(on_same_host(api, scheme, other.port_or_known_default()))
 }
 
 fn on_same_host(api: &Url, scheme: &str, port: Option<u16>) -> Url {
@@ -80,7 +81,7 @@ mod tests {
             ("http://a:1", "http://b:1", "http://b:2", "http://a:2/"),
             ("http://a:1", "http://a:1", "https://a:2", "https://a:2/"),
             ("https://a:1", "https://a:1", "http://a:2", "https://a:2/"),
-            ("https://a/b", "http://a:1", "http://a:2", "https://a:3000/"),
+            ("https://a/b", "http://a:1", "http://a:2", "-"),
         ] {
             let reported = Node {
                 api: api.parse().unwrap(),
@@ -88,7 +89,8 @@ mod tests {
                 events_api: functions.parse().unwrap(),
             };
             let found = beside(&named.parse().unwrap(), &reported, Endpoint::Functions);
-            assert_eq!(found.as_str(), expected, "{named} {api} {functions}");
+            let found = found.as_ref().map_or("-", Url::as_str);
+            assert_eq!(found, expected, "{named} {api} {functions}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The contexts of this user, in a file beside the credentials file.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::PathBuf;
 
 use protocol::Space;
@@ -27,10 +28,10 @@ pub(crate) struct Context {
     /// The events API.
     #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
     pub(crate) events_api: Url,
-    /// The file of the CA certificates. It is read only if there is no `authority`, as in contexts of earlier versions.
+    /// The file of the CA certificates. While it is readable, it goes before `authority`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// The CA certificates to trust.
+    /// The CA certificates to trust: a copy of `ca_file`, or those of the cluster. Earlier versions stored none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) authority: Option<Certificates>,
     /// The default space.
@@ -165,6 +166,15 @@ fn read(file: &UserFile) -> Result<Contexts, Failure> {
 }
 
 impl Context {
+    /// The certificates in `ca_file` while it is readable, otherwise the stored ones. `None` if none are stored, or the file has none.
+    pub(crate) fn current_authority(&self) -> Option<Certificates> {
+        let stored = self.authority.as_ref()?;
+        match &self.ca_file {
+            Some(file) if File::open(file).is_ok() => Certificates::read(file).ok(),
+            _ => Some(stored.clone()),
+        }
+    }
+
     /// The nodes in the order in which commands try them: the last one that responded, the context's own addresses, the others. Empty if
     /// the cluster has reported none.
     pub(crate) fn nodes_in_order(&self) -> Vec<Node> {

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use protocol::time::unix_ms;
 use reqwest::StatusCode;
 use serde::Deserialize;
+use url::Url;
 
 use super::authority;
 use super::store::{Context, LockedContexts, Node, SelectedContext};
@@ -45,6 +46,9 @@ pub(crate) async fn update(options: &Options, refresh: Refresh) {
         ..options.clone()
     };
     let mut record = selected.record.clone();
+    if let Some(authority) = record.current_authority() {
+        record.authority = Some(authority);
+    }
     let current = options.nodes.first();
     let has_moved = current.as_ref() != record.nodes_in_order().first();
     if has_moved {
@@ -69,6 +73,7 @@ pub(crate) async fn update(options: &Options, refresh: Refresh) {
 async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(), Failure> {
     if let Some(authority) = authority::replacement(options).await {
         record.authority = Some(authority);
+        // The file has the old authority, which a removed machine can still use.
         record.ca_file = None;
     }
     if !options.assumed.is_empty() {
@@ -85,10 +90,25 @@ async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(
         record.refreshed_at_ms = None;
     }
     let Listed { mut nodes } = answer.accept()?.json()?;
+    if !are_usable(record, &nodes) {
+        nodes.clear();
+        record.last_node = None;
+    }
     nodes.retain(|node| may_replace(&record.api, node.url(Endpoint::Config)));
     nodes.truncate(NODES_MAX);
     record.nodes = nodes;
     Ok(())
+}
+
+/// Whether the reported addresses lead to the same cluster from this machine. Behind a tunnel or a proxy, they may be those of another
+/// one, which must not get the token.
+fn are_usable(record: &Context, reported: &[Node]) -> bool {
+    let is_reported = |api: &Url| reported.iter().any(|node| node.api == *api);
+    let verifies_nodes = record.api.scheme() == "https" && record.authority.is_some();
+    // The stored nodes have passed this check, so they outlast the removal of the context's own node.
+    verifies_nodes
+        || is_reported(&record.api)
+        || record.nodes.iter().any(|node| is_reported(&node.api))
 }
 
 /// Replaces the context, unless another command has changed it meanwhile.

@@ -40,7 +40,22 @@ impl Machine {
             token_file: None,
             data_dir: self.dir.path().to_owned(),
             overrides_default: true,
+            overrides_context: false,
         }
+    }
+
+    /// Starts a node, and makes it that of the current context `c`.
+    fn start_context(&self) -> FakeNode {
+        let node = FakeNode::start(None);
+        let url = &node.url;
+        let add = format!(
+            "context add c --api {url} --functions-api {url} --events-api {url} --space team"
+        );
+        for line in [add.as_str(), "context use c"] {
+            let outcome = self.run_with(LocalSettings::Missing, &self.default.url, line);
+            assert_eq!(outcome.code, 0, "{line}: {}", outcome.err);
+        }
+        node
     }
 
     fn run(&self, node: &LocalNode, line: &str) -> Outcome {
@@ -131,5 +146,52 @@ fn unreadable_settings_of_a_node_with_tls_are_named() {
     let outcome = Machine::new().run_with(settings, &node.url, "ready");
     for part in ["/etc/hearth/node.toml", "sudo", "hearth context add"] {
         assert!(outcome.err.contains(part), "{}", outcome.err);
+    }
+}
+
+#[test]
+fn selected_managed_node_goes_before_the_current_context_only() {
+    let (machine, node) = (Machine::new(), FakeNode::start(None));
+    let _remote = machine.start_context();
+    let service = machine.settings_of(&node);
+    let selected = LocalNode {
+        overrides_context: true,
+        ..service.clone()
+    };
+    assert_eq!(machine.run(&service, "space list").code, 0);
+    assert_eq!(machine.run(&selected, "--context c space list").code, 0);
+    assert_eq!(node.take_requests(), [""; 0]);
+    node.respond(
+        "/v1/spaces/default/functions",
+        serde_json::json!({"functions": []}),
+    );
+    assert_eq!(machine.run(&selected, "list").code, 0);
+    assert_eq!(node.take_requests(), ["GET /v1/spaces/default/functions -"]);
+}
+
+#[test]
+fn unusable_selected_file_is_refused_unless_another_cluster_is_named() {
+    let machine = Machine::new();
+    let run = |line: &str| {
+        let settings = LocalSettings::Unusable {
+            file: "one/node.toml".into(),
+            cause: "no such file".to_owned(),
+        };
+        machine.run_with(settings, &machine.default.url, line)
+    };
+    let outcome = run("space list");
+    assert_eq!(outcome.code, 64);
+    assert!(
+        outcome.err.contains("one/node.toml: no such file"),
+        "{}",
+        outcome.err
+    );
+    let remote = machine.start_context();
+    assert_eq!(run("space list").code, 64);
+    assert_eq!(machine.default.take_requests(), [""; 0]);
+    assert_eq!(remote.take_requests(), [""; 0]);
+    let named = format!("--api {} space list", remote.url);
+    for line in ["--context c space list", named.as_str(), "context list"] {
+        assert_eq!(run(line).code, 0, "{line}");
     }
 }

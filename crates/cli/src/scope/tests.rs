@@ -165,7 +165,8 @@ fn address_of_another_host_is_not_ignored() {
         assert_eq!(url.host_str(), Some("staging.invalid"));
     }
     assert_eq!(server.requests(), []);
-    assert_eq!(run("--api http://localhost:1 key list").code, 0);
+    let same_node = url.replace("127.0.0.1", "localhost");
+    assert_eq!(run(&format!("--api {same_node} key list")).code, 0);
 
     // As if HEARTH_API were set.
     let mut options = parse(&format!(

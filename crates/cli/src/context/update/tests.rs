@@ -253,3 +253,110 @@ fn replaced_authority_is_adopted_and_the_old_one_dropped() {
     node.present(&old.issue("127.0.0.1", None));
     assert_eq!(home.run("space list").code, 69);
 }
+
+#[test]
+fn changed_ca_file_goes_before_its_stored_copy() {
+    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let node = FakeNode::start(Some(&old.issue("127.0.0.1", None)));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(file.path(), old.pem()).unwrap();
+    let home = Home::with_context(&node, &format!("--ca-file {}", file.path().display()));
+    fs::write(file.path(), "").unwrap();
+    assert_eq!(home.run("space list").code, 64);
+    fs::write(file.path(), new.pem()).unwrap();
+    assert_eq!(home.run("space list").code, 69);
+    node.present(&new.issue("127.0.0.1", None));
+    home.succeed("space list");
+    drop(file);
+    home.succeed("space list");
+}
+
+#[test]
+fn context_through_a_tunnel_learns_no_nodes() {
+    let (tunnel, foreign) = (FakeNode::start(None), FakeNode::start(None));
+    tunnel.respond(ADDRESSES, json!({"nodes": [foreign.addresses()]}));
+    let home = Home::with_context(&tunnel, "");
+    home.succeed(LOGIN);
+    drop(tunnel);
+    assert_eq!(home.run("space list").code, 69);
+    assert_eq!(foreign.take_requests(), [""; 0]);
+}
+
+#[test]
+fn nodes_are_kept_while_they_overlap_the_known_ones() {
+    let (first, second, home) = cluster();
+    let (third, foreign) = (FakeNode::start(None), FakeNode::start(None));
+    for (reported, kept) in [
+        (vec![second.addresses(), third.addresses()], 2),
+        (vec![third.addresses()], 1),
+        (vec![foreign.addresses()], 0),
+    ] {
+        first.respond(ADDRESSES, json!({"nodes": reported}));
+        home.succeed(LOGIN);
+        assert_eq!(home.context()["nodes"].as_array().map_or(0, Vec::len), kept);
+    }
+}
+
+#[test]
+fn ready_neither_fails_over_nor_changes_the_context() {
+    let (first, second, home) = cluster();
+    first.respond("/v1/ready", Value::Null);
+    second.respond("/v1/ready", json!({"ready": true}));
+    let before = home.context();
+    assert_eq!(home.run("--context c ready").code, 69);
+    assert_eq!(second.take_requests(), [""; 0]);
+    assert_eq!(home.context(), before);
+
+    first.respond("/v1/spaces", Value::Null);
+    home.succeed("space list");
+    let moved = home.context();
+    assert_ne!(moved["lastNode"], before["lastNode"]);
+    assert_eq!(home.run("ready").code, 69);
+    home.succeed(&format!("--api {} ready", second.url));
+    assert_eq!(home.context(), moved);
+}
+
+#[test]
+fn login_for_both_addresses_of_a_known_node_is_sent() {
+    let (_first, second, home) = cluster();
+    let named = format!("--api {0} --functions-api {0}", second.url);
+    home.succeed(&format!("--context= {named} {LOGIN}"));
+    second.take_requests();
+    home.succeed(&format!("{named} space list"));
+    assert_eq!(second.take_requests(), ["GET /v1/spaces Bearer t"]);
+}
+
+#[test]
+fn another_port_of_the_same_host_is_asked_for_its_addresses() {
+    let (first, _second, home) = cluster();
+    let other = FakeNode::start(None);
+    other.respond("/", json!({}));
+    let user_me = format!("--api {} user me", other.url);
+    home.succeed(&user_me);
+    home.succeed(&format!("--api {} emit a.b", other.url));
+    let requests = other.take_requests();
+    assert_eq!(
+        requests[..2],
+        ["GET /v1/addresses -", "GET /api/v1/users/me -"]
+    );
+    assert!(requests[3].starts_with("POST / "), "{requests:?}");
+    other.respond("/v1/addresses", Value::Null);
+    assert_eq!(home.run(&user_me).code, 69);
+    assert_eq!(first.take_requests(), [""; 0]);
+
+    other.respond("/v1/addresses", json!({}));
+    home.succeed(&user_me);
+    assert_eq!(first.take_requests(), ["GET /api/v1/users/me Bearer t"]);
+}
+
+#[test]
+fn refreshed_login_is_not_sent_to_another_config_api() {
+    let (node, other) = (FakeNode::start(None), FakeNode::start(None));
+    let expired = json!({"token": "t", "refreshToken": "r", "expiresInSeconds": 0});
+    node.respond("/api/v1/users/login", expired.clone());
+    node.respond("/api/v1/users/refresh", expired);
+    let home = Home::with_context(&node, "");
+    home.succeed(LOGIN);
+    home.succeed(&format!("--api {} space list", other.url));
+    assert_eq!(other.take_requests(), ["GET /v1/spaces -"]);
+}

@@ -1,5 +1,6 @@
 //! Empties the node while the store marks it as drained, and lets it take work again afterwards.
 
+use std::fmt::Display;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,8 @@ use super::HANDOFF_MAX;
 const FILE: &str = "drained";
 /// How often the node looks whether its work has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a drained node looks for new work. The check reads a few counters.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// The pauses after code could not be copied.
 const COPY_BACKOFF: Backoff = Backoff::capped(Duration::from_secs(1), Duration::from_secs(30));
 
@@ -86,18 +89,12 @@ impl Drainer {
         sleep(self.settings.node.drain_delay).await;
         // Deliveries go on, and run on other nodes. Waiting for those too might never end.
         let last_job = self.running.control.invoker.last_job_number();
-        while let Some(work) = self.remaining_work(last_job) {
-            self.report(mark, Some(work));
-            sleep(POLL_INTERVAL).await;
-        }
-        self.report(mark, Some("copies of its code".to_owned()));
-        let mut backoff = COPY_BACKOFF;
-        while let Err(error) = self.copy_code().await {
-            self.report(mark, Some(format!("copies of its code: {error}")));
-            backoff.sleep().await;
-        }
-        self.report(mark, None);
-        tracing::info!("node drained");
+        empty_and_watch(
+            || self.remaining_work(last_job),
+            || self.copy_code(),
+            |waiting_for| self.report(mark, waiting_for),
+        )
+        .await;
     }
 
     fn undrain(&self) {
@@ -175,6 +172,38 @@ impl Drainer {
     }
 }
 
+/// Waits for the end of the work, and copies the code. Then it keeps the report current until it is dropped, since the node still accepts
+/// events into its own queue.
+async fn empty_and_watch<F, E>(
+    remaining_work: impl Fn() -> Option<String>,
+    copy_code: impl Fn() -> F,
+    report: impl Fn(Option<String>),
+) where
+    F: Future<Output = Result<(), E>>,
+    E: Display,
+{
+    while let Some(work) = remaining_work() {
+        report(Some(work));
+        sleep(POLL_INTERVAL).await;
+    }
+    report(Some("copies of its code".to_owned()));
+    let mut backoff = COPY_BACKOFF;
+    while let Err(error) = copy_code().await {
+        report(Some(format!("copies of its code: {error}")));
+        backoff.sleep().await;
+    }
+    let mut is_logged = false;
+    loop {
+        let work = remaining_work();
+        if work.is_none() && !is_logged {
+            is_logged = true;
+            tracing::info!("node drained");
+        }
+        report(work);
+        sleep(WATCH_INTERVAL).await;
+    }
+}
+
 fn find_mark(listing: &Listing, key: &str) -> Option<Revision> {
     let entry = listing.entries.iter().find(|entry| entry.key == key);
     entry.map(|entry| entry.revision)
@@ -202,4 +231,33 @@ async fn next_mark(
         }
     }
     mark
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn work_that_arrives_during_or_after_the_copy_is_reported() {
+        let has_work = Cell::new(false);
+        let reports = RefCell::new(Vec::<String>::new());
+        let mut draining = std::pin::pin!(empty_and_watch(
+            || has_work.get().then(|| "work".to_owned()),
+            || {
+                has_work.set(true);
+                std::future::ready(Ok::<(), String>(()))
+            },
+            |work| reports.borrow_mut().push(work.unwrap_or_default()),
+        ));
+        for next in [false, true, false] {
+            let limited = tokio::time::timeout(WATCH_INTERVAL * 2, draining.as_mut());
+            limited.await.unwrap_err();
+            has_work.set(next);
+        }
+        let mut reports = reports.take();
+        reports.dedup();
+        assert_eq!(reports, ["copies of its code", "work", "", "work"]);
+    }
 }

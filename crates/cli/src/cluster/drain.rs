@@ -75,12 +75,30 @@ pub(super) async fn undrain(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let (api, node) = (Api::config(options)?, args.node.as_str());
-    let path = ["v1", "cluster", "nodes", node, "drain"];
-    api.call(Call::delete(&path)).await?.accept()?;
+    delete_mark(&api, node).await?;
     if options.json {
         return Ok(console.json(&json!({ "node": node }).to_string())?);
     }
     Ok(console.text(&format!("node {node} may take work again"))?)
+}
+
+/// Lets a node take work again.
+///
+/// # Errors
+/// When the request fails.
+pub(super) async fn delete_mark(api: &Api, node: &str) -> Result<(), Failure> {
+    let path = ["v1", "cluster", "nodes", node, "drain"];
+    api.call(Call::delete(&path)).await?.accept().map(drop)
+}
+
+/// Whether a live node reports a drain, finished or not.
+///
+/// # Errors
+/// When the request fails.
+pub(super) async fn is_drained(api: &Api, name: &str) -> Result<bool, Failure> {
+    let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
+    let mut nodes = cluster.nodes.iter();
+    Ok(nodes.any(|node| node.name == name && node.drain.is_some()))
 }
 
 /// Marks a node as drained, and waits until it is empty and other nodes have its code. Prints the progress to standard error.
@@ -185,6 +203,40 @@ mod tests {
             let outcome = server.run("cluster drain n2 --wait 1ms");
             assert_eq!((outcome.code, outcome.out.as_str()), (1, ""));
             assert!(outcome.err.contains(expected), "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn refused_removal_undoes_only_its_own_drain() {
+        let machine = |name: &str| json!({"name": name, "host": name, "role": "voter", "isUp": true, "isHealthy": true});
+        let machines = json!({"node": "n1", "isEtcdShared": false, "isRotating": false, "machines": [machine("n1"), machine("n2")]});
+        let (machines, empty) = (
+            machines.to_string(),
+            cluster("drained", &json!({"revision": 9})),
+        );
+        let refusal = r#"{"errors":[{"message":"no other node has the code"}]}"#;
+        for (before, last_request) in [
+            (
+                cluster("alive", &Value::Null),
+                "DELETE /v1/cluster/nodes/n2/drain",
+            ),
+            (
+                cluster("drained", &json!({"revision": 8})),
+                "DELETE /v1/cluster/machines/n2",
+            ),
+        ] {
+            let server = Server::new(&[
+                ("200 OK", &[], &machines),
+                ("200 OK", &[], &before),
+                ("200 OK", &[], MARKED),
+                ("200 OK", &[], &empty),
+                ("409 Conflict", &[], refusal),
+                ("200 OK", &[], "{}"),
+            ]);
+            let outcome = server.run("cluster remove n2");
+            assert_eq!(outcome.code, 1);
+            assert!(outcome.err.contains("has the code"), "{outcome:?}");
+            assert_eq!(server.requests().last().unwrap().line, last_request);
         }
     }
 

@@ -8,7 +8,7 @@ use reqwest::Method;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::drain::drain_and_wait;
+use super::drain::{delete_mark, drain_and_wait, is_drained};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -97,18 +97,23 @@ pub(super) async fn remove(
         .iter()
         .any(|machine| machine.name == node && machine.is_healthy);
     // A removal that the cluster will refuse drains nothing.
-    if is_running && keeps_quorum && node != before.node && !args.force {
+    let drains = is_running && keeps_quorum && node != before.node && !args.force;
+    let is_own_drain = drains && !is_drained(&api, node).await?;
+    if drains {
         drain_and_wait(&api, node, true, args.wait, console).await?;
     }
     let path = ["v1", "cluster", "machines", node];
     let call = Call::delete(&path);
-    api.call(if args.force {
+    let call = if args.force {
         call.query("force=true")
     } else {
         call
-    })
-    .await?
-    .accept()?;
+    };
+    let outcome = api.call(call).await?.accept().map(drop);
+    match outcome {
+        Err(refusal) if is_own_drain => return Err(undo_drain(&api, node, refusal).await),
+        outcome => outcome?,
+    }
     writeln!(
         console.err,
         "node {node} is removed; replacing the cluster's secret and authority"
@@ -172,6 +177,17 @@ pub(super) async fn rotate_admin_token(
         "the old admin token no longer works; save this one, since it cannot be shown again"
     )?;
     Ok(console.text(&answer.json::<AdminToken>()?.token)?)
+}
+
+/// Undrains a node whose removal was refused, and adds the result to the refusal.
+async fn undo_drain(api: &Api, node: &str, refusal: Failure) -> Failure {
+    let hint = match delete_mark(api, node).await {
+        Ok(()) => format!("node {node} was drained for the removal, and takes work again"),
+        Err(Failure { message, .. }) => {
+            format!("node {node} is still drained ({message}): run `hearth cluster undrain {node}`")
+        }
+    };
+    refusal.hint(hint)
 }
 
 /// Whether the credentials are replaced, and no running machine is about to become a voter.

@@ -96,7 +96,8 @@ impl Monitor {
 
     /// Runs the checks of this node, and sets the gauge.
     pub(crate) async fn findings_here(&self) -> Findings {
-        let facts = Box::pin(self.doctor.gather(&self.control.queries)).await;
+        let readiness = self.control.view.readiness();
+        let facts = Box::pin(self.doctor.gather(&self.control.queries, readiness)).await;
         let report = rules::apply(&facts);
         export(&report.findings);
         report

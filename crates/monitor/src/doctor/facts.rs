@@ -20,6 +20,10 @@ pub(super) struct Facts<'a> {
     /// The live peers that this node probed.
     pub(super) peers: Vec<LivePeer>,
     pub(super) dead: Vec<DeadPeer>,
+    /// The names of the live nodes that an admin has drained, this one included.
+    pub(super) drained: Vec<String>,
+    /// Whether any live node is neither drained nor shutting down.
+    pub(super) has_working_node: bool,
     /// The seeds other than this node, if it knows no peer.
     pub(super) seeds: Vec<(SocketAddr, Reach)>,
     /// Why firewall rules of containers are missing.
@@ -105,6 +109,8 @@ pub(super) struct BackupStatus {
     pub(super) last_success_at: Option<u64>,
     pub(super) last_error: Option<String>,
     pub(super) destination: String,
+    #[serde(default)]
+    pub(super) warnings: Vec<String>,
 }
 
 /// Whether the nodes run etcd themselves. With `hearth cluster init --etcd`, they are managed but do not.

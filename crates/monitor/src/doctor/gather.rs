@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::queries::PeerQueries;
+use actors::view::Readiness;
 use cluster::{Member, Members};
 use config::etcd::MemberHealth;
 use futures_util::future::join_all;
@@ -52,7 +53,7 @@ impl Doctor {
         }
     }
 
-    pub(super) async fn gather(&self, queries: &PeerQueries) -> Facts<'_> {
+    pub(super) async fn gather(&self, queries: &PeerQueries, readiness: Readiness) -> Facts<'_> {
         let args = &self.args;
         let members: Arc<Members> = Arc::clone(&args.members.borrow());
         let (later, earlier) = split_live(&members, &args.node_id);
@@ -94,6 +95,15 @@ impl Doctor {
         let mut hosts: BTreeSet<IpAddr> = BTreeSet::from([args.address.ip()]);
         hosts.extend(members.values().map(|member| member.peer.address.ip()));
         let firewall_failure = args.firewall_failures.borrow().values().next().cloned();
+        let drained = live.iter().filter(|member| member.state.drain.is_some());
+        let mut drained: Vec<String> = drained.map(|member| member.state.name.clone()).collect();
+        if matches!(readiness, Readiness::Drained) {
+            drained.push(args.settings.node.name.clone());
+        }
+        let has_working_node = matches!(readiness, Readiness::Ready | Readiness::Loading)
+            || live
+                .iter()
+                .any(|member| member.state.drain.is_none() && !member.state.is_draining);
         Facts {
             settings: &args.settings,
             now_ms: now_ms(),
@@ -101,6 +111,8 @@ impl Doctor {
             machines: hosts.len(),
             peers,
             dead,
+            drained,
+            has_working_node,
             seeds,
             firewall_failure,
             disk,

@@ -35,6 +35,19 @@ pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
     Some(problems.collect())
 }
 
+pub(super) fn drains(facts: &Facts<'_>) -> Outcome {
+    let (severity, text) = if facts.has_working_node {
+        (Warning, "the node is drained, and takes no work")
+    } else {
+        (Error, "the node is drained, and no live node takes work")
+    };
+    let problems = facts.drained.iter().map(|name| {
+        let remedy = format!("when its maintenance is over, run `hearth cluster undrain {name}`");
+        Problem::new(severity, text, remedy).on(name)
+    });
+    Some(problems.collect())
+}
+
 pub(super) fn ports(facts: &Facts<'_>) -> Outcome {
     if facts.peers.is_empty() && facts.dead.is_empty() && facts.seeds.is_empty() {
         return None;

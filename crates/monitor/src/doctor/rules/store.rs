@@ -8,13 +8,14 @@ use config::etcd::{MemberHealth, MemberStatus};
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem, format_time, replace_machine};
-use crate::doctor::facts::{Backup, Etcd, Facts, manages_etcd};
+use crate::doctor::facts::{Backup, BackupStatus, Etcd, Facts, manages_etcd};
 
 /// The quota of an etcd that the nodes run.
 const MANAGED_QUOTA: ByteSize = ByteSize::gib(8);
 /// A learner has copied the data long before.
 const LEARNER_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 const NO_SPACE_ALARM: &str = "NOSPACE";
+const SCHEDULE_BACKUP: &str = "run `hearth cluster backup schedule DESTINATION`";
 
 pub(super) fn etcd_members(facts: &Facts<'_>) -> Outcome {
     let members = match &facts.etcd {
@@ -196,21 +197,33 @@ fn is_exposed(url: &str) -> bool {
 }
 
 pub(super) fn backup(facts: &Facts<'_>) -> Outcome {
-    let schedule = "run `hearth cluster backup schedule DESTINATION`";
-    let found = |severity, text: String, remedy: &str| -> Outcome {
-        Some(vec![Problem::new(severity, text, remedy)])
-    };
+    let warn =
+        |text: String| -> Outcome { Some(vec![Problem::new(Warning, text, SCHEDULE_BACKUP)]) };
     let status = match &facts.backup {
         Backup::Unscheduled if facts.settings.machine.managed => {
-            return found(Warning, "no backup is scheduled".to_owned(), schedule);
+            return warn("no backup is scheduled".to_owned());
         }
         Backup::Unknown | Backup::Unscheduled => return None,
         Backup::Unreadable(error) => {
             let text = format!("the status of the backups cannot be read: {error}");
-            return found(Warning, text, schedule);
+            return warn(text);
         }
         Backup::Scheduled(status) => status,
     };
+    let destination = &status.destination;
+    let warnings = status.warnings.iter().map(|warning| {
+        let text = format!("the last backup in {destination} has a warning: {warning}");
+        let remedy = format!(
+            "for missing code, start the nodes that are down or deploy it again; otherwise let the nodes delete in {destination}. \
+             Then run `hearth cluster backup now`"
+        );
+        Problem::new(Warning, text, remedy)
+    });
+    let late = late_or_failed_backup(facts, status);
+    Some(late.into_iter().chain(warnings).collect())
+}
+
+fn late_or_failed_backup(facts: &Facts<'_>, status: &BackupStatus) -> Option<Problem> {
     let destination = &status.destination;
     let age_max_ms = status.every_ms.saturating_mul(2);
     let (severity, state) = match (status.last_success_at, &status.last_error) {
@@ -218,7 +231,7 @@ pub(super) fn backup(facts: &Facts<'_>) -> Outcome {
             let at = format_time(at_ms);
             (Error, format!("is from {at}, over two intervals ago"))
         }
-        (Some(_), None) => return Some(Vec::new()),
+        (Some(_), None) => return None,
         (Some(at_ms), Some(_)) => (Warning, format!("is from {}", format_time(at_ms))),
         (None, Some(_)) => (Error, "does not exist".to_owned()),
         (None, None) => (Warning, "has not finished yet".to_owned()),
@@ -227,6 +240,7 @@ pub(super) fn backup(facts: &Facts<'_>) -> Outcome {
     let cause = cause.map(|error| format!("; the last attempt failed: {error}"));
     let cause = cause.unwrap_or_default();
     let text = format!("the backup in {destination} {state}{cause}");
-    let remedy = format!("make sure that the nodes can write to {destination}, or {schedule}");
-    found(severity, text, &remedy)
+    let remedy =
+        format!("make sure that the nodes can write to {destination}, or {SCHEDULE_BACKUP}");
+    Some(Problem::new(severity, text, remedy))
 }

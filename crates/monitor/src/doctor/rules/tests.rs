@@ -77,6 +77,8 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         machines: 3,
         peers: vec![peer("b"), peer("c")],
         dead: Vec::new(),
+        drained: Vec::new(),
+        has_working_node: true,
         seeds: Vec::new(),
         firewall_failure: None,
         disk: Ok(Disk {
@@ -140,7 +142,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         backup: Backup::Unscheduled,
         ..healthy(&settings)
     };
-    let expected = "client_tls disk firewall nodes sign_up versions";
+    let expected = "client_tls disk drains firewall nodes sign_up versions";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 
@@ -290,4 +292,20 @@ fn unsafe_settings_and_mixed_versions_are_warnings() {
     check(&settings, |_| {}, "", "");
     settings.docker.firewall = false;
     check(&settings, |_| {}, "warning firewall a", "docker.firewall = true");
+}
+
+#[test]
+#[rustfmt::skip]
+fn drained_node_is_an_error_if_no_node_takes_work() {
+    let settings = &managed();
+    check(settings, |f| f.drained = vec!["b".into()], "warning drains b", "`hearth cluster undrain b`");
+    check(settings, |f| { f.drained = vec!["a".into()]; f.has_working_node = false; }, "error drains a", "`hearth cluster undrain a`");
+}
+
+#[test]
+#[rustfmt::skip]
+fn warnings_of_the_last_backup_are_reported() {
+    let warned = |at_ms: u64| backup_status(&at_ms.to_string(), r#"null,"warnings":["the backup lacks the code x"]"#);
+    check(&by_hand(), |f| f.backup = warned(NOW_MS), "warning backup -", "lacks the code x");
+    check(&by_hand(), |f| f.backup = warned(0), "error backup -, warning backup -", "lacks the code x");
 }

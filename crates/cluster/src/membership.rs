@@ -346,8 +346,8 @@ impl Membership {
         })
     }
 
-    /// Announces this node in a store that it shares with its peers. Until gossip stops, contacts the nodes that are announced there,
-    /// and those that it remembers in the data directory.
+    /// Announces this node in a store that it shares with its peers. Until gossip stops, a node without seeds contacts the nodes that
+    /// are announced there, and those that it remembers in the data directory.
     pub fn discover_peers(&self, store: Arc<dyn Store>, node_id: NodeId, data_dir: &Path) {
         let discovery = Discovery {
             history: store.history(),
@@ -357,6 +357,7 @@ impl Membership {
             file: data_dir.join(discovery::FILE),
             members: self.members(),
             contact: self.contact.clone(),
+            contacts_peers: !self.has_seeds,
             warns_when_alone: !self.has_seeds,
             known: Mutex::default(),
         };

@@ -59,6 +59,8 @@ pub(super) struct Discovery {
     pub(super) members: watch::Receiver<Arc<Members>>,
     /// Takes the addresses to gossip with.
     pub(super) contact: mpsc::Sender<SocketAddr>,
+    /// False for a node with seeds, so that a cluster that starts from the snapshot of another stays apart from it.
+    pub(super) contacts_peers: bool,
     /// Whether to log why announced nodes cannot be reached. A node with seeds logs that of its seeds.
     pub(super) warns_when_alone: bool,
     pub(super) known: Mutex<KnownAddresses>,
@@ -95,6 +97,9 @@ impl Discovery {
 
     /// Gossips with some of the known addresses at which no peer is alive.
     fn contact_missing(&self) {
+        if !self.contacts_peers {
+            return;
+        }
         let mut missing: BTreeSet<_> = {
             let known = self.known.lock();
             known.announced.union(&known.remembered).copied().collect()

@@ -22,6 +22,15 @@ struct Node {
 
 impl Node {
     fn start(store: &Arc<dyn Store>, data_dir: &Path, peers: &[u16]) -> Self {
+        Self::start_with(store, data_dir, peers, true)
+    }
+
+    fn start_with(
+        store: &Arc<dyn Store>,
+        data_dir: &Path,
+        peers: &[u16],
+        contacts_peers: bool,
+    ) -> Self {
         let members = watch::Sender::new(alive(peers));
         let (contact, contacts) = mpsc::channel(1024);
         let (history, stop) = (History::default(), CancellationToken::new());
@@ -33,6 +42,7 @@ impl Node {
             file: data_dir.join(FILE),
             members: members.subscribe(),
             contact,
+            contacts_peers,
             warns_when_alone: false,
             known: Mutex::default(),
         };
@@ -99,6 +109,16 @@ async fn node_announces_itself_once_and_contacts_the_others() {
     let _restarted = Node::start(&store, dir.path(), &[2]);
     sleep(CHECK_INTERVAL_MAX).await;
     assert_eq!(store.list(PREFIX).await.unwrap(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_seeds_announces_itself_and_contacts_nobody() {
+    let (store, dir) = (store_with(&[2]).await, tempfile::tempdir().unwrap());
+    let remembered = serde_json::to_vec(&[address(3)]).unwrap();
+    std::fs::write(dir.path().join(FILE), remembered).unwrap();
+    let mut node = Node::start_with(&store, dir.path(), &[], false);
+    assert_eq!(node.contacted_within(ALONE_INTERVAL * 5).await, None);
+    assert_eq!(announced(&store).await, ["n1", "n2"]);
 }
 
 #[tokio::test(start_paused = true)]

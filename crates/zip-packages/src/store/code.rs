@@ -12,7 +12,7 @@ use protocol::{Record, Space};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::blobs::{blob_name, stream_file};
+use super::blobs::blob_name;
 use super::{ARCHIVES, BLOBS, Packages, file_name};
 use crate::record::decode;
 use crate::{ArchiveRecord, Error};
@@ -98,7 +98,7 @@ impl Packages {
         Ok(code)
     }
 
-    /// Reads a file of code in pieces, from this node, a peer or the bucket.
+    /// Reads a file of code in pieces, from this node, a peer or the bucket. Stores no copy.
     ///
     /// # Errors
     /// When none of them has it.
@@ -107,7 +107,7 @@ impl Packages {
         code: &Code,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, Error> {
         match code {
-            Code::Archive { space, archive } => Ok(stream_file(self.open(space, *archive).await?)),
+            Code::Archive { space, archive } => self.stream_archive(space, *archive).await,
             Code::Blob { space, blob } => self.stream_blob(space.as_ref(), *blob).await,
         }
     }

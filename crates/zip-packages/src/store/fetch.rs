@@ -1,17 +1,21 @@
 //! Finds an archive on this node's disk, at a peer or in the bucket, and verifies it. Needs no config store.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Seek, Write};
+use std::io::{self, ErrorKind, Seek, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use protocol::Space;
 use protocol::package::{Archive, Digest};
 
-use super::{Packages, file_name};
+use super::{Packages, file_name, stream_file};
 use crate::Error;
 use crate::archive::digest;
 use crate::directory::Lease;
+
+/// The size of the pieces in which a fetched archive is passed on.
+const PIECE_BYTES: usize = 1 << 20;
 
 impl Packages {
     /// Opens an archive. If this node's copy is missing or damaged, it is fetched first.
@@ -29,6 +33,30 @@ impl Packages {
             self.write_file(&lease, self.fetch(space, archive).await?)
                 .await?;
             Ok(tokio::fs::File::open(&lease.path).await?.into_std().await)
+        }))
+        .await
+    }
+
+    /// Reads an archive in pieces. One that this node lacks passes through its memory, and is not stored.
+    pub(super) async fn stream_archive(
+        &self,
+        space: &Space,
+        archive: Archive,
+    ) -> Result<BoxStream<'static, io::Result<Bytes>>, Error> {
+        let lease = self.0.archives.lease(&file_name(space, &archive));
+        self.within_timeout(Box::pin(async {
+            let creation = lease.creation.acquire().await;
+            if let Some(file) = self.open_file(&lease, archive.sha256).await? {
+                return Ok(stream_file(file));
+            }
+            drop(creation);
+            let _permit = self.0.fetches.acquire().await;
+            let bytes = self.fetch(space, archive).await?;
+            let pieces: Vec<io::Result<Bytes>> = bytes
+                .chunks(PIECE_BYTES)
+                .map(|piece| Ok(bytes.slice_ref(piece)))
+                .collect();
+            Ok(stream::iter(pieces).boxed())
         }))
         .await
     }

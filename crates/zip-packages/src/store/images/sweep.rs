@@ -67,6 +67,23 @@ impl Packages {
         outcome.and(self.adopt_images(state).await)
     }
 
+    /// Stores the images that functions use and only this node's runtime has, without waiting for a sweep.
+    ///
+    /// # Errors
+    /// When the config store or an export fails. The other images are stored.
+    pub async fn adopt_used_images(&self) -> Result<(), Error> {
+        let uses = self.runtime().map(|runtime| runtime.uses());
+        let images = self.read_all::<StoredImage>(StoredImage::PREFIX).await?;
+        let (unstored, mut outcome) =
+            (unstored_digests(&images, &uses.unwrap_or_default()), Ok(()));
+        for sha256 in unstored {
+            if self.can_export(sha256).await {
+                outcome = outcome.and(self.adopt_image(sha256).await.map(drop));
+            }
+        }
+        outcome
+    }
+
     /// Removes nothing unless it has read all records. After that, one image's failure does not hold up the others.
     async fn sweep_records(
         &self,
@@ -136,7 +153,8 @@ impl Packages {
     /// Stores the images that functions use and only runtimes have: built there, or imported by an earlier version.
     async fn adopt_images(&self, state: &mut ImageSweep) -> Result<(), Error> {
         let mut outcome = Ok(());
-        if self.0.args.peers.live().is_empty() {
+        // The backups of a cluster with etcd need them too.
+        if self.0.args.peers.live().is_empty() && self.0.args.store.etcd().is_none() {
             return outcome;
         }
         state

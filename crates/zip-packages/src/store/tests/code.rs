@@ -42,4 +42,21 @@ async fn code_is_listed_once_read_from_peers_and_found_at_its_path() {
         fs::write(path, &bytes).unwrap();
         assert_eq!(read(&restored, code).await, bytes);
     }
+    assert_eq!(reader.counts(), [0, 0]);
+}
+
+#[tokio::test]
+async fn archive_of_the_bucket_is_read_without_storing_it() {
+    let [uploader, reader] = nodes(&PackagesSettings {
+        bucket: Some("code".into()),
+        bucket_size_min: ByteSize::b(1),
+        ..PackagesSettings::default()
+    });
+    let archive = uploader.deploy("app").await.code;
+    let objects = uploader.network.objects.lock().clone();
+    *reader.network.objects.lock() = objects;
+    let space = space();
+    let bytes = read(&reader, &Code::Archive { space, archive }).await;
+    assert_eq!(bytes.len() as u64, archive.size);
+    assert_eq!(reader.counts(), [0, 0]);
 }

@@ -203,6 +203,19 @@ impl ImageRuntime for Engine {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lone_node_stores_used_images_for_a_backup() {
+    let [node] = nodes(&PackagesSettings::default());
+    let engine: Arc<dyn ImageRuntime> = Arc::new(Engine(node.packages.clone()));
+    node.packages.set_runtime(Arc::downgrade(&engine));
+    node.sweep_images(2).await;
+    assert!(node.packages.list_code().await.unwrap().is_empty());
+    Box::pin(node.packages.adopt_used_images()).await.unwrap();
+    let code = node.packages.list_code().await.unwrap();
+    let mut digests = code.iter().map(|code| code.content().sha256);
+    assert!(digests.any(|sha256| sha256 == digest("used")), "{code:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn image_that_only_a_runtime_has_reaches_its_peers() {
     let [first, second] = nodes(&PackagesSettings::default());
     connect_all(&[&first, &second]);

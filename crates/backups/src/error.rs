@@ -22,8 +22,8 @@ pub enum Error {
     /// A location has no complete backup.
     #[error("there is no complete backup at {0}")]
     NoBackup(String),
-    /// A destination has the backups of several clusters.
-    #[error("{location} has backups of several clusters, expected one of: {}", .found.join(", "))]
+    /// A destination has the backups of several clusters, which may be copies of one.
+    #[error("{location} has backups of several clusters or copies of one, expected one of: {}", .found.join(", "))]
     SeveralClusters {
         /// The destination.
         location: String,

@@ -16,6 +16,8 @@ use crate::{Error, Storage};
 pub struct Fetched {
     /// The snapshot of etcd.
     pub snapshot: PathBuf,
+    /// Where the backup has that file.
+    pub snapshot_origin: String,
     /// The content of `cluster/state.json`; `None` for a cluster that was set up by hand.
     pub state: Option<Vec<u8>>,
     /// When the backup began, in milliseconds since 1970.
@@ -36,6 +38,7 @@ impl fmt::Debug for Fetched {
 
 /// Writes the snapshot of a backup into the directory `into`, and its code to `packages_dir`, which is a node's
 /// [`packages::Args::dir`]. `location` is one backup, or a destination or a cluster's directory in it for the newest complete one.
+/// In a destination, a restored cluster counts as the successor of its original, unless that went on taking backups.
 ///
 /// # Errors
 /// When there is no backup or those of several clusters, a file is damaged, or a later version wrote it. No damaged file is written.
@@ -64,6 +67,7 @@ pub async fn fetch(
     }
     Ok(Fetched {
         snapshot,
+        snapshot_origin: backup.join(SNAPSHOT).to_string(),
         state,
         taken_at_ms: manifest.taken_at_ms,
         code_count: manifest.code.len(),
@@ -90,6 +94,9 @@ async fn find(location: &Location) -> Result<(Series, Location), Error> {
         }
     }
     if found.len() > 1 {
+        if let Some(index) = find_last_descendant(&found).await {
+            return Ok(found.swap_remove(index));
+        }
         let backups = found.iter().map(|(_, backup)| backup.to_string());
         return Err(Error::SeveralClusters {
             location: location.to_string(),
@@ -98,6 +105,22 @@ async fn find(location: &Location) -> Result<(Series, Location), Error> {
     }
     let no_backup = || Error::NoBackup(location.to_string());
     found.pop().ok_or_else(no_backup)
+}
+
+/// The index of the last series, if each descends from the one before, and began after the newest backup of that one.
+async fn find_last_descendant(found: &[(Series, Location)]) -> Option<usize> {
+    let mut line = Vec::new();
+    for (index, (series, backup)) in found.iter().enumerate() {
+        let manifest = Manifest::read(backup).await.ok()??;
+        let name = series.0.split()?.1.to_owned();
+        line.push((index, name, manifest.taken_at_ms, manifest.lineage));
+    }
+    line.sort_by_key(|(.., lineage)| (lineage.began_at_ms, lineage.ancestors.len()));
+    let mut pairs = line.iter().zip(line.iter().skip(1));
+    let is_linear = pairs.all(|((_, name, taken_at_ms, _), (.., next))| {
+        next.ancestors.contains(name) && *taken_at_ms <= next.began_at_ms
+    });
+    line.last().filter(|_| is_linear).map(|(index, ..)| *index)
 }
 
 async fn download(file: &Location, expected: Blob, to: &Path) -> Result<(), Error> {

@@ -26,9 +26,20 @@ pub(crate) struct Manifest {
     pub(crate) taken_at_ms: u64,
     /// `cluster.id`.
     pub(crate) cluster: String,
+    #[serde(default)]
+    pub(crate) lineage: Lineage,
     pub(crate) snapshot: Blob,
     pub(crate) state: Option<Blob>,
     pub(crate) code: Vec<Code>,
+}
+
+/// Where a series of backups comes from. A cluster that is restored from a snapshot begins a new one.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Lineage {
+    pub(crate) began_at_ms: u64,
+    /// The names of the series that it descends from, the parent first.
+    pub(crate) ancestors: Vec<String>,
 }
 
 #[derive(Deserialize)]

@@ -19,7 +19,7 @@ use protocol::package::Digest;
 use crate::copy::{CopyError, copy, read_to_end};
 use crate::directory::final_name;
 use crate::location::{Location, whole};
-use crate::manifest::{FORMAT, MANIFEST, Manifest, SNAPSHOT, STATE};
+use crate::manifest::{FORMAT, Lineage, MANIFEST, Manifest, SNAPSHOT, STATE};
 use crate::{Error, Pieces, Source};
 
 const CODE: &str = "code";
@@ -38,6 +38,7 @@ pub(crate) struct Series(pub(crate) Location);
 pub(crate) struct Draft {
     pub(crate) location: Location,
     pub(crate) manifest: Manifest,
+    pub(crate) lacks_code: bool,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -94,6 +95,7 @@ impl Series {
         &self,
         source: &dyn Source,
         cluster: &str,
+        lineage: Lineage,
         taken_at_ms: u64,
     ) -> Result<Draft, Error> {
         let mut last = 0;
@@ -118,6 +120,7 @@ impl Series {
             format: FORMAT,
             taken_at_ms,
             cluster: cluster.to_owned(),
+            lineage,
             snapshot,
             state,
             code,
@@ -125,6 +128,7 @@ impl Series {
         Ok(Draft {
             location,
             manifest,
+            lacks_code: !warnings.is_empty(),
             warnings,
         })
     }

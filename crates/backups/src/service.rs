@@ -19,12 +19,14 @@ use tokio::time::timeout;
 
 use crate::directory::is_private_tmp;
 use crate::location::Location;
+use crate::manifest::Lineage;
 use crate::series::Series;
 use crate::{Error, Source, Storage};
 
 const STATUS_KEY: &str = "backups/status";
 /// The name of the cluster's directory in destinations. It outlives the schedule.
 const SERIES_KEY: &str = "backups/series";
+const ANCESTORS_MAX: usize = 100;
 
 const EVERY_MS_DEFAULT: u64 = 6 * 3_600_000;
 const EVERY_MS: RangeInclusive<u64> = 60_000..=365 * 24 * 3_600_000;
@@ -64,11 +66,20 @@ struct Record {
     preferred: Option<NodeId>,
     /// The node that is taking a backup. It writes the record again while it does.
     claim: Option<NodeId>,
+    /// How many backups in a row lack code.
+    #[serde(default, rename = "lackingCode")]
+    lacking_code: u32,
 }
 
 #[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct SeriesRecord {
     name: String,
+    /// The cluster ID of the etcd in which the series began.
+    #[serde(default)]
+    etcd_id: u64,
+    #[serde(default)]
+    lineage: Lineage,
 }
 
 impl Backups {
@@ -116,7 +127,7 @@ impl Backups {
                     served: record.status.served,
                     ..BackupStatus::default()
                 };
-                record.claim = None;
+                (record.claim, record.lacking_code) = (None, 0);
             }
             if record.status.last_success_at.is_none() {
                 record.preferred = Some(self.0.node_id.clone());
@@ -159,7 +170,7 @@ impl Backups {
                 "systemd deletes {destination} when node {node} stops (PrivateTmp): choose a directory outside of /tmp and /var/tmp"
             )));
         }
-        let series = self.series(destination).await?;
+        let (series, _) = self.series(destination).await?;
         let why = match timeout(PROBE_TIMEOUT, series.probe()).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error.to_string(),
@@ -180,18 +191,33 @@ impl Backups {
         )))
     }
 
-    /// The cluster's directory in a destination.
-    async fn series(&self, destination: &Location) -> Result<Series, Error> {
+    /// The cluster's directory in a destination. A restored cluster gets a new one, so that it removes no backup of the original.
+    async fn series(&self, destination: &Location) -> Result<(Series, Lineage), Error> {
         let store = &self.0.store;
         for _ in 0..ATTEMPTS_MAX {
-            if let Some(entry) = store.get(SERIES_KEY).await? {
-                let SeriesRecord { name } = decode(&entry)?;
-                return Ok(Series(destination.join(&name)));
+            let entry = store.get(SERIES_KEY).await?;
+            let etcd_id = self.0.source.etcd_id().await?;
+            let (mut ancestors, mut unchanged) = (Vec::new(), Precondition::Absent);
+            if let Some(entry) = entry {
+                let known: SeriesRecord = decode(&entry)?;
+                if known.etcd_id == etcd_id {
+                    return Ok((Series(destination.join(&known.name)), known.lineage));
+                }
+                ancestors.push(known.name);
+                ancestors.extend(known.lineage.ancestors);
+                ancestors.truncate(ANCESTORS_MAX);
+                unchanged = Precondition::At(entry.revision);
             }
-            let name = Series::new_name(&self.0.cluster);
-            let value = protocol::stored::rewrite(&[], &SeriesRecord { name });
-            let absent = Some(Precondition::Absent);
-            match store.put(SERIES_KEY, value.into(), absent).await {
+            let record = SeriesRecord {
+                name: Series::new_name(&self.0.cluster),
+                etcd_id,
+                lineage: Lineage {
+                    began_at_ms: now_ms(),
+                    ancestors,
+                },
+            };
+            let value = protocol::stored::rewrite(&[], &record);
+            match store.put(SERIES_KEY, value.into(), Some(unchanged)).await {
                 Ok(_) | Err(StoreError::Precondition { .. }) => {}
                 Err(error) => return Err(error.into()),
             }

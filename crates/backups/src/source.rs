@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use config::Store;
-use config::etcd::save_snapshot;
+use config::etcd::{Member, Members, save_snapshot};
 use packages::{Code, Packages, stream_file};
 
 use crate::{Error, Pieces};
@@ -19,6 +19,12 @@ const STATE_FILE: &str = "cluster/state.json";
 /// The content of a backup.
 #[async_trait]
 pub trait Source: Debug + Send + Sync {
+    /// The cluster ID of etcd, which the restore of a snapshot changes.
+    ///
+    /// # Errors
+    /// When etcd fails.
+    async fn etcd_id(&self) -> Result<u64, Error>;
+
     /// Takes a snapshot of etcd.
     ///
     /// # Errors
@@ -55,12 +61,33 @@ pub struct ClusterSource {
     pub data_dir: PathBuf,
 }
 
+impl ClusterSource {
+    fn members(&self) -> Result<&Members, Error> {
+        self.store.etcd().ok_or_else(no_member)
+    }
+}
+
 #[async_trait]
 impl Source for ClusterSource {
+    async fn etcd_id(&self) -> Result<u64, Error> {
+        // Every answer has the ID. A user who may take snapshots may read any key.
+        let get = |member: Arc<Member>| async move { member.kv().await?.get("-", None).await };
+        let answer = self.members()?.read(get).await.map_err(|error| {
+            Error::Unavailable(format!(
+                "reading the ID of etcd: {error}. With authentication, store.etcd.user needs the role root"
+            ))
+        })?;
+        let header = answer.header().ok_or_else(no_member)?;
+        Ok(header.cluster_id())
+    }
+
     async fn snapshot(&self) -> Result<Pieces, Error> {
-        let no_member = || Error::Unavailable("this node has no member of etcd".to_owned());
+        // Before the snapshot, which must have their records.
+        if let Err(error) = Box::pin(self.packages.adopt_used_images()).await {
+            tracing::warn!(%error, "storing the images of this node for a backup failed");
+        }
         // The first attempt is at the member that answered last.
-        let mut attempts = self.store.etcd().ok_or_else(no_member)?.attempts();
+        let mut attempts = self.members()?.attempts();
         let member = attempts.next().await.ok_or_else(no_member)?.member;
         // Through a file, so that a slow destination does not hold a transaction of etcd open.
         let path = self.data_dir.join(SCRATCH_FILE);
@@ -91,6 +118,10 @@ impl Source for ClusterSource {
         let pieces = self.packages.stream_code(code).await;
         pieces.map_err(io::Error::other)
     }
+}
+
+fn no_member() -> Error {
+    Error::Unavailable("this node has no member of etcd".to_owned())
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Error {

@@ -20,6 +20,7 @@ pub(crate) struct FakeSource(pub(crate) Mutex<Content>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Content {
+    pub(crate) etcd_id: u64,
     pub(crate) snapshot: &'static str,
     /// The contents of blobs. `lost` is on no node, `rotten` is read with other bytes, and `endless` never arrives.
     pub(crate) code: Vec<&'static str>,
@@ -36,6 +37,10 @@ impl FakeSource {
 
 #[async_trait]
 impl Source for FakeSource {
+    async fn etcd_id(&self) -> Result<u64, Error> {
+        Ok(self.0.lock().etcd_id)
+    }
+
     async fn snapshot(&self) -> Result<Pieces, Error> {
         let snapshot = self.0.lock().snapshot;
         if snapshot.is_empty() {

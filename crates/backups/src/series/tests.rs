@@ -28,7 +28,9 @@ impl Cluster {
     /// Every backup has the same time.
     async fn draft(&self, snapshot: &'static str, code: &[&'static str]) -> Draft {
         self.source.set(snapshot, code);
-        let draft = self.series.draft(&self.source, "hearth", 1000);
+        let draft = self
+            .series
+            .draft(&self.source, "hearth", Lineage::default(), 1000);
         draft.await.unwrap()
     }
 
@@ -38,6 +40,20 @@ impl Cluster {
         draft.manifest.write(&draft.location).await.unwrap();
         self.series.prune(2).await.unwrap();
         draft
+    }
+
+    /// Takes a backup in a series that began at the first time.
+    async fn take_in_line(&self, began_at_ms: u64, taken_at_ms: u64, ancestors: &[&Self]) {
+        let mut draft = self.draft("snapshot", &[]).await;
+        let names = ancestors
+            .iter()
+            .map(|other| other.series.0.split().unwrap().1.to_owned());
+        draft.manifest.taken_at_ms = taken_at_ms;
+        draft.manifest.lineage = Lineage {
+            began_at_ms,
+            ancestors: names.collect(),
+        };
+        draft.manifest.write(&draft.location).await.unwrap();
     }
 
     fn destination(&self) -> String {
@@ -130,6 +146,29 @@ async fn retention_removes_only_own_old_backups_and_unused_code() {
     let error = cluster.error().await;
     assert!(error.contains("several clusters") && error.contains(&others));
     assert_eq!(other.snapshot_at(&others).await, "other");
+}
+
+#[tokio::test]
+async fn destination_gives_the_last_descendant_unless_the_line_forks() {
+    for has_sibling in [false, true] {
+        let dir = TempDir::new().unwrap();
+        let [first, second, third, sibling] = std::array::from_fn(|_| Cluster::new(&dir));
+        first.take_in_line(10, 19, &[]).await;
+        second.take_in_line(20, 29, &[&first]).await;
+        third.take_in_line(30, 39, &[&second, &first]).await;
+        let fetched = first.fetch(&first.destination()).await.unwrap();
+        assert_eq!(fetched.taken_at_ms, 39);
+
+        if has_sibling {
+            sibling.take_in_line(40, 49, &[&first]).await;
+        } else {
+            second.take_in_line(20, 35, &[&first]).await;
+        }
+        let error = first.error().await;
+        for cluster in [&first, &second, &third] {
+            assert!(error.contains(&cluster.series.0.to_string()), "{error}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ const CLAIM_VALID: Duration = Duration::from_secs(24);
 pub(super) const TAKEOVER_AFTER: Duration = Duration::from_secs(30);
 /// The code that a backup has copied by then is not copied again by the next.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// The time from a failed backup to the next, unless the schedule has less.
+/// The time from a backup that failed or lacks code to the next, unless the schedule has less.
 const RETRY_AFTER_MS: u64 = 5 * 60_000;
 /// The longest sleep until a backup is due, since the wall clock may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
@@ -73,7 +73,7 @@ impl Backups {
             return Ok(None);
         };
         let mut record: Record = decode(&entry)?;
-        let left = due_in(&record.status, now_ms());
+        let left = due_in(&record, now_ms());
         if record.claim.is_none() && !left.is_zero() {
             return Ok(Some(left.min(SLEEP_MAX)));
         }
@@ -123,6 +123,11 @@ impl Backups {
                     status.code_count = taken.manifest.code.len();
                     status.warnings.clone_from(&taken.warnings);
                     record.preferred = Some(self.0.node_id.clone());
+                    record.lacking_code = if taken.lacks_code {
+                        record.lacking_code.saturating_add(1)
+                    } else {
+                        0
+                    };
                 }
                 Err(error) => status.last_error = Some(format!("node {node}: {error}")),
             }
@@ -137,8 +142,8 @@ impl Backups {
 
     async fn take(&self, claimed: &BackupStatus, began_at: u64) -> Result<Draft, Error> {
         let destination = Location::parse("destination", &claimed.destination, &self.0.s3)?;
-        let series = self.series(&destination).await?;
-        let draft = series.draft(&*self.0.source, &self.0.cluster, began_at);
+        let (series, lineage) = self.series(&destination).await?;
+        let draft = series.draft(&*self.0.source, &self.0.cluster, lineage, began_at);
         let mut draft = Box::pin(draft).await?;
         // Another node with the claim may have removed files of the draft, and would lose files of its own to `prune`.
         let keep = self.renew_claim().await?.status.keep;
@@ -187,13 +192,15 @@ async fn notify_changes(mut follower: Follower, changed: &Notify) {
 }
 
 /// The time until the next backup.
-pub(super) fn due_in(status: &BackupStatus, now_ms: u64) -> Duration {
+pub(super) fn due_in(record: &Record, now_ms: u64) -> Duration {
+    let status = &record.status;
     let last = status.last_attempt_at;
     let Some(last) = last.filter(|_| status.served >= status.requested) else {
         return Duration::ZERO;
     };
     let mut interval = status.every_ms;
-    if status.last_error.is_some() {
+    // Missing code gets one retry: if it is lost for good, more would push all older backups out of `keep`.
+    if status.last_error.is_some() || record.lacking_code == 1 {
         interval = interval.min(RETRY_AFTER_MS);
     }
     // A time far in the future is from a wrong clock, and must not stop the backups.

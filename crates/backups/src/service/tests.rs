@@ -124,6 +124,43 @@ async fn status_record_has_the_last_error_and_ends_with_the_schedule() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backup_that_lacks_code_is_repeated_early_once() {
+    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let node = Node::start("n1", &store);
+    node.backups.schedule(&schedule(&dir)).await.unwrap();
+    node.until(|status| status.node.is_some()).await;
+    for (code, minutes) in [("lost", 5), ("lost", 360), ("a", 360), ("lost", 5)] {
+        node.source.set("snapshot", &[code]);
+        let taken_at = node.back_up().await.last_success_at.unwrap();
+        let entry = store.get(STATUS_KEY).await.unwrap().unwrap();
+        let record: Record = decode(&entry).unwrap();
+        assert_eq!(due_in(&record, taken_at).as_secs(), minutes * 60, "{code}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_cluster_keeps_the_backups_of_the_original() {
+    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let node = Node::start("n1", &store);
+    let schedule = BackupSchedule {
+        keep: Some(1),
+        ..schedule(&dir)
+    };
+    node.backups.schedule(&schedule).await.unwrap();
+    let original = node.until(|status| status.node.is_some()).await;
+
+    node.source.0.lock().etcd_id = 2;
+    node.back_up().await;
+    let restored = node.back_up().await.location.unwrap();
+    assert!(restored.contains("/backup-000002-"), "{restored}");
+    let original = std::path::PathBuf::from(original.location.unwrap());
+    assert!(original.join("manifest.json").exists());
+    let (s3, into) = (no_s3(), dir.path().join("into"));
+    let fetched = Box::pin(crate::fetch(&schedule.destination, &s3, &into, &into)).await;
+    assert!(fetched.unwrap().snapshot_origin.starts_with(&restored));
+}
+
+#[tokio::test(start_paused = true)]
 async fn invalid_schedule_is_refused_with_its_cause() {
     let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
     let node = Node::start("n1", &store);
@@ -165,6 +202,10 @@ fn backup_is_due_after_its_interval_a_failure_or_a_request() {
             ..BackupStatus::default()
         };
         let expected = Duration::from_millis(minutes * MINUTE);
-        assert_eq!(due_in(&status, 1000 * MINUTE), expected, "{status:?}");
+        let record = Record {
+            status,
+            ..Record::default()
+        };
+        assert_eq!(due_in(&record, 1000 * MINUTE), expected, "{record:?}");
     }
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::pin::Pin;
-use std::time::{Duration, UNIX_EPOCH};
 
 use cli::{MachineArgs, SetupCommand, SetupError};
 use machines::Error;
@@ -25,6 +24,7 @@ pub fn run(
                     &Init {
                         etcd,
                         tls_names: tls_name,
+                        check_move: Some(crate::wire::check_move),
                     },
                 ))
                 .await
@@ -74,7 +74,9 @@ async fn recover(target: &Target, from: Option<String>) -> Result<MachineSetup, 
         None => return Box::pin(recovery.finish(None)).await,
         Some(file) if Path::new(&file).is_file() => {
             return Box::pin(recovery.finish(Some(Restored {
-                snapshot: file.into(),
+                snapshot: file.clone().into(),
+                origin: file,
+                taken_at_ms: None,
                 state: None,
             })))
             .await;
@@ -92,16 +94,13 @@ async fn recover(target: &Target, from: Option<String>) -> Result<MachineSetup, 
         let remedy =
             "give --from the destination of `hearth cluster backup schedule`, or one backup in it";
         let fetched = fetched.map_err(|error| Error::invalid(format!("{error:#}"), remedy))?;
-        let mut setup = Box::pin(recovery.finish(Some(Restored {
+        Box::pin(recovery.finish(Some(Restored {
             snapshot: fetched.snapshot,
+            origin: fetched.snapshot_origin,
+            taken_at_ms: Some(fetched.taken_at_ms),
             state: fetched.state,
         })))
-        .await?;
-        let taken_at = humantime::format_rfc3339_seconds(
-            UNIX_EPOCH + Duration::from_millis(fetched.taken_at_ms),
-        );
-        setup.notes.insert(0, format!("The backup is of {taken_at}. Later changes and events are lost, and events that were waiting then are delivered again."));
-        Ok(setup)
+        .await
     };
     let outcome = outcome.await;
     // It only takes space if it stays.

@@ -55,7 +55,7 @@ pub(crate) use aws::{AwsClient, Messages, Sqs, aws_client};
 pub(crate) use destinations::destinations;
 pub(crate) use firewall::blocked_destinations;
 pub(crate) use managed_machines::ManagedMachines;
-pub(crate) use move_to_etcd::move_to_etcd;
+pub(crate) use move_to_etcd::{check_move, move_to_etcd};
 #[cfg(feature = "http")]
 pub(crate) use outbound::{OutboundPolicy, outbound};
 pub(crate) use queue::{QueueParts, queue, queue_limits};

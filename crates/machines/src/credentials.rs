@@ -51,21 +51,28 @@ impl Credentials {
 
     /// Generates the credentials that replace these, which are at this step.
     pub(crate) fn successor(&self, step: Step) -> Result<Self, Error> {
-        let mut previous_secrets = self.secrets(step);
-        // The last one is kept, since the data key may be wrapped for no other.
-        while previous_secrets.len() >= config::settings::SECRETS_MAX {
-            previous_secrets.remove(1);
-        }
         Ok(Self {
             authority: self.authority.successor()?,
             secret: random_hex::<32>(),
             previous_authority: self.trusted(step).to_owned(),
-            previous_secrets,
+            previous_secrets: self.secrets_to_keep(step),
         })
     }
 
-    /// Makes these credentials open restored data, which was sealed with one of those secrets.
-    pub(crate) fn open_data_of(&mut self, secrets: Vec<String>) {
+    /// As many of the secrets as fit beside a new one.
+    fn secrets_to_keep(&self, step: Step) -> Vec<String> {
+        let mut secrets = self.secrets(step);
+        // The last one is kept, since the data key may be wrapped for no other.
+        while secrets.len() >= config::settings::SECRETS_MAX {
+            secrets.remove(1);
+        }
+        secrets
+    }
+
+    /// Makes these credentials open restored data, which was saved with those.
+    pub(crate) fn open_data_of(&mut self, saved: &Self) {
+        // Whatever the saved step: a snapshot is older than its state, so its data key may be wrapped only for a previous secret.
+        let secrets = saved.secrets_to_keep(Step::Switch);
         let others = self
             .previous_secrets
             .drain(..)
@@ -116,6 +123,16 @@ mod tests {
             assert!(pair[0].contains(&pair[1][0]) && pair[1].contains(&pair[0][0]));
         }
         assert!(!steps[3].contains(&old.secret));
+    }
+
+    #[test]
+    fn recovery_opens_a_snapshot_from_before_the_saved_rotation() {
+        let first = Credentials::generate(None).unwrap();
+        let saved = first.successor(Step::Done).unwrap();
+        let mut recovered = saved.successor(Step::Done).unwrap();
+        recovered.open_data_of(&saved);
+        let secrets = recovered.secrets(Step::Switch);
+        assert!(secrets.contains(&first.secret) && secrets.contains(&saved.secret));
     }
 
     #[test]

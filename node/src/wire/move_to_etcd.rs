@@ -20,7 +20,10 @@ use tokio::time::Instant;
 use super::queue::{export_embedded, import};
 use crate::node::StartError;
 
+mod check;
 mod records;
+
+pub(crate) use check::check_move;
 
 /// The empty file that requests the move.
 const MARKER: &str = "move-to-etcd";

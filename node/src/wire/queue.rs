@@ -122,7 +122,7 @@ async fn on_disk(settings: &Settings) -> Result<Arc<dyn Queue>, StartError> {
     Ok(Arc::new(queue))
 }
 
-fn embedded_options(settings: &QueueSettings) -> embedded::Options {
+pub(super) fn embedded_options(settings: &QueueSettings) -> embedded::Options {
     let segment_bytes = settings.segment_size.as_u64();
     embedded::Options {
         limits: queue_limits(settings),

@@ -288,6 +288,24 @@ impl Draft {
         Ok(settings)
     }
 
+    /// The settings, with copies in `scratch` of the cluster's files that they name and this machine does not have yet.
+    pub(super) fn settings_with_files(
+        &self,
+        shared: &SharedSettings,
+        scratch: &Path,
+    ) -> Result<Settings, Error> {
+        let mut draft = self.clone();
+        for (key, content) in &shared.files {
+            let path = self.layout.shared_files.join(key);
+            if self.text(key).map(Path::new) == Some(path.as_path()) && !path.exists() {
+                layout::create_directory(scratch)?;
+                layout::write(&scratch.join(key), content)?;
+                draft.set_path(key, &scratch.join(key));
+            }
+        }
+        draft.settings()
+    }
+
     /// Writes the settings. The first file that somebody else wrote is kept beside them, with its comments. Returns whether they changed.
     pub(super) fn write(&self) -> Result<bool, Error> {
         let path = &self.settings_file;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use config::Settings;
+use futures_util::future::BoxFuture;
 use protocol::api::{EtcdRole, MachineSetup};
 use protocol::time::duration_ms;
 use support::clock::now_ms;
@@ -22,6 +23,9 @@ use crate::{Error, layout};
 
 const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Checks that a node with these settings can move its data to etcd.
+type MoveCheck = fn(Settings) -> BoxFuture<'static, Result<(), Error>>;
+
 /// The options that only `init` has.
 #[derive(Debug, Clone, Default)]
 pub struct Init {
@@ -29,6 +33,8 @@ pub struct Init {
     pub etcd: Vec<String>,
     /// Further names in the certificates of all nodes.
     pub tls_names: Vec<String>,
+    /// Runs on a single node while it is stopped, before anything is written.
+    pub check_move: Option<MoveCheck>,
 }
 
 /// Sets up the first machine, or finishes an earlier attempt.
@@ -108,6 +114,11 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
     stopped
         .undo_on_error(Bound::bind(&settings, !is_etcd_shared).await)
         .await?;
+    if let Some(check) = options.check_move
+        && draft.layout.embedded_store.exists()
+    {
+        stopped.undo_on_error(check(settings.clone()).await).await?;
+    }
 
     let lock = draft.layout.lock()?;
     let (key, credentials) = (draft.layout.key_or_new()?, Credentials::generate(secret)?);

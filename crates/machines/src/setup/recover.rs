@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
 
 use config::Settings;
 use futures_util::future::join_all;
@@ -16,6 +17,7 @@ use super::finish::{Prepared, Stopped};
 use crate::authority::key_hash;
 use crate::credentials::Step;
 use crate::etcd::program::Program;
+use crate::etcd::store::RosterStore;
 use crate::messages::{Request, Response, Status};
 use crate::ports::Bound;
 use crate::roster::{Machine, Roster};
@@ -36,6 +38,10 @@ pub struct Recovery {
 pub struct Restored {
     /// A snapshot of etcd.
     pub snapshot: PathBuf,
+    /// Where the user finds that snapshot.
+    pub origin: String,
+    /// When the backup began, in milliseconds since 1970, if that is known.
+    pub taken_at_ms: Option<u64>,
     /// The `state.json` of a backup. Without it, the state is looked for beside the snapshot.
     pub state: Option<Vec<u8>>,
 }
@@ -86,7 +92,7 @@ impl Recovery {
     /// Writes the new state, and starts the service.
     ///
     /// # Errors
-    /// When the machine has no usable data, or the snapshot is damaged.
+    /// When the machine has no usable data, the snapshot is damaged, or a shared etcd has no records of the cluster.
     pub async fn finish(mut self, restored: Option<Restored>) -> Result<MachineSetup, Error> {
         let saved = restored
             .as_ref()
@@ -109,6 +115,9 @@ impl Recovery {
             self.draft
                 .take_over(&old.settings, old.roster.is_etcd_shared);
         }
+        if let Some(restored) = restored.as_ref().filter(|_| old.roster.is_etcd_shared) {
+            Box::pin(self.check_shared_etcd(&old, restored)).await?;
+        }
         let mut machine = Machine::new(&self.draft.settings()?, own_key);
         machine.role = if old.roster.is_etcd_shared {
             EtcdRole::Client
@@ -122,7 +131,7 @@ impl Recovery {
 
         let mut credentials = old.credentials.successor(old.roster.step)?;
         if let Some(saved) = &saved {
-            credentials.open_data_of(saved.credentials().secrets(saved.roster().step));
+            credentials.open_data_of(saved.credentials());
         }
         let mut roster = old.roster.clone();
         let generations = survivors
@@ -151,6 +160,7 @@ impl Recovery {
                 .map(|machine| machine.name.as_str())
                 .collect::<Vec<_>>(),
             roster.is_etcd_shared,
+            restored.as_ref(),
         );
 
         let state = State::new(
@@ -176,6 +186,31 @@ impl Recovery {
             notes,
         };
         Box::pin(prepared.finish()).await
+    }
+
+    /// Refuses a shared etcd without the cluster's records, since a recovery does not restore them.
+    async fn check_shared_etcd(&self, old: &Membership, restored: &Restored) -> Result<(), Error> {
+        let scratch = self.draft.layout.data_dir.join("recovery-files");
+        let has_cluster = async {
+            let settings = self.draft.settings_with_files(&old.settings, &scratch)?;
+            RosterStore::new(&settings).await?.has_cluster().await
+        };
+        let has_cluster = has_cluster.await;
+        layout::remove_directory(&scratch)?;
+        let has_cluster = has_cluster.map_err(|error| {
+            let remedy = "start the shared etcd; on a new machine, --set store.etcd.endpoints=URL and the other settings of [store.etcd] name another";
+            Error::unreachable(error.cause(), remedy)
+        })?;
+        if has_cluster {
+            return Ok(());
+        }
+        Err(Error::conflict(
+            "the shared etcd has no records of this cluster, and a recovery does not restore a shared etcd",
+            format!(
+                "restore it from {} with `etcdutl snapshot restore`, which replaces all its keys, and repeat the command",
+                restored.origin
+            ),
+        ))
     }
 
     /// The state at the time of a snapshot, if it was saved.
@@ -313,7 +348,7 @@ impl Recovery {
     }
 }
 
-fn notes(lost: &[&str], is_etcd_shared: bool) -> Vec<String> {
+fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&Restored>) -> Vec<String> {
     let mut notes = vec!["The cluster has a new secret and a new authority. Give clients the new ca.pem; the old one still works for them.".to_owned()];
     if !lost.is_empty() {
         notes.push(format!(
@@ -322,7 +357,59 @@ fn notes(lost: &[&str], is_etcd_shared: bool) -> Vec<String> {
         ));
     }
     if is_etcd_shared {
-        notes.push("The shared etcd was not changed. If it has lost its data, restore it with its own tools before the node starts.".to_owned());
+        notes.push(match restored {
+            Some(restored) => format!("No records were restored: the cluster has those of the shared etcd. To go back in time, restore that from {}.", restored.origin),
+            None => "The shared etcd was not changed. If it has lost its data, restore it with its own tools before the node starts.".to_owned(),
+        });
+    } else if let Some(taken_at_ms) = restored.and_then(|restored| restored.taken_at_ms) {
+        let time = UNIX_EPOCH + Duration::from_millis(taken_at_ms);
+        let time = humantime::format_rfc3339_seconds(time);
+        notes.insert(0, format!("The backup is of {time}. Later changes and events are lost, and events that were waiting then are delivered again."));
     }
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::SharedSettings;
+
+    #[test]
+    fn time_of_a_backup_is_named_only_if_its_records_were_restored() {
+        let restored = Restored {
+            snapshot: PathBuf::new(),
+            origin: "/backup/etcd.db".to_owned(),
+            taken_at_ms: Some(1000),
+            state: None,
+        };
+        let own = notes(&[], false, Some(&restored));
+        assert!(own[0].starts_with("The backup is of 1970-01-01T00:00:01Z"));
+        let shared = notes(&[], true, Some(&restored)).concat();
+        assert!(!shared.contains("The backup is of") && shared.contains(&restored.origin));
+    }
+
+    #[test]
+    fn files_of_a_shared_etcd_are_readable_before_the_machine_has_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = Target {
+            dir: Some(dir.path().to_owned()),
+            ..Target::default()
+        };
+        let mut draft = Draft::open(&target).unwrap();
+        let mut shared = SharedSettings::default();
+        let endpoints = vec!["https://etcd.test:2379"];
+        shared
+            .values
+            .insert("store.etcd.endpoints".to_owned(), endpoints.into());
+        shared
+            .files
+            .insert("store.etcd.ca_file".to_owned(), "pem".to_owned());
+        draft.take_over(&shared, true);
+        draft.set("cluster.secret_file", "/secret");
+        let scratch = dir.path().join("scratch");
+        let settings = draft.settings_with_files(&shared, &scratch).unwrap();
+        let file = settings.store.etcd.ca_file.unwrap();
+        assert_eq!(std::fs::read_to_string(file).unwrap(), "pem");
+        assert!(!draft.layout.directory.exists());
+    }
 }

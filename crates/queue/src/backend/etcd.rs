@@ -51,7 +51,7 @@ mod writer;
 
 pub use super::FailureDetector;
 use held::{Batch, BatchEntry};
-pub use import::import;
+pub use import::{check_import, import};
 use keys::Keys;
 use shared::{Job, Shared, unavailable};
 use transaction::{Changes, Op};

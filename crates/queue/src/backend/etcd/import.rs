@@ -19,6 +19,14 @@ use crate::backend::transfer::{Error, Export};
 /// The owner of imported deliveries. It is fixed, so that a repetition writes the same keys.
 const OWNER: SessionId = SessionId(0);
 
+/// Checks that etcd accepts each record of an export.
+///
+/// # Errors
+/// [`Error::TooLarge`].
+pub fn check_import(export: &Export) -> Result<(), Error> {
+    export.check_sizes(BATCH_BYTES_MAX)
+}
+
 /// Writes an export of `node` to the queue of a cluster. Until a queue of that cluster opens, a repetition adds no duplicates.
 ///
 /// # Errors
@@ -30,7 +38,7 @@ pub async fn import(
     node: &NodeId,
     export: &Export,
 ) -> Result<(), Error> {
-    export.check_sizes(BATCH_BYTES_MAX)?;
+    check_import(export)?;
     let keys = Keys::new(settings, cluster_id);
     let mut writer = Writer {
         members,

@@ -167,7 +167,7 @@ mod tests {
             assert!(matches!(read(&file, false), LocalSettings::Missing));
             match read(&file, true) {
                 LocalSettings::Unusable { cause, .. } => {
-                    assert!(cause.contains(expected), "{cause}")
+                    assert!(cause.contains(expected), "{cause}");
                 }
                 other => panic!("{other:?}"),
             }

@@ -34,7 +34,7 @@ start() {
 /// Stands in for `sudo` and systemd, which `make test-vm` has: each address is a machine with a directory, whose node starts at once.
 const MACHINES: &str = r#"for n in 1 2; do ip address add 10.0.0.$n/32 dev lo; done
 sudo() {
-  if [ "$4" = TOKEN ]; then set -- "${@:1:3}" "$(grep -o 'hearth1-[^ ]*' 10.0.0.1.out)" "${@:5}"; fi
+  if [ "${4:-}" = TOKEN ]; then set -- "${@:1:3}" "$(grep -o 'hearth1-[^ ]*' 10.0.0.1.out)" "${@:5}"; fi
   if [ "${*: -2:1}" = --advertise ]; then
     local host=${*: -1}
     "$@" --listen "$host" --dir "$host" | tee "$host.out"

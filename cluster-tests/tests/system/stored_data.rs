@@ -77,7 +77,17 @@ async fn long_single_node_grows_to_three_machines_whole() {
     first.start().await;
     tokio::join!(second.join(&token), third.join(&token));
     wait_healthy(&[&first, &second, &third]).await;
-    let (node, expected) = (third.node(), expected_after_move(fixture));
+    let (node, mut expected) = (third.node(), expected_after_move(fixture));
+    for (path, answer) in &mut expected.answers {
+        if path == "/v1/dead-letters" {
+            answer["node"] = node.name().into();
+        }
+    }
+    // The wait has written these.
+    for machine in [&first, &second, &third] {
+        let probe = format!("/v1/spaces/default/secrets/probe-{}", machine.name());
+        assert!(node.config(Method::DELETE, &probe, None).await.status < 300);
+    }
     check_records(&expected, &node, &received, site.test_address()).await;
 
     // Every node copies the two zip archives, but only one more the configuration and the layer of the image.

@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 const NEW_AUTHORITY: &str = "Join tokens have ended. Give clients the new ca.pem of any node; contexts fetch it themselves. The old one still works \
-                             for a client, but then whoever has the old key can pose as a node to it.";
+                             for a client, but then whoever has the old key can pose as a node to it. Backups from before have the \
+                             old authority, so take one with `hearth cluster backup now`.";
 
 /// Arguments of `hearth cluster remove`.
 #[derive(Debug, Clone, Args)]
@@ -127,9 +128,9 @@ pub(super) async fn remove(
     } else {
         "etcd no longer accepts it"
     };
-    console.text(&format!("Node {node} is removed, and the cluster has a new secret and a new authority. {access}.\n\n{NEW_AUTHORITY}\n"))?;
+    console.text(&format!("Node {node} is removed, and the cluster has a new secret and a new authority. {access}.\n\n{NEW_AUTHORITY}"))?;
     console.text(
-        "If the machine was stolen: it knew all stored secrets, and could sign users' tokens and derive their access keys. Replace the secrets \
+        "\nIf the machine was stolen: it knew all stored secrets, and could sign users' tokens and derive their access keys. Replace the secrets \
          of functions and registries, check `hearth admin users`, and run `hearth cluster rotate-admin-token`.",
     )?;
     Ok(after

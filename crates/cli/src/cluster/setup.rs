@@ -209,8 +209,11 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
         parts.extend([
             format!("Become admin, on this machine (scripts can use the token in {file}):\n  {here} admin recover YOUR@EMAIL"),
             format!("The console is at {api}/console/. Its certificate is from the cluster's authority, {ca_file}."),
-            format!("From your own computer:\n  hearth context add production --api {api} --ca-hash {ca_hash}"),
+            format!("From your own computer:\n  hearth context add production --api {api} --ca-hash {ca_hash}\n  hearth context use production"),
         ]);
+    }
+    if matches!(command, SetupCommand::Recover { .. }) {
+        parts.push(format!("If a context no longer reaches the cluster:\n  hearth context add NAME --update --api {api} --ca-hash {ca_hash}"));
     }
     parts.extend(setup.notes.iter().cloned());
     parts.join("\n\n")

@@ -91,7 +91,16 @@ mod tests {
     #[test]
     fn every_query_parameter_has_a_decision() {
         // These page, format or name things; `id` is also the name of parameters in paths.
-        let others = ["limit", "after", "range", "follow", "name", "id", "force"];
+        let others = [
+            "limit",
+            "after",
+            "range",
+            "follow",
+            "name",
+            "id",
+            "force",
+            "expiresInSeconds",
+        ];
         let (_, described) = crate::config_api::routes(true).split_for_parts();
         let paths = serde_json::to_value(described.paths).unwrap();
         let operations = paths

@@ -148,7 +148,10 @@ impl Draft {
         })?;
         let mut named = Settings::default();
         named.node.advertise = Some(advertise.clone());
-        named.validate()?;
+        named.validate().map_err(|_| {
+            let cause = format!("--advertise is {advertise:?}, expected an address or a host name without scheme and port");
+            Error::invalid(cause, "give it the address at which other machines reach this one")
+        })?;
         if target.listen.is_some()
             || !self.before.machine.managed
             || self.before.node.advertise.as_ref() != Some(&advertise)

@@ -91,11 +91,14 @@ impl Prepared {
             if (&machine.name, machine.address(), machine.etcd_peer_url())
                 == (&known.name, known.address(), known.etcd_peer_url())
             {
-                let is_running = draft.layout.is_node_running();
-                let lock = if is_running {
-                    None
-                } else {
-                    Some(draft.layout.lock()?)
+                // The agent of a node has this lock.
+                let lock = match draft.layout.lock() {
+                    Err(error)
+                        if error.code() == ErrorCode::Conflict && draft.before.machine.managed =>
+                    {
+                        None
+                    }
+                    lock => Some(lock?),
                 };
                 return Ok(Self {
                     draft,
@@ -142,8 +145,14 @@ impl Prepared {
         }
         let roster = self.state.roster();
         if !roster.is_etcd_shared {
-            self.notes
-                .push(protocol::api::etcd_resilience(roster.machines.len()).to_owned());
+            let count = roster.machines.len();
+            let is_pending = count >= 3 && roster.with_role(EtcdRole::Voter).count() < 3;
+            let note = if is_pending {
+                "Once three nodes run, the cluster survives the loss of one. `hearth cluster machines` shows when."
+            } else {
+                protocol::api::etcd_resilience(count)
+            };
+            self.notes.push(note.to_owned());
         }
         Ok(MachineSetup {
             is_running: is_running || self.draft.is_service,

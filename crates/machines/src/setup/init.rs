@@ -43,8 +43,16 @@ pub struct Init {
 /// When an option is wrong, a port or etcd is unavailable, or the machine is in another cluster.
 pub async fn init(target: &Target, options: &Init) -> Result<MachineSetup, Error> {
     let draft = Draft::open(target)?;
+    let own_key = key_hash(&draft.layout.key_or_new()?);
+    let is_first = |state: &State| {
+        state
+            .roster()
+            .machines
+            .first()
+            .is_some_and(|first| first.key == own_key)
+    };
     let prepared = match State::load(&draft.layout)? {
-        Some(state) if state.first_token.is_none() || state.is_removed => {
+        Some(state) if !is_first(&state) || state.is_removed => {
             let cause = if state.is_removed {
                 "this machine still has the data of a cluster that removed it"
             } else {
@@ -69,7 +77,8 @@ pub async fn init(target: &Target, options: &Init) -> Result<MachineSetup, Error
             .is_ok_and(|token| roster.check_token(&token.secret, now_ms()).is_ok())
     };
     let join_token = prepared.state.first_token.clone().filter(is_valid);
-    let admin_token_file = Some(prepared.draft.admin_token_file.display().to_string());
+    let file = &prepared.draft.admin_token_file;
+    let admin_token_file = file.exists().then(|| file.display().to_string());
     Ok(MachineSetup {
         join_token,
         admin_token_file,

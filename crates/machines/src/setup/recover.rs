@@ -195,7 +195,7 @@ impl Recovery {
             let settings = self.draft.settings_with_files(&old.settings, &scratch)?;
             RosterStore::new(&settings).await?.has_cluster().await
         };
-        let has_cluster = has_cluster.await;
+        let has_cluster = Box::pin(has_cluster).await;
         layout::remove_directory(&scratch)?;
         let has_cluster = has_cluster.map_err(|error| {
             let remedy = "start the shared etcd; on a new machine, --set store.etcd.endpoints=URL and the other settings of [store.etcd] name another";
@@ -349,7 +349,7 @@ impl Recovery {
 }
 
 fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&Restored>) -> Vec<String> {
-    let mut notes = vec!["The cluster has a new secret and a new authority. Give clients the new ca.pem; the old one still works for them.".to_owned()];
+    let mut notes = vec!["The cluster has a new secret and a new authority. Give clients the new ca.pem. An old one still works if the recovered data is from its time or later.".to_owned()];
     if !lost.is_empty() {
         notes.push(format!(
             "These machines are no longer members, and can join again with a new token: {}. If one was stolen, it knew all stored secrets: replace them.",

@@ -79,6 +79,7 @@ impl Doctor {
                 dead.push(probe_dead(member, is_probed));
             }
         }
+        let listed_count = machines.as_ref().map(Vec::len);
         let unheard = self.unheard_machines(&members, machines.unwrap_or_default());
         let (peers, mut dead, unheard, seeds, (disk, certificates), etcd, backup) = tokio::join!(
             join_all(peers),
@@ -108,7 +109,7 @@ impl Doctor {
             settings: &args.settings,
             now_ms: now_ms(),
             versions,
-            machines: hosts.len(),
+            machines: listed_count.unwrap_or(hosts.len()),
             peers,
             dead,
             drained,

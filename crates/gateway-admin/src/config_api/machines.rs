@@ -216,6 +216,7 @@ async fn revoke_token(
     operation_id = "show_cluster_authority",
     path = "/v1/cluster/authority",
     tag = "config",
+    security(()),
     responses(
         (status = 200, description = "The authority", body = ClusterAuthority),
         (status = 404, description = "The cluster was set up by hand", body = Errors),

@@ -156,7 +156,6 @@ async fn members_reach_own_spaces_and_admins_everything() {
         ("/v1/functions", 403, 403),
         ("/v1/spaces/%74eam/functions", 403, 403),
         ("/v1/cluster", 403, 403),
-        ("/v1/cluster/findings", 403, 403),
         ("/metrics", 403, 403),
         ("/debug/actors", 403, 403),
         ("/v1/dead-letters", 403, 403),

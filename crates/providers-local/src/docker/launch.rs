@@ -46,6 +46,8 @@ pub(super) struct Created {
 
 /// How often to check whether a container that is not ready yet still runs.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(150);
+/// A failed start reports its reason this long before its deadline, after which the error would only say that it was late.
+const REPORT_MARGIN: Duration = Duration::from_millis(20);
 /// How many times to create a container if its start fails because its network was removed or its port taken.
 const STARTS_MAX: u32 = 3;
 
@@ -89,7 +91,8 @@ async fn start_until(
     let (address, stream) = match outcome {
         Ok(ready) => ready,
         Err(error) => {
-            created.guard.remove().await;
+            // The removal goes on in the background if it takes longer.
+            let _ = tokio::time::timeout_at(until - REPORT_MARGIN, created.guard.remove()).await;
             return Err(error);
         }
     };
@@ -304,6 +307,7 @@ async fn wait_until_ready(
     if route != Route::Loopback {
         docker.shared.instances.set_address(id, address.ip());
     }
+    let report_at = until - REPORT_MARGIN;
     // Ends a little before the deadline, to leave time to read why it failed.
     let until =
         until - (until.saturating_duration_since(Instant::now()) / 8).min(Duration::from_secs(1));
@@ -325,7 +329,8 @@ async fn wait_until_ready(
                 "nothing listened on port {} in time ({last})",
                 port(function)
             );
-            Err(start_failed(function, &why, &logs::tail(docker, id).await))
+            let output = tokio::time::timeout_at(report_at, logs::tail(docker, id)).await;
+            Err(start_failed(function, &why, &output.unwrap_or_default()))
         }
     }
 }

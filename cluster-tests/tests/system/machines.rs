@@ -163,6 +163,24 @@ async fn long_cluster_outlasts_the_loss_of_one_two_and_all_machines() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn long_two_voters_that_missed_a_recovery_stop() {
+    let site = Site::namespaces(3);
+    let [first, second, third] = site.machines();
+    set_up(&[&first, &second, &third]).await;
+    site.network().cut(0);
+    site.network().cut(1);
+    third.kill9();
+    third.set_up("recover", &[]).await.assert_ok();
+    third.start().await;
+    site.network().heal(0);
+    site.network().heal(1);
+    for machine in [&first, &second] {
+        assert_eq!(machine.node().exited(WAIT_MAX).await.code(), Some(0));
+    }
+    wait_healthy(&[&third]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn long_killed_join_command_can_be_repeated() {
     /// In the order in which the command writes them.
     const FILES: [&str; 7] = [

@@ -73,6 +73,8 @@ struct Progress {
     read_at: Option<Instant>,
     /// When this machine's own member last answered.
     member_answered_at: Option<Instant>,
+    /// Whether the cluster has removed this machine and has new credentials, so that it needs no vote of its member.
+    is_locked_out: bool,
 }
 
 /// An agent and its tasks.

@@ -21,6 +21,8 @@ const MACHINES_MAX: usize = 500;
 const TOKENS_MAX: usize = 100;
 /// A joining machine tries this many addresses.
 const TOKEN_ADDRESSES_MAX: usize = 3;
+/// The generations that a recovery skips. The recovered data may name some that no surviving machine has seen.
+const GENERATIONS_SKIPPED: u64 = 100;
 
 /// The machines of a cluster, and what they must agree on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -339,6 +341,13 @@ impl Roster {
     pub(crate) fn begin_rotation(&mut self, authority: String, step: Step) {
         self.generation += 1;
         (self.authority, self.step, self.needs_rotation) = (authority, step, false);
+    }
+
+    /// Names the credentials of a recovery, in a roster that replaces the one in the recovered data.
+    pub(crate) fn begin_recovery(&mut self, authority: String) {
+        self.generation += GENERATIONS_SKIPPED;
+        self.request_rotation();
+        self.begin_rotation(authority, Step::Switch);
     }
 
     fn refuse_during_rotation(&self) -> Result<(), Error> {

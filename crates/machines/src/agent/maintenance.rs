@@ -50,7 +50,9 @@ pub(super) async fn run(agent: Arc<Agent>) {
             Ok(outcome) => outcome.map_err(|error| failed(error.to_string())),
             Err(error) => Err(failed(error.to_string())),
         };
-        if !roster.is_rotating() {
+        // The credentials may have changed during the defragmentation.
+        let state = agent.state();
+        if !state.roster().is_rotating() {
             outcome = outcome.and(agent.save_snapshot_if_due(&own, &state).await);
         }
         let has_failed = outcome.is_err();

@@ -13,6 +13,7 @@ use crate::Error;
 use crate::credentials::Step;
 use crate::etcd::members::{self, Change, Listed};
 use crate::etcd::process::{Launcher, Origin, Process};
+use crate::messages::Status;
 use crate::roster::Roster;
 use crate::state::{Bootstrap, State};
 
@@ -25,6 +26,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a removed machine keeps a member that no quorum lists.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a restart for a new authority waits for each voter before this one, whose member may be broken.
+const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
 
 struct Supervisor {
     agent: Arc<Agent>,
@@ -80,7 +83,7 @@ pub(super) fn strays(roster: &Roster, listed: &[Listed]) -> Vec<Listed> {
 impl Supervisor {
     async fn step(&mut self) -> Result<(), Error> {
         // etcd reads the files, so it follows the state that they have.
-        let Some((state, _)) = self.agent.progress.lock().files.clone() else {
+        let Some((state, since)) = self.agent.progress.lock().files.clone() else {
             return Ok(());
         };
         self.notice_exit();
@@ -94,7 +97,7 @@ impl Supervisor {
             .running
             .as_ref()
             .is_some_and(|running| running.trusts != state.trusted())
-            && self.may_restart(&state).await
+            && self.may_restart(&state, since).await
         {
             tracing::info!("restarting etcd, which must trust the new authority");
             self.stop().await;
@@ -125,6 +128,11 @@ impl Supervisor {
 
     /// Keeps the member of a removed machine for as long as the others list it, since they may need its vote. Its removal ends it.
     async fn leave(&mut self) {
+        // Two voters that missed a recovery would list each other for ever.
+        let is_locked_out = self.agent.progress.lock().is_locked_out;
+        if is_locked_out {
+            return self.stop().await;
+        }
         let url = self.agent.machine.etcd_peer_url();
         let listed = members::list(&self.agent.store.members).await;
         if listed.is_ok_and(|listed| listed.iter().any(|member| member.peer_url == url)) {
@@ -218,7 +226,7 @@ impl Supervisor {
     }
 
     /// Three members restart one after another, so that two keep the quorum. Two lose it anyway, and for less time if both go at once.
-    async fn may_restart(&self, state: &State) -> bool {
+    async fn may_restart(&self, state: &State, since: Instant) -> bool {
         let roster = state.roster();
         let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
         let place = voters
@@ -230,12 +238,8 @@ impl Supervisor {
             return true;
         };
         let earlier = self.agent.statuses(voters[..place].to_vec()).await;
-        let mut answers = earlier.iter().filter_map(|(_, status)| status.as_ref());
-        answers.all(|status| {
-            status.generation == roster.generation
-                && status.step >= Some(Step::Switch)
-                && status.is_healthy
-        })
+        let earlier: Vec<_> = earlier.into_iter().map(|(_, status)| status).collect();
+        is_turn_to_restart(&earlier, roster.generation, since.elapsed())
     }
 
     async fn start(&mut self, state: &State, origin: Origin) -> Result<(), Error> {
@@ -294,5 +298,40 @@ impl Supervisor {
         self.stop().await;
         let layout = self.launcher.layout.clone();
         blocking(move || layout.discard_etcd()).await
+    }
+}
+
+/// Whether the voters before this one have restarted, are down, or have had their time.
+fn is_turn_to_restart(earlier: &[Option<Status>], generation: u64, waited: Duration) -> bool {
+    let has_restarted = |status: &Status| {
+        status.generation == generation && status.step >= Some(Step::Switch) && status.is_healthy
+    };
+    let wait_max: Duration = earlier.iter().map(|_| RESTART_WAIT_MAX).sum();
+    waited >= wait_max || earlier.iter().flatten().all(has_restarted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broken_member_delays_the_restart_of_later_voters_for_a_limited_time() {
+        let voter = |is_healthy| {
+            Some(Status {
+                generation: 2,
+                step: Some(Step::Switch),
+                is_healthy,
+            })
+        };
+        for (earlier, seconds, expected) in [
+            (vec![voter(true), None], 0, true),
+            (vec![voter(false)], 59, false),
+            (vec![voter(false)], 60, true),
+            (vec![voter(false), voter(true)], 60, false),
+            (vec![voter(false), voter(true)], 120, true),
+        ] {
+            let is_turn = is_turn_to_restart(&earlier, 2, Duration::from_secs(seconds));
+            assert_eq!(is_turn, expected, "{earlier:?} after {seconds} s");
+        }
     }
 }

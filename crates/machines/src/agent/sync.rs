@@ -159,6 +159,7 @@ impl Agent {
                     generation,
                     version,
                 }) if (generation, version) > (own.generation, own.version) => {
+                    self.progress.lock().is_locked_out |= generation > own.generation;
                     self.mark_removed().await
                 }
                 _ => continue,

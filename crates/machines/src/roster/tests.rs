@@ -111,3 +111,12 @@ fn fields_of_later_versions_survive_a_change() {
     let roster: Roster = serde_json::from_value(stored.clone()).unwrap();
     assert_eq!(serde_json::to_value(roster).unwrap(), stored);
 }
+
+#[test]
+fn recovery_replaces_a_stored_roster_whose_rotation_the_machine_missed() {
+    let (mut stored, mut recovered) = (voters(3), voters(3));
+    stored.begin_rotation("cd".repeat(32), Step::Distribute);
+    stored.version += 1;
+    recovered.begin_recovery("ef".repeat(32));
+    assert!(recovered.is_newer_than(&stored));
+}

@@ -15,7 +15,6 @@ use super::Target;
 use super::draft::Draft;
 use super::finish::{Prepared, Stopped};
 use crate::authority::key_hash;
-use crate::credentials::Step;
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
 use crate::messages::{Request, Response, Status};
@@ -139,8 +138,7 @@ impl Recovery {
             .map(|(_, status)| status.generation)
             .chain(saved.iter().map(|saved| saved.roster().generation));
         roster.generation = generations.fold(roster.generation, u64::max);
-        roster.request_rotation();
-        roster.begin_rotation(credentials.authority.hash(), Step::Switch);
+        roster.begin_recovery(credentials.authority.hash());
         let is_kept = |other: &Machine| !other.name.eq_ignore_ascii_case(&machine.name);
         let kept = survivors
             .into_iter()

@@ -163,6 +163,30 @@ async fn long_cluster_outlasts_the_loss_of_one_two_and_all_machines() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn long_ready_waits_for_the_own_member_except_in_a_cold_start() {
+    async fn wait_for(machine: &Machine, status: u16, has_warning: bool) {
+        until(&format!("ready answers {status}"), WAIT_MAX, || async {
+            let node = machine.node();
+            let answer = node.config(Method::GET, "/v1/ready?etcd=true", None).await;
+            answer.status == status && answer.json()["warning"].is_string() == has_warning
+        })
+        .await;
+    }
+    let site = Site::namespaces(2);
+    let [first, second] = site.machines();
+    set_up(&[&first, &second]).await;
+    second.kill9();
+    wait_for(&first, 503, false).await;
+    first.node().wait_ready(WAIT_MAX).await;
+
+    first.start().await;
+    wait_for(&first, 200, true).await;
+    second.start().await;
+    wait_for(&second, 200, false).await;
+    wait_for(&first, 200, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn long_two_voters_that_missed_a_recovery_stop() {
     let site = Site::namespaces(3);
     let [first, second, third] = site.machines();

@@ -53,7 +53,7 @@ pub(crate) async fn run(
                 let shown = if options.json {
                     console.json(&answer.text())
                 } else {
-                    console.text("ready")
+                    console.text(&describe(&answer))
                 };
                 return Ok(shown?);
             }
@@ -61,8 +61,18 @@ pub(crate) async fn run(
     }
 }
 
+fn describe(answer: &Answer) -> String {
+    let body: serde_json::Value = answer.json().unwrap_or_default();
+    match body["warning"].as_str() {
+        Some(warning) => format!("ready, but {warning}"),
+        None => "ready".to_owned(),
+    }
+}
+
 async fn check(api: &Api) -> Result<Answer, Failure> {
-    let answer = api.call(Call::get(&["v1", "ready"])).await?;
+    let answer = api
+        .call(Call::get(&["v1", "ready"]).query("etcd=true"))
+        .await?;
     if answer.status == StatusCode::SERVICE_UNAVAILABLE {
         let mut failure = answer.failure();
         failure.message = format!("not ready: {}", failure.message);
@@ -94,7 +104,7 @@ mod tests {
             "{}",
             outcome.err
         );
-        assert_eq!(server.request().line, "GET /v1/ready");
+        assert_eq!(server.request().line, "GET /v1/ready?etcd=true");
         assert_eq!(
             Server::new(&[READY]).run("ready --json").out,
             "{\"ready\":true}\n"
@@ -106,6 +116,14 @@ mod tests {
         let outcome = Server::new(&[DRAINING]).run("ready");
         assert_eq!(outcome.code, 1);
         assert_eq!(outcome.err, "hearth: not ready: the node is draining\n");
+    }
+
+    #[test]
+    fn warning_of_a_ready_node_is_printed() {
+        let body = r#"{"ready":true,"warning":"etcd has no quorum yet"}"#;
+        let outcome = Server::new(&[("200 OK", &[], body)]).run("ready");
+        assert_eq!(outcome.code, 0);
+        assert_eq!(outcome.out, "ready, but etcd has no quorum yet\n");
     }
 
     #[test]

@@ -30,6 +30,9 @@ pub trait Machines: Send + Sync {
     /// Replaces the admin token of all nodes.
     async fn replace_admin_token(&self) -> Result<AdminToken, Failure>;
 
+    /// Checks that this machine's member of etcd serves, if it has one. Returns a warning if too few voters were started for that.
+    fn check_member(&self) -> Result<Option<String>, Failure>;
+
     /// Whether this is the admin token of all nodes.
     fn is_admin_token(&self, token: &[u8]) -> bool;
 

@@ -75,6 +75,8 @@ struct Progress {
     member_answered_at: Option<Instant>,
     /// Whether the cluster has removed this machine and has new credentials, so that it needs no vote of its member.
     is_locked_out: bool,
+    /// Whether too few voters run for a quorum, and the member has not answered since the node started.
+    is_cold_start: bool,
 }
 
 /// An agent and its tasks.
@@ -146,6 +148,7 @@ impl RunningAgent {
         if let Some(launcher) = launcher {
             self.spawn(sync::watch_other_voters(agent()));
             self.spawn(health::run(agent()));
+            self.spawn(health::watch_cold_start(agent()));
             self.spawn(maintenance::run(agent()));
             self.tasks
                 .spawn(member::run(agent(), launcher, self.stop.clone()));

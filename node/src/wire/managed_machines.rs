@@ -41,6 +41,10 @@ impl gateway::Machines for ManagedMachines {
         Ok(self.0.replace_admin_token().await?)
     }
 
+    fn check_member(&self) -> Result<Option<String>, Failure> {
+        Ok(self.0.check_member()?)
+    }
+
     fn is_admin_token(&self, token: &[u8]) -> bool {
         self.0.is_admin_token(token)
     }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use actors::view::Readiness;
 use axum::extract::State;
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, Query, Shared};
 use protocol::ErrorCode;
+use serde::Deserialize;
 use serde_json::{Value, json};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::JsonLine;
 
@@ -22,6 +23,15 @@ pub(super) struct Ready {
     ready: bool,
     /// The reason, if it is not.
     why: Option<String>,
+    /// With `etcd=true`: why the node counts as ready although its member of etcd does not serve.
+    warning: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ReadyQuery {
+    /// Whether the member of etcd that the node runs must serve too. Not for load balancers, since functions run without etcd.
+    etcd: Option<bool>,
 }
 
 /// Check liveness: the process responds.
@@ -42,14 +52,28 @@ pub(super) async fn status() {}
     path = "/v1/ready",
     tag = "config",
     security(()),
+    params(ReadyQuery),
     responses(
         (status = 200, description = "The node is ready", body = Ready),
         (status = 503, description = "The node is not ready, with the reason", body = Ready),
     ),
 )]
-pub(super) async fn ready(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Value>, Error> {
+pub(super) async fn ready(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<ReadyQuery>,
+) -> Result<JsonLine<Value>, Error> {
     match shared.node.readiness() {
-        Readiness::Ready => Ok(JsonLine(json!({ "ready": true }))),
+        Readiness::Ready => {
+            let machines = shared.machines.get().filter(|_| query.etcd == Some(true));
+            match machines.map_or(Ok(None), |machines| machines.check_member()) {
+                Ok(None) => Ok(JsonLine(json!({ "ready": true }))),
+                Ok(Some(warning)) => Ok(JsonLine(json!({ "ready": true, "warning": warning }))),
+                Err(failure) => Err(Error::not_ready(
+                    ErrorCode::StoreUnavailable,
+                    &failure.message,
+                )),
+            }
+        }
         Readiness::Loading => {
             let why = "the functions are not loaded yet, neither from the store nor from the snapshot on disk";
             Err(Error::not_ready(ErrorCode::StoreUnavailable, why))

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use protocol::ErrorCode;
+use protocol::api::EtcdRole;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Agent, READ_VALIDITY, TICK};
+use super::{Agent, Progress, READ_VALIDITY, TICK};
+use crate::Error;
 use crate::etcd::members;
 
 pub(super) async fn run(agent: Arc<Agent>) {
@@ -15,5 +18,92 @@ pub(super) async fn run(agent: Arc<Agent>) {
             agent.progress.lock().member_answered_at = Some(Instant::now());
         }
         sleep(TICK).await;
+    }
+}
+
+/// Counts the voters that run, until this machine first is healthy.
+pub(super) async fn watch_cold_start(agent: Arc<Agent>) {
+    while !agent.status().is_healthy {
+        let state = agent.state();
+        let voters: Vec<_> = state.roster().with_role(EtcdRole::Voter).collect();
+        let statuses = agent.statuses(voters).await;
+        let running = statuses
+            .iter()
+            .filter(|(_, status)| status.is_some())
+            .count();
+        agent.progress.lock().is_cold_start = running * 2 <= statuses.len();
+        sleep(TICK).await;
+    }
+    agent.progress.lock().is_cold_start = false;
+}
+
+impl Agent {
+    /// Checks that this machine's member of etcd serves, if it has one. Returns a warning if it cannot yet, because the other
+    /// voters are still to be started.
+    ///
+    /// # Errors
+    /// When the restart of another voter could lose the quorum.
+    pub fn check_member(&self) -> Result<Option<String>, Error> {
+        let role = self.role(self.state().roster());
+        check_member(role.unwrap_or(EtcdRole::Client), &self.progress.lock())
+    }
+}
+
+fn check_member(role: EtcdRole, progress: &Progress) -> Result<Option<String>, Error> {
+    let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < READ_VALIDITY);
+    if role == EtcdRole::Client || is_recent(progress.member_answered_at) {
+        return Ok(None);
+    }
+    // A read shows that there is a quorum, even if the other machines do not answer this one.
+    if progress.is_cold_start && progress.read_at.is_none() {
+        let warning = "etcd has no quorum yet, since this machine reaches too few voters; start the others, and stop none that runs";
+        return Ok(Some(warning.to_owned()));
+    }
+    let cause = if role == EtcdRole::Learner {
+        "this machine's member of etcd has no vote yet"
+    } else if progress.etcd_trusts.is_none() {
+        "this machine's member of etcd is not running"
+    } else {
+        "this machine's member of etcd is not part of a quorum"
+    };
+    Err(Error::new(
+        ErrorCode::StoreUnavailable,
+        cause,
+        "stop no other voter; if this lasts, `hearth doctor` and the node's log show why",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn voter_is_ready_when_its_own_member_answers() {
+        let cause = |role, progress: &Progress| {
+            check_member(role, progress).unwrap_err().cause().to_owned()
+        };
+        let mut progress = Progress {
+            read_at: Some(Instant::now()),
+            ..Progress::default()
+        };
+        assert_eq!(check_member(EtcdRole::Client, &progress), Ok(None));
+        assert!(cause(EtcdRole::Learner, &progress).ends_with("no vote yet"));
+        assert!(cause(EtcdRole::Voter, &progress).ends_with("not running"));
+        progress.etcd_trusts = Some(String::new());
+        assert!(cause(EtcdRole::Voter, &progress).ends_with("not part of a quorum"));
+        progress.member_answered_at = Some(Instant::now());
+        assert_eq!(check_member(EtcdRole::Voter, &progress), Ok(None));
+    }
+
+    #[test]
+    fn first_voter_of_a_cold_start_is_ready_with_a_warning() {
+        let mut progress = Progress {
+            is_cold_start: true,
+            ..Progress::default()
+        };
+        let warning = check_member(EtcdRole::Voter, &progress).unwrap().unwrap();
+        assert!(warning.starts_with("etcd has no quorum yet"), "{warning}");
+        progress.read_at = Some(Instant::now());
+        assert!(check_member(EtcdRole::Voter, &progress).is_err());
     }
 }

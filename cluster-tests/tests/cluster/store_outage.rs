@@ -70,19 +70,12 @@ async fn calls_succeed_while_store_is_down() {
         "the config store is unreachable;",
         "the config store is reachable again",
     ] {
-        // Each watch logs it once, and again for each minute of the outage, with the prefix that it watches.
-        for prefix in ["functions/", "subscriptions/"] {
-            let is_report = |entry: &&str| entry.contains(line) && entry.contains(prefix);
-            // That the change has arrived shows only that one of the watches is connected again.
-            until(&format!("{prefix}: {line}"), ARRIVES, || async {
-                caller.log().lines().any(|entry| is_report(&entry))
-            })
-            .await;
-            let log = caller.log();
-            let times = log.lines().filter(is_report).count();
-            let minutes = usize::from(full_length());
-            assert!(times <= 1 + minutes, "{prefix} {times} times: {log}");
-        }
+        // Once for all watches, and again for each minute of the outage.
+        until(line, ARRIVES, || async { caller.log().contains(line) }).await;
+        let log = caller.log();
+        let times = log.matches(line).count();
+        let minutes = usize::from(full_length());
+        assert!(times <= 1 + minutes, "{times} times: {log}");
     }
 }
 

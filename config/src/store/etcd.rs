@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use self::outage::OutageLog;
 use self::silence::Silence;
 use self::watcher::{LastAnswer, WatchTimeouts, Watcher};
 use super::{
@@ -27,6 +28,7 @@ use crate::settings::EtcdSettings;
 mod checkpoint;
 mod commit;
 mod growth;
+mod outage;
 mod silence;
 mod watcher;
 
@@ -53,6 +55,7 @@ struct Cluster {
     newest: AtomicI64,
     /// When each running watch last got an answer.
     watches: Mutex<Vec<Weak<LastAnswer>>>,
+    outage: Mutex<OutageLog>,
     silence: Silence,
     history: History,
 }
@@ -83,6 +86,7 @@ impl EtcdStore {
                 root: format!("{}/{cluster_id}/", settings.prefix),
                 newest: AtomicI64::new(0),
                 watches: Mutex::default(),
+                outage: Mutex::default(),
                 silence: Silence::default(),
                 history,
             }),

@@ -18,7 +18,7 @@ use super::Cluster;
 use crate::etcd::{Fault, FaultKind, Member, range_end};
 use crate::store::{Change, Entry, Epoch, Error, Revision, WatchEvent};
 use support::Backoff;
-use support::failure_log::{FailureLog, FailureSummary};
+use support::failure_log::FailureSummary;
 
 /// The first pause after a failure; it doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
@@ -69,7 +69,8 @@ pub(super) struct Watcher {
     /// A change that was reported at `after`.
     last_change: Option<Change>,
     backoff: Backoff,
-    outage: FailureLog,
+    /// Whether it has failed since its last answer.
+    is_failing: bool,
 }
 
 /// Why a stream of events ended.
@@ -103,7 +104,7 @@ impl Watcher {
             last_answer,
             last_change: None,
             backoff: Backoff::capped(BACKOFF_MIN, timeouts.backoff_max),
-            outage: FailureLog::default(),
+            is_failing: false,
         }
     }
 
@@ -228,10 +229,11 @@ impl Watcher {
             )));
         }
         self.cluster.record_header(response.header());
-        if let Some(seconds) = self.outage.reset(Instant::now()) {
+        if std::mem::take(&mut self.is_failing)
+            && let Some(seconds) = self.cluster.outage.lock().reset(Instant::now())
+        {
             tracing::info!(
                 member = member.url,
-                prefix = self.prefix,
                 seconds,
                 "the config store is reachable again"
             );
@@ -311,7 +313,9 @@ impl Watcher {
     /// Logs a failure, and waits before the next attempt.
     async fn pause(&mut self, member: &str, why: &str) {
         self.cluster.export_staleness();
-        if let Some(FailureSummary { times, seconds }) = self.outage.record(Instant::now()) {
+        self.is_failing = true;
+        let due = self.cluster.outage.lock().record(Instant::now());
+        if let Some(FailureSummary { times, seconds }) = due {
             tracing::warn!(
                 member,
                 why,
@@ -319,6 +323,13 @@ impl Watcher {
                 times,
                 seconds,
                 "the config store is unreachable; using this node's copy of the records, retrying"
+            );
+        } else {
+            tracing::debug!(
+                member,
+                why,
+                prefix = self.prefix,
+                "watch of the config store failed"
             );
         }
         self.backoff.sleep().await;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use support::files::{NewFile, sync_parent};
 
+use crate::Error;
 use crate::location::{Pieces, Storage};
 
 #[derive(Debug)]
@@ -81,6 +82,38 @@ pub(crate) fn is_private_tmp(path: &Path, mounts: &str) -> bool {
     innermost.is_some_and(|(_, root)| root.contains("/systemd-private-"))
 }
 
+/// Describes the failure of a backup to a directory, with the remedy if the node may not write there.
+pub(crate) fn explain(error: &Error, destination: &str) -> String {
+    let Error::Denied { why, is_read_only } = error else {
+        return error.to_string();
+    };
+    // systemd sets it to the user of the service.
+    let user = std::env::var("USER").unwrap_or_else(|_| "hearth".to_owned());
+    let is_in_home = ["/home", "/root"]
+        .iter()
+        .any(|home| Path::new(destination).starts_with(home));
+    let (cause, directory) = if is_in_home {
+        ("Under systemd, the node's sandbox hides /home and /root (ProtectHome), so choose another directory".to_owned(), "/var/backups/hearth")
+    } else if *is_read_only {
+        (
+            "Under systemd, the node's sandbox makes the directory read-only (ProtectSystem)"
+                .to_owned(),
+            destination,
+        )
+    } else {
+        (format!("The node's user {user} has no access"), destination)
+    };
+    let directory = if directory.contains(' ') {
+        format!("{directory:?}")
+    } else {
+        directory.to_owned()
+    };
+    format!(
+        "{why}. {cause}. On each node, run `sudo install -d -o {user} -m 0700 {directory}`. Under systemd, also add \
+         `ReadWritePaths={directory}` below `[Service]` with `sudo systemctl edit hearth`, and run `sudo systemctl restart hearth`"
+    )
+}
+
 /// Leaves out links, so that none is followed or removed.
 fn list(path: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
     let entries = match fs::read_dir(path) {
@@ -129,6 +162,26 @@ async fn blocking<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::location::Location;
+
+    #[test]
+    fn denied_directory_is_explained_with_cause_and_remedy() {
+        let (read_only, denied) = (ErrorKind::ReadOnlyFilesystem, ErrorKind::PermissionDenied);
+        for (path, kind, cause, directory) in [
+            ("/mnt/b", read_only, "(ProtectSystem)", "/mnt/b"),
+            ("/mnt/a b", denied, "has no access", "\"/mnt/a b\""),
+            ("/home/b", denied, "(ProtectHome)", "/var/backups/hearth"),
+        ] {
+            let location = Location::local(Path::new(path)).unwrap();
+            let text = explain(&location.failed("writing", &kind.into()), path);
+            assert!(text.contains(cause), "{text}");
+            assert!(text.contains(&format!("-m 0700 {directory}`")), "{text}");
+            assert!(
+                text.contains(&format!("`ReadWritePaths={directory}`")),
+                "{text}"
+            );
+        }
+    }
 
     #[test]
     fn private_tmp_of_systemd_is_recognized() {

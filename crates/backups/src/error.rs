@@ -19,6 +19,14 @@ pub enum Error {
     /// A disk or S3 failed, or the backup was interrupted.
     #[error("{0}")]
     Unavailable(String),
+    /// The node may not use a directory.
+    #[error("{why}")]
+    Denied {
+        /// The operation, its path and its error.
+        why: String,
+        /// Whether the file system is read-only, as opposed to a missing permission.
+        is_read_only: bool,
+    },
     /// A location has no complete backup.
     #[error("there is no complete backup at {0}")]
     NoBackup(String),
@@ -62,7 +70,7 @@ impl Error {
                 ErrorCode::InvalidRequest
             }
             Self::NotScheduled | Self::ClaimLost => ErrorCode::Conflict,
-            Self::Unavailable(_) => ErrorCode::StoreUnavailable,
+            Self::Unavailable(_) | Self::Denied { .. } => ErrorCode::StoreUnavailable,
             Self::NoBackup(_) => ErrorCode::NotFound,
             Self::Damaged { .. } => ErrorCode::Internal,
             Self::Store(error) => error.code(),

@@ -164,7 +164,14 @@ impl Location {
     }
 
     pub(crate) fn failed(&self, action: &str, error: &io::Error) -> Error {
-        Error::Unavailable(format!("{action} {self}: {error}"))
+        let why = format!("{action} {self}: {error}");
+        let is_read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
+        let is_denied = is_read_only || error.kind() == io::ErrorKind::PermissionDenied;
+        if is_denied && self.local_path().is_some() {
+            Error::Denied { why, is_read_only }
+        } else {
+            Error::Unavailable(why)
+        }
     }
 
     pub(crate) fn damaged(&self, why: String) -> Error {

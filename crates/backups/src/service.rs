@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 use tokio::time::timeout;
 
-use crate::directory::is_private_tmp;
+use crate::directory::{explain, is_private_tmp};
 use crate::location::Location;
 use crate::manifest::Lineage;
 use crate::series::Series;
@@ -173,6 +173,12 @@ impl Backups {
         let (series, _) = self.series(destination).await?;
         let why = match timeout(PROBE_TIMEOUT, series.probe()).await {
             Ok(Ok(())) => return Ok(()),
+            Ok(Err(error @ Error::Denied { .. })) => {
+                let why = explain(&error, &destination.to_string());
+                return Err(Error::Invalid(format!(
+                    "node {node} cannot use {destination}: {why}"
+                )));
+            }
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {PROBE_TIMEOUT:?}"),
         };

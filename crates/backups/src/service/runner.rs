@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Backups, Record, STATUS_KEY, decode};
 use crate::Error;
+use crate::directory::explain;
 use crate::location::Location;
 use crate::series::Draft;
 
@@ -129,7 +130,10 @@ impl Backups {
                         0
                     };
                 }
-                Err(error) => status.last_error = Some(format!("node {node}: {error}")),
+                Err(error) => {
+                    let why = explain(error, &claimed.destination);
+                    status.last_error = Some(format!("node {node}: {why}"));
+                }
             }
             record.claim = None;
             Ok(record)

@@ -15,5 +15,5 @@ mod testing;
 pub use error::Error;
 pub use fetch::{Fetched, fetch};
 pub use location::{Pieces, Storage};
-pub use service::{Args, Backups};
+pub use service::{Args, Backups, Machines};
 pub use source::{ClusterSource, Source};

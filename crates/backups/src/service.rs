@@ -15,6 +15,7 @@ use protocol::api::{BackupSchedule, BackupStatus};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::directory::{explain, is_private_tmp};
@@ -56,6 +57,23 @@ pub struct Args {
     pub node_id: NodeId,
     /// Its name.
     pub node_name: String,
+    /// The machines of the cluster, as this node knows them.
+    pub machines: watch::Receiver<Machines>,
+}
+
+/// The machines of a cluster that `hearth cluster init` made. Other clusters have the default.
+#[derive(Debug, Clone, Default)]
+pub struct Machines {
+    /// The names of their nodes.
+    pub names: Vec<String>,
+    /// Grows with each replacement of their secret and authority; `None` during one.
+    pub generation: Option<u64>,
+}
+
+impl Machines {
+    fn has_removed(&self, name: &str) -> bool {
+        !self.names.is_empty() && !self.names.iter().any(|known| known == name)
+    }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -69,6 +87,8 @@ struct Record {
     /// How many backups in a row lack code.
     #[serde(default, rename = "lackingCode")]
     lacking_code: u32,
+    /// The newest generation of the cluster's credentials with which a backup has begun.
+    generation: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -378,8 +378,18 @@ impl Startup<'_> {
 
     fn start_backups(&self, control: &Control) -> Option<backups::Backups> {
         let (node_id, packages) = (self.identity.node_id(), control.catalog.packages()?);
-        let backups =
-            wire::backups::open(self.settings, node_id, &self.store, packages, &self.aws)?;
+        let (sender, machines) = watch::channel(backups::Machines::default());
+        let backups = wire::backups::open(
+            self.settings,
+            node_id,
+            &self.store,
+            packages,
+            &self.aws,
+            machines,
+        )?;
+        if let Some(agent) = &self.agent {
+            self.spawn(wire::backups::report_machines(Arc::clone(agent), sender));
+        }
         self.spawn(backups.clone().run());
         Some(backups)
     }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use backups::Fetched;
-use backups::{Backups, ClusterSource};
+use backups::{Backups, ClusterSource, Machines};
 use config::{Settings, Store};
+use machines::Agent;
 use packages::Packages;
 use protocol::NodeId;
+use tokio::sync::watch;
 
 use super::archives::PACKAGES_DIR;
 use super::aws::{AwsClient, aws_client, backup_storage};
@@ -20,6 +22,7 @@ pub(crate) fn open(
     store: &Arc<dyn Store>,
     packages: &Packages,
     aws: &AwsClient,
+    machines: watch::Receiver<Machines>,
 ) -> Option<Backups> {
     store.etcd()?;
     Some(Backups::new(backups::Args {
@@ -33,7 +36,16 @@ pub(crate) fn open(
         cluster: settings.cluster.id.clone(),
         node_id: node_id.clone(),
         node_name: settings.node.name.clone(),
+        machines,
     }))
+}
+
+/// Tells the backups of removed machines and new credentials, until it is dropped.
+pub(crate) async fn report_machines(agent: Arc<Agent>, sender: watch::Sender<Machines>) {
+    let report = move |names, generation| {
+        sender.send_replace(Machines { names, generation });
+    };
+    agent.follow_machines(report).await;
 }
 
 /// Verifies a backup, writes its snapshot of etcd below `into`, and puts its code into `node.data_dir`, where no node may run.

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use config::Revision;
 use config::store::Follower;
-use futures_util::future::join;
+use futures_util::future::join3;
 use protocol::api::BackupStatus;
 use support::clock::now_ms;
 use support::failure_log::{FailureLog, FailureSummary};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{Backups, Record, STATUS_KEY, decode};
+use super::{Backups, Machines, Record, STATUS_KEY, decode};
 use crate::Error;
 use crate::directory::explain;
 use crate::location::Location;
@@ -40,7 +40,8 @@ impl Backups {
         let (_, follower) = Follower::start(&self.0.store, STATUS_KEY).await;
         let changed = Notify::new();
         let work = Box::pin(self.take_due_backups(&changed));
-        join(notify_changes(follower, &changed), work).await;
+        let machines = notify_machine_changes(self.0.machines.clone(), &changed);
+        join3(notify_changes(follower, &changed), machines, work).await;
     }
 
     async fn take_due_backups(&self, changed: &Notify) {
@@ -75,11 +76,19 @@ impl Backups {
         };
         let mut record: Record = decode(&entry)?;
         let left = due_in(&record, now_ms());
-        if record.claim.is_none() && !left.is_zero() {
+        let machines = Machines::clone(&self.0.machines.borrow());
+        // An earlier backup would bring back the old authority, and the keys of removed machines.
+        let has_new_credentials = machines.generation > record.generation;
+        if record.claim.is_none() && !left.is_zero() && !has_new_credentials {
             return Ok(Some(left.min(SLEEP_MAX)));
         }
+        let status = &record.status;
+        let awaited = status.running_on.as_ref().or(status.node.as_ref());
+        let is_removed = awaited.is_some_and(|name| machines.has_removed(name));
         // A claim of this node is from before a restart or an outage of the store.
-        if record.claim.as_ref().or(record.preferred.as_ref()) != Some(&self.0.node_id) {
+        if record.claim.as_ref().or(record.preferred.as_ref()) != Some(&self.0.node_id)
+            && !is_removed
+        {
             let known = known.filter(|(revision, _)| *revision == entry.revision);
             let since = known.map_or_else(Instant::now, |(_, since)| since);
             let left = TAKEOVER_AFTER.saturating_sub(since.elapsed());
@@ -89,6 +98,7 @@ impl Backups {
             }
         }
         record.claim = Some(self.0.node_id.clone());
+        record.generation = record.generation.max(machines.generation);
         record.status.running_on = Some(self.0.node_name.clone());
         let claimed_at = Instant::now();
         if self.replace(Some(&entry), &record).await? {
@@ -191,6 +201,12 @@ impl Backups {
 async fn notify_changes(mut follower: Follower, changed: &Notify) {
     loop {
         follower.next().await;
+        changed.notify_one();
+    }
+}
+
+async fn notify_machine_changes(mut machines: watch::Receiver<Machines>, changed: &Notify) {
+    while machines.changed().await.is_ok() {
         changed.notify_one();
     }
 }

@@ -12,6 +12,7 @@ use crate::testing::{FakeSource, no_s3};
 struct Node {
     backups: Backups,
     source: Arc<FakeSource>,
+    machines: watch::Sender<Machines>,
     _task: JoinSet<()>,
 }
 
@@ -19,6 +20,7 @@ impl Node {
     fn start(name: &str, store: &Arc<MemoryStore>) -> Self {
         let source = Arc::new(FakeSource::default());
         source.set("snapshot", &[]);
+        let machines = watch::Sender::new(Machines::default());
         let backups = Backups::new(Args {
             store: Arc::clone(store) as _,
             source: Arc::clone(&source) as _,
@@ -26,14 +28,22 @@ impl Node {
             cluster: "test".to_owned(),
             node_id: name.parse().unwrap(),
             node_name: name.to_owned(),
+            machines: machines.subscribe(),
         });
         let mut task = JoinSet::new();
         task.spawn(backups.clone().run());
         Self {
             backups,
             source,
+            machines,
             _task: task,
         }
+    }
+
+    /// Tells the node that `n2` is the only machine.
+    fn remove_others(&self, generation: Option<u64>) {
+        let names = vec!["n2".to_owned()];
+        self.machines.send_replace(Machines { names, generation });
     }
 
     async fn until(&self, holds: impl Fn(&BackupStatus) -> bool) -> BackupStatus {
@@ -93,6 +103,41 @@ async fn slow_backup_keeps_its_claim_and_that_of_a_dead_node_is_taken_over() {
     let status = second.until(|status| status.node.is_some()).await;
     assert_eq!(status.node.as_deref(), Some("n2"));
     assert_eq!(status.running_on, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_of_a_removed_node_is_taken_over_at_once() {
+    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let (first, second) = (Node::start("n1", &store), Node::start("n2", &store));
+    first.source.set("snapshot", &["endless"]);
+    first.backups.schedule(&schedule(&dir)).await.unwrap();
+    second.until(|status| status.running_on.is_some()).await;
+
+    drop(first);
+    let removed_at = Instant::now();
+    second.remove_others(None);
+    second
+        .until(|status| status.running_on.as_deref() != Some("n1"))
+        .await;
+    assert!(removed_at.elapsed() < TAKEOVER_AFTER / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_rotation_is_followed_by_one_backup() {
+    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let node = Node::start("n2", &store);
+    node.remove_others(Some(1));
+    node.backups.schedule(&schedule(&dir)).await.unwrap();
+    for (generation, number) in [(Some(1), 1), (None, 1), (Some(2), 2), (Some(2), 2)] {
+        node.remove_others(generation);
+        let later = Instant::now() + TAKEOVER_AFTER;
+        let status = node.until(|_| Instant::now() > later).await;
+        let location = status.location.unwrap();
+        assert!(
+            location.contains(&format!("/backup-00000{number}-")),
+            "{location}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! What admins ask of the cluster through the config API.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::ErrorCode;
@@ -53,6 +54,25 @@ impl Agent {
             )
         };
         self.state().roster().machines.iter().map(peer).collect()
+    }
+
+    /// Reports the names of the machines, and the generation of their credentials unless those are being replaced. It does so at once
+    /// and after each change, until it is dropped.
+    pub async fn follow_machines(&self, report: impl Fn(Vec<String>, Option<u64>)) {
+        let mut states = self.state.subscribe();
+        loop {
+            let state = Arc::clone(&states.borrow_and_update());
+            let roster = state.roster();
+            let names: Vec<_> = roster
+                .machines
+                .iter()
+                .map(|machine| machine.name.clone())
+                .collect();
+            report(names, (!roster.is_rotating()).then_some(roster.generation));
+            if states.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Removes a machine from the roster. The agents then remove its member of etcd, and replace the credentials.

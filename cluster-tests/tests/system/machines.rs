@@ -175,6 +175,7 @@ async fn long_ready_waits_for_the_own_member_except_in_a_cold_start() {
     let site = Site::namespaces(2);
     let [first, second] = site.machines();
     set_up(&[&first, &second]).await;
+    deploy_process(&site, &first).await;
     second.kill9();
     wait_for(&first, 503, false).await;
     first.node().wait_ready(WAIT_MAX).await;

@@ -241,6 +241,25 @@ mod tests {
     }
 
     #[test]
+    fn list_of_machines_shows_a_drain_unless_etcd_fails() {
+        for (state, is_healthy, expected) in [
+            ("alive", true, "healthy"),
+            ("draining", true, "draining"),
+            ("drained", true, "drained"),
+            ("drained", false, "no etcd"),
+        ] {
+            let machine = |name: &str, is_healthy: bool| json!({"name": name, "host": "h", "role": "voter", "isUp": true, "isHealthy": is_healthy});
+            let machines = [machine("n1", true), machine("n2", is_healthy)];
+            let machines = json!({"node": "n1", "isEtcdShared": false, "isRotating": false, "machines": machines});
+            let (machines, nodes) = (machines.to_string(), cluster(state, &Value::Null));
+            let server = Server::new(&[("200 OK", &[], &machines), ("200 OK", &[], &nodes)]);
+            let outcome = server.run("cluster machines");
+            let rows = format!("n1    h     voter  healthy\nn2    h     voter  {expected}\n");
+            assert!(outcome.out.contains(&rows), "{outcome:?}");
+        }
+    }
+
+    #[test]
     fn forced_drain_repeats_the_refusal() {
         let marked = r#"{"node":"n2","revision":9,"warning":"etcd needs it"}"#;
         let empty = cluster("drained", &json!({"revision": 9}));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use protocol::api::{AdminToken, EtcdRole, Machines};
+use protocol::api::{AdminToken, Cluster, EtcdRole, Machines};
 use reqwest::Method;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -44,16 +44,18 @@ pub(super) struct RemoveArgs {
 /// # Errors
 /// When the request fails.
 pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let answer = Api::config(options)?.get(&PATH).await?;
+    let api = Api::config(options)?;
+    let answer = api.get(&PATH).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
     let machines: Machines = answer.json()?;
+    let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
     let rows = machines.machines.iter().map(|machine| {
         let state = match (machine.is_up, machine.is_healthy) {
             (false, _) => "down",
             (true, false) => "no etcd",
-            (true, true) => "healthy",
+            (true, true) => drain_state(&cluster, &machine.name).unwrap_or("healthy"),
         };
         [
             machine.name.as_str(),
@@ -178,6 +180,14 @@ pub(super) async fn rotate_admin_token(
         "the old admin token no longer works; save this one, since it cannot be shown again"
     )?;
     Ok(console.text(&answer.json::<AdminToken>()?.token)?)
+}
+
+/// `draining` or `drained`, if the node is in one of these states.
+fn drain_state<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a str> {
+    let nodes = cluster.nodes.iter().filter(|node| node.name == name);
+    nodes
+        .map(|node| node.state.as_str())
+        .find(|state| matches!(*state, "draining" | "drained"))
 }
 
 /// Undrains a node whose removal was refused, and adds the result to the refusal.

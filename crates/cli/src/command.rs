@@ -329,7 +329,7 @@ async fn perform_as_user(
         Box::pin(context::update(&options, refresh)).await;
     }
     outcome.map_err(|failure| {
-        let failure = own_space(&options, failure);
+        let failure = name_login(&options, command, own_space(&options, failure));
         if uses_login(command) {
             credentials::name_unused_logins(&options, failure)
         } else {
@@ -386,6 +386,34 @@ fn own_space(options: &Options, failure: Failure) -> Failure {
             ))
         }
         _ => failure,
+    }
+}
+
+/// If a node refused the stored login, adds hints: whose it is, and how to use the token of the local node instead.
+fn name_login(options: &Options, command: &Command, failure: Failure) -> Failure {
+    // Without a body, the refusal is not from a node. With that hint, the login was not sent.
+    let is_refused = failure.exit == Exit::Unauthorised
+        && failure.body.is_some()
+        && !failure.hints.iter().any(|hint| hint == api::LOG_IN_HINT);
+    let Some(login) = options.login.as_ref().filter(|_| is_refused) else {
+        return failure;
+    };
+    let email = &login.email;
+    let failure = failure.hint(match &options.context {
+        Some(context) => format!(
+            "the command used the login of {email} for the context {}",
+            context.name
+        ),
+        None => format!("the command used the login of {email}"),
+    });
+    // The admin token has no account.
+    let needs_account = matches!(command, Command::User(_) | Command::Key(_));
+    match options.local.token_file().filter(|_| !needs_account) {
+        Some(file) => failure.hint(format!(
+            "a login goes before this machine's admin token; to use that, add --token-file {}, or run `hearth logout`",
+            file.display()
+        )),
+        None => failure,
     }
 }
 

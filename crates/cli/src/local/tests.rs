@@ -108,6 +108,46 @@ fn managed_node_needs_no_options_and_its_token_goes_nowhere_else() {
 }
 
 #[test]
+fn refusal_names_the_login_and_the_admin_token_of_the_machine() {
+    let machine = Machine::new();
+    let tokens = r#"{"token":"t","refreshToken":"r","expiresInSeconds":900}"#;
+    let node = Server::new(&[
+        ("201 Created", &[], tokens),
+        ("200 OK", &[], r#"{"executions":[]}"#),
+        ("403 Forbidden", &[], r#"{"error":"needs an admin"}"#),
+    ]);
+    let (url, file) = (&node.url, machine.write("token", "local"));
+    let with_token = format!("--token-file {}", file.display());
+    let addresses = serde_json::json!({"api": url, "functionsApi": url, "eventsApi": url});
+    let local = LocalNode {
+        addresses: serde_json::from_value(addresses).unwrap(),
+        token_file: Some(file),
+        ..machine.settings_of(&machine.default)
+    };
+    assert_eq!(machine.run(&local, "login a@b.c --password-file -").code, 0);
+    for (line, names_login, names_token) in [
+        ("cluster".to_owned(), true, true),
+        ("user me".to_owned(), true, false),
+        (
+            format!("--api {url} --functions-api {url} cluster"),
+            true,
+            false,
+        ),
+        (format!("{with_token} cluster"), false, false),
+    ] {
+        let Outcome { code, err, .. } = machine.run(&local, &line);
+        let found = (
+            code,
+            err.contains("login of a@b.c"),
+            err.contains(&with_token),
+        );
+        assert_eq!(found, (77, names_login, names_token), "{line}: {err}");
+    }
+    let last = node.requests().pop().unwrap();
+    assert_eq!(last.header("authorization"), Some("Bearer local"));
+}
+
+#[test]
 fn node_without_authority_must_present_the_certificate_of_its_settings() {
     let (machine, authority) = (Machine::new(), Authority::new("company"));
     let identity = authority.issue("node.example", None);

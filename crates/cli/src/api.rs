@@ -172,6 +172,25 @@ impl Endpoint {
         format!("set the address of the {name} with {option}; its default port is {port}")
     }
 
+    /// The hint for a connection that could not be set up.
+    fn connect_hint(self, base: &Url, cause: &str) -> String {
+        // A server that presents a certificate may be a proxy at the scheme's port.
+        if base.port().is_none() && !cause.contains("certificate") {
+            let port = base.port_or_known_default().unwrap_or_default();
+            let (name, url) = (self.name(), with_default_port(base, self));
+            return format!(
+                "this URL means port {port}; with the default port of the {name}, it is {url}"
+            );
+        }
+        let hint = if base.scheme() == "https" {
+            "if the node has no certificate (tls.cert_file), use an http:// URL; if the system does not trust its \
+             certificate, specify the authority with --ca-file FILE"
+        } else {
+            "check that a node is running there; `hearth dev` starts one on this machine"
+        };
+        hint.to_owned()
+    }
+
     fn option(self) -> &'static str {
         match self {
             Self::Config => "--api URL or HEARTH_API",
@@ -437,12 +456,7 @@ impl Api {
             Exit::Unreachable,
             format!("cannot reach the {name} at {base}: {}", cause(error)),
         )
-        .hint(if base.scheme() == "https" {
-            "if the node has no certificate (tls.cert_file), use an http:// URL; if the system does not trust its \
-             certificate, specify the authority with --ca-file FILE"
-        } else {
-            "check that a node is running there; `hearth dev` starts one on this machine"
-        })
+        .hint(self.endpoint.connect_hint(base, &cause(error)))
         .hint(format!("select another node with {option}"))
     }
 }

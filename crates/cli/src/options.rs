@@ -56,7 +56,7 @@ pub struct Options {
         env = "HEARTH_API",
         hide_env_values = true,
         value_name = "URL",
-        value_parser = base_url
+        value_parser = config_url
     )]
     pub(crate) selected_api: Option<Url>,
 
@@ -377,6 +377,18 @@ pub(crate) fn base_url(text: &str) -> Result<Url, String> {
     Ok(url)
 }
 
+/// Parses the base URL of a config API, or the address of any page of its console.
+fn config_url(text: &str) -> Result<Url, String> {
+    let without_fragment = text.split_once('#').map_or(text, |(before, _)| before);
+    let mut url = base_url(without_fragment)?;
+    let Some(prefix) = url.path().trim_end_matches('/').strip_suffix("/console") else {
+        return base_url(text);
+    };
+    let path = format!("{prefix}/");
+    url.set_path(&path);
+    Ok(url)
+}
+
 /// Longer than any run. A much longer duration would overflow the clock.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -419,6 +431,26 @@ mod tests {
         check("http://user@localhost", false);
         check("http://localhost?x=1", false);
         check("", false);
+    }
+
+    #[test]
+    fn address_of_the_console_selects_its_config_api() {
+        for (text, expected) in [
+            ("https://a:4001/console/", "https://a:4001/"),
+            ("https://a:4001/console", "https://a:4001/"),
+            ("https://a:4001/console/.", "https://a:4001/"),
+            (
+                "https://a:4001/console/#/overview?space=b",
+                "https://a:4001/",
+            ),
+            ("https://a/hearth/console/", "https://a/hearth/"),
+            ("https://a/my-console", "https://a/my-console"),
+            ("https://console", "https://console/"),
+        ] {
+            let hearth = crate::testing::parse(&format!("--api {text} cluster")).unwrap();
+            assert_eq!(hearth.options.selected_api.unwrap().as_str(), expected);
+        }
+        assert!(config_url("https://a:4001/#b").is_err());
     }
 
     #[test]

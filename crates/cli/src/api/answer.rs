@@ -187,9 +187,10 @@ impl Answer {
         let text: String = self.text().trim().chars().take(FOREIGN_CHARS_MAX).collect();
         let separator = if text.is_empty() { "" } else { ": " };
         Failure::new(exit, format!("{asked} returned {status}{separator}{text}")).hint(format!(
-            "check that this is Hearth's {}; set its address with {}",
+            "check that this is Hearth's {}; set its address with {}; its default port is {}",
             endpoint.name(),
-            endpoint.option()
+            endpoint.option(),
+            endpoint.default_port()
         ))
     }
 }

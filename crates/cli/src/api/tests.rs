@@ -1,3 +1,4 @@
+use super::Endpoint;
 use crate::testing::{Server, run_against};
 
 #[test]
@@ -38,6 +39,21 @@ fn a_refused_connection_exits_69_and_says_which_url_and_what_to_try() {
         "{}",
         outcome.err
     );
+}
+
+#[test]
+fn hint_for_a_url_without_a_port_has_the_default_port() {
+    let (refused, untrusted) = ("Connection refused", "invalid peer certificate");
+    for (endpoint, base, cause, expected) in [
+        (Endpoint::Config, "https://a", refused, "port 443"),
+        (Endpoint::Config, "https://a", refused, "https://a:4001/"),
+        (Endpoint::Functions, "http://a", refused, "http://a:3000/"),
+        (Endpoint::Config, "https://a", untrusted, "--ca-file"),
+        (Endpoint::Config, "http://a:1", refused, "hearth dev"),
+    ] {
+        let hint = endpoint.connect_hint(&base.parse().unwrap(), cause);
+        assert!(hint.contains(expected), "{base}: {hint}");
+    }
 }
 
 #[test]

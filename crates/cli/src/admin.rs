@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_secret};
 use crate::records::text;
@@ -90,7 +90,7 @@ pub struct CreateArgs {
 /// Arguments of `hearth admin set-role`.
 #[derive(Debug, Clone, Args)]
 pub struct RoleArgs {
-    /// ID of the user, as `hearth admin users` prints it
+    /// Email address or ID of the user
     #[arg(value_name = "USER")]
     user: String,
 
@@ -102,7 +102,7 @@ pub struct RoleArgs {
 /// Arguments of `hearth admin set-password`.
 #[derive(Debug, Clone, Args)]
 pub struct SetPasswordArgs {
-    /// ID of the user, as `hearth admin users` prints it
+    /// Email address or ID of the user
     #[arg(value_name = "USER")]
     user: String,
 
@@ -113,7 +113,7 @@ pub struct SetPasswordArgs {
 /// Arguments of `hearth admin set-limits`.
 #[derive(Debug, Clone, Args)]
 pub struct SetLimitsArgs {
-    /// ID of the user, as `hearth admin users` prints it
+    /// Email address or ID of the user
     #[arg(value_name = "USER")]
     user: String,
 
@@ -124,7 +124,7 @@ pub struct SetLimitsArgs {
 /// Arguments that name one user.
 #[derive(Debug, Clone, Args)]
 pub struct UserArgs {
-    /// ID of the user, as `hearth admin users` prints it
+    /// Email address or ID of the user
     #[arg(value_name = "USER")]
     user: String,
 }
@@ -145,14 +145,16 @@ pub(crate) async fn run(
         AdminCommand::Users => list(options, console).await,
         AdminCommand::CreateUser(args) => create(options, args, console).await,
         AdminCommand::SetRole(args) => {
-            let path = ["v1", "users", &args.user];
+            let id = user_id(options, &args.user).await?;
+            let path = ["v1", "users", &id];
             let body = json!({ "role": args.role });
             let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
             let done = format!("set the role of {} to {}", args.user, args.role);
             show(options, &answer, &done, console)
         }
         AdminCommand::SetPassword(args) => {
-            let path = ["v1", "users", &args.user];
+            let id = user_id(options, &args.user).await?;
+            let path = ["v1", "users", &id];
             let body = json!({ "password": args.password.read_new(console)? });
             let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
             let done = format!("set a new password for {}", args.user);
@@ -162,7 +164,8 @@ pub(crate) async fn run(
             let limits = args.limits.change(&[]).ok_or_else(|| {
                 Failure::usage("no limit given: see hearth admin set-limits --help")
             })?;
-            let path = ["v1", "users", &args.user];
+            let id = user_id(options, &args.user).await?;
+            let path = ["v1", "users", &id];
             let body = json!({ "limits": limits });
             let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
             let limits = shown(&answer.json::<Value>()?["limits"]);
@@ -170,18 +173,21 @@ pub(crate) async fn run(
             show(options, &answer, &done, console)
         }
         AdminCommand::DeleteUser(args) => {
-            let path = ["v1", "users", &args.user];
+            let id = user_id(options, &args.user).await?;
+            let path = ["v1", "users", &id];
             let answer = send(options, Method::DELETE, &path, None).await?;
             show(options, &answer, &format!("deleted {}", args.user), console)
         }
         AdminCommand::Join(args) => {
-            let path = member(options, &args.user);
+            let id = user_id(options, &args.user).await?;
+            let path = member(options, &id);
             let answer = send(options, Method::PUT, &path, None).await?;
             let done = format!("added {} to space {space}", args.user);
             show(options, &answer, &done, console)
         }
         AdminCommand::Leave(args) => {
-            let path = member(options, &args.user);
+            let id = user_id(options, &args.user).await?;
+            let path = member(options, &id);
             let answer = send(options, Method::DELETE, &path, None).await?;
             let done = format!("removed {} from space {space}", args.user);
             show(options, &answer, &done, console)
@@ -218,7 +224,27 @@ async fn create(
     show(options, &answer, &format!("created {id}"), console)
 }
 
-async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+/// The ID of the user that an argument names by email address or by ID.
+async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
+    if !user.contains('@') {
+        return Ok(user.to_owned());
+    }
+    let users = all_users(options).await?;
+    let email = user.to_lowercase();
+    let found = users
+        .iter()
+        .filter(|found| text(&found["email"]).to_lowercase() == email)
+        .min_by_key(|found| found["state"] == "deleting");
+    found.map(|found| text(&found["id"])).ok_or_else(|| {
+        Failure::new(
+            Exit::Failed,
+            format!("no user has the email address {user}"),
+        )
+        .hint("`hearth admin users` lists the users")
+    })
+}
+
+async fn all_users(options: &Options) -> Result<Vec<Value>, Failure> {
     #[derive(Deserialize)]
     struct Page {
         users: Vec<Value>,
@@ -235,9 +261,13 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
         users.extend(page.users);
         match page.next {
             Some(next) => query = format!("limit={PAGE_LEN}&after={next}"),
-            None => break,
+            None => return Ok(users),
         }
     }
+}
+
+async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    let mut users = all_users(options).await?;
     if let Some(space) = options.explicit_space() {
         users.retain(|user| {
             let mut spaces = user["spaces"].as_array().into_iter().flatten();
@@ -290,5 +320,48 @@ fn show(
     match options.json {
         true => Ok(console.json(&answer.text())?),
         false => Ok(console.text(done)?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Server, run_against};
+
+    const LAST_PAGE: &str = r#"{"users":[{"id":"7","email":"Ada@example.com"}]}"#;
+
+    #[test]
+    fn every_command_finds_a_user_by_email_in_any_case() {
+        let first_page = r#"{"users":[{"id":"6","email":"bob@example.com"}],"next":"6"}"#;
+        for (line, expected) in [
+            ("join USER --space team", "PUT /v1/spaces/team/members/7"),
+            (
+                "leave USER --space team",
+                "DELETE /v1/spaces/team/members/7",
+            ),
+            ("set-role USER admin", "PATCH /v1/users/7"),
+            ("set-password USER --password-file -", "PATCH /v1/users/7"),
+            ("set-limits USER --no-limits", "PATCH /v1/users/7"),
+            ("delete-user USER", "DELETE /v1/users/7"),
+        ] {
+            let server = Server::new(&[
+                ("200 OK", &[], first_page),
+                ("200 OK", &[], LAST_PAGE),
+                ("200 OK", &[], "{}"),
+            ]);
+            let line = format!("admin {line}").replace("USER", "ada@Example.com");
+            let outcome = run_against(&server.url, &line, "password123", false);
+            assert_eq!(outcome.code, 0, "{line}: {}", outcome.err);
+            assert_eq!(server.requests()[2].line, expected);
+        }
+    }
+
+    #[test]
+    fn unknown_email_changes_nothing() {
+        let server = Server::new(&[("200 OK", &[], LAST_PAGE)]);
+        let outcome = server.run("admin delete-user eve@example.com");
+        assert_eq!(outcome.code, 1);
+        let expected = "no user has the email address eve@example.com";
+        assert!(outcome.err.contains(expected), "{outcome:?}");
+        assert_eq!(server.request().line, "GET /v1/users?limit=1000");
     }
 }

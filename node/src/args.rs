@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use cli::parse_setting;
+use cli::pair;
 use config::Settings;
 use config::settings::{Error, Flags, Origin};
 use serde_json::json;
@@ -103,12 +103,12 @@ pub struct NodeArguments {
     #[arg(long, value_name = "URL")]
     pub docker_host: Option<String>,
     /// Any other setting, by its key, such as queue.permits=100; repeatable
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_setting)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
 }
 
 fn parse_label(text: &str) -> Result<(String, String), String> {
-    parse_setting(text).map_err(|_| "expected NAME=VALUE, such as disk=ssd".to_owned())
+    pair(text).map_err(|_| "expected NAME=VALUE, such as disk=ssd".to_owned())
 }
 
 /// Arguments of `hearth dev`.

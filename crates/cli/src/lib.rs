@@ -56,13 +56,13 @@ mod user;
 mod user_file;
 mod version;
 
-pub use cluster::setup::{MachineArgs, SetUpMachine, SetupCommand, SetupError, parse_setting};
+pub use cluster::setup::{MachineArgs, SetUpMachine, SetupCommand, SetupError};
 pub use command::{Command, run};
 pub use command_groups::group_commands;
 pub use failure::{EXIT_CODES, usage_error};
 pub use help::markdown_help;
 pub use local::{LocalNode, LocalSettings, SERVICE_DATA_DIR};
 pub use migrate::{AccountArgs, AccountError, ConnectAccount, LambdaAccount};
-pub use options::Options;
+pub use options::{Options, pair};
 pub use scope::commands_without_scope;
 pub use shell::{CompletionsArgs, ManArgs};

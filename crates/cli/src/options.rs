@@ -405,7 +405,10 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses `KEY=VALUE`.
-pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
+///
+/// # Errors
+/// When the text has no `=`, or no key.
+pub fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("expected KEY=VALUE".to_owned()),

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
-use crate::options::Options;
+use crate::options::{Options, pair};
 
 /// Changes this machine. The token of `join` is its text.
 pub type SetUpMachine =
@@ -77,19 +77,8 @@ pub struct MachineArgs {
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Any setting of the node, such as node.zone=a; repeatable. Machines that join take over those of init that are not about one machine
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_setting)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
-}
-
-/// Reads the value of `--set`.
-///
-/// # Errors
-/// When it has no key.
-pub fn parse_setting(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("expected KEY=VALUE, such as queue.permits=100".to_owned()),
-    }
 }
 
 fn listen_address(text: &str) -> Result<IpAddr, String> {

@@ -12,7 +12,7 @@ use super::record;
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::options::Options;
+use crate::options::{Options, pair};
 use crate::placement;
 
 const EXAMPLES: &str = "\
@@ -63,7 +63,7 @@ pub struct RegisterArgs {
     pub(super) url: Option<String>,
 
     /// Header of each call of the webhook; repeatable
-    #[arg(long, value_name = "NAME=VALUE", value_parser = variable, conflicts_with_all = ["image", "process", "file"])]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair, conflicts_with_all = ["image", "process", "file"])]
     pub(super) header: Vec<(String, String)>,
 
     /// Header of each call of the webhook whose value is a secret of the space, such as `X-Key=key` or `Authorization=Bearer key`; repeatable
@@ -98,7 +98,7 @@ pub struct RegisterArgs {
     pub(super) port: Option<u16>,
 
     /// Environment variable; repeatable
-    #[arg(long, value_name = "KEY=VALUE", value_parser = variable, help_heading = CODE)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = pair, help_heading = CODE)]
     pub(super) env: Vec<(String, String)>,
 
     /// Secret of the space that instances get, as the file `$HEARTH_SECRETS/NAME` or as the given file or variable; repeatable
@@ -166,7 +166,7 @@ pub struct RegisterArgs {
     pub(super) freeze: Option<bool>,
 
     /// Run instances only on nodes that have this label; repeatable
-    #[arg(long, value_name = "LABEL=VALUE", value_parser = variable, help_heading = SCALING)]
+    #[arg(long, value_name = "LABEL=VALUE", value_parser = pair, help_heading = SCALING)]
     pub(super) placement: Vec<(String, String)>,
 
     /// Mark the function as idempotent: an interrupted invocation is retried, and so may run twice
@@ -345,11 +345,4 @@ fn secret_header(text: &str) -> Result<(String, SecretHeader), String> {
         prefix: (!prefix.is_empty()).then(|| prefix.to_owned()),
     };
     Ok((name.to_owned(), header))
-}
-
-fn variable(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("expected KEY=VALUE".to_owned()),
-    }
 }

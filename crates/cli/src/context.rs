@@ -145,9 +145,11 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
         (None, None) => (None, None),
     };
     let context = Context {
-        api: api.clone(),
-        functions_api: options.functions_api.clone(),
-        events_api: options.events_api.clone(),
+        own: Node {
+            api: api.clone(),
+            functions_api: options.functions_api.clone(),
+            events_api: options.events_api.clone(),
+        },
         ca_file,
         authority,
         space: options.selected_space.clone(),
@@ -222,7 +224,7 @@ fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
         [
             mark.to_owned(),
             shown.name.to_owned(),
-            shown.context.api.to_string(),
+            shown.context.own.api.to_string(),
             space.map(ToString::to_string).unwrap_or_default(),
             shown.user.unwrap_or_default(),
         ]
@@ -256,12 +258,12 @@ fn show(options: &Options, args: &ShowArgs, console: &mut Console<'_>) -> Result
     let nodes: Vec<_> = context.nodes.iter().map(|node| node.api.as_str()).collect();
     let rows = [
         ["name", name].map(str::to_owned),
-        ["api".to_owned(), context.api.to_string()],
+        ["api".to_owned(), context.own.api.to_string()],
         [
             "functions-api".to_owned(),
-            context.functions_api.to_string(),
+            context.own.functions_api.to_string(),
         ],
-        ["events-api".to_owned(), context.events_api.to_string()],
+        ["events-api".to_owned(), context.own.events_api.to_string()],
         [
             "ca-file".to_owned(),
             ca_file
@@ -313,7 +315,7 @@ fn shown<'a>(
         name,
         is_current: current(options, contexts) == Some(name),
         context,
-        user: credentials::user_at(options, &context.functions_api)?,
+        user: credentials::user_at(options, &context.own.functions_api)?,
     })
 }
 

@@ -286,9 +286,9 @@ impl Options {
     }
 
     fn apply_context(&mut self, record: &Context) {
-        self.api.clone_from(&record.api);
-        self.functions_api.clone_from(&record.functions_api);
-        self.events_api.clone_from(&record.events_api);
+        self.api.clone_from(&record.own.api);
+        self.functions_api.clone_from(&record.own.functions_api);
+        self.events_api.clone_from(&record.own.events_api);
         self.assumed.clone_from(&record.assumed);
         self.nodes = Nodes::new(record.nodes_in_order());
         if self.selected_space.is_none() {
@@ -315,16 +315,16 @@ impl Options {
         self.api.clone_from(api);
         let is_overruled = self.explicit.has("context_name") && !self.explicit.has("selected_api");
         match context {
-            Some(context) if context.api == *api => {}
+            Some(context) if context.own.api == *api => {}
             Some(_) if is_overruled => self.assumed.clear(),
-            Some(context) if is_same_host(&context.api, api) => {
+            Some(context) if is_same_host(&context.own.api, api) => {
                 // Another port may be another cluster. The context's addresses stay if its node reports none.
-                self.assumed = if context.api.port_or_known_default() == api.port_or_known_default()
-                {
-                    Vec::new()
-                } else {
-                    vec![Endpoint::Functions, Endpoint::Events]
-                };
+                self.assumed =
+                    if context.own.api.port_or_known_default() == api.port_or_known_default() {
+                        Vec::new()
+                    } else {
+                        vec![Endpoint::Functions, Endpoint::Events]
+                    };
             }
             _ => {
                 self.functions_api = with_default_port(api, Endpoint::Functions);

@@ -19,15 +19,9 @@ use crate::user_file::{FileLock, UserFile};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Context {
-    /// The config API.
-    #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
-    pub(crate) api: Url,
-    /// The functions API. A login is stored for its address.
-    #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
-    pub(crate) functions_api: Url,
-    /// The events API.
-    #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
-    pub(crate) events_api: Url,
+    /// The addresses that the context was added with. A login is stored for that of the functions API.
+    #[serde(flatten)]
+    pub(crate) own: Node,
     /// The file of the CA certificates. While it is readable, it goes before `authority`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ca_file: Option<PathBuf>,
@@ -118,11 +112,9 @@ pub(crate) fn name_source(options: &Options, failure: Failure) -> Failure {
         return failure;
     };
     let SelectedContext { name, record, file } = context;
-    let own = [&record.api, &record.functions_api, &record.events_api];
-    let nodes = record.nodes.iter();
+    let nodes = record.nodes.iter().chain([&record.own]);
     let is_from_context = nodes
         .flat_map(|node| [&node.api, &node.functions_api, &node.events_api])
-        .chain(own)
         .any(|url| failure.message.contains(url.as_str()));
     if failure.exit == Exit::Unreachable && is_from_context {
         let file = file.display();
@@ -181,13 +173,8 @@ impl Context {
         if self.nodes.is_empty() {
             return Vec::new();
         }
-        let own = Node {
-            api: self.api.clone(),
-            functions_api: self.functions_api.clone(),
-            events_api: self.events_api.clone(),
-        };
-        let others = self.nodes.iter().filter(|node| node.api != self.api);
-        let mut nodes: Vec<_> = std::iter::once(own).chain(others.cloned()).collect();
+        let others = self.nodes.iter().filter(|node| node.api != self.own.api);
+        let mut nodes: Vec<_> = std::iter::once(&self.own).chain(others).cloned().collect();
         nodes.sort_by_key(|node| Some(node.api.as_str()) != self.last_node.as_deref());
         nodes
     }

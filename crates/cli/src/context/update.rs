@@ -61,8 +61,8 @@ pub(crate) async fn update(options: &Options, refresh: Refresh) {
         record.refreshed_at_ms = Some(now_ms);
         let _ = refresh_record(&mut options, &mut record).await;
     }
-    record.functions_api.clone_from(&options.functions_api);
-    record.events_api.clone_from(&options.events_api);
+    record.own.functions_api.clone_from(&options.functions_api);
+    record.own.events_api.clone_from(&options.events_api);
     record.assumed.clone_from(&options.assumed);
     if record != selected.record {
         // The config directory may be read-only.
@@ -94,7 +94,7 @@ async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(
         nodes.clear();
         record.last_node = None;
     }
-    nodes.retain(|node| may_replace(&record.api, node.url(Endpoint::Config)));
+    nodes.retain(|node| may_replace(&record.own.api, node.url(Endpoint::Config)));
     nodes.truncate(NODES_MAX);
     record.nodes = nodes;
     Ok(())
@@ -104,10 +104,10 @@ async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(
 /// one, which must not get the token.
 fn are_usable(record: &Context, reported: &[Node]) -> bool {
     let is_reported = |api: &Url| reported.iter().any(|node| node.api == *api);
-    let verifies_nodes = record.api.scheme() == "https" && record.authority.is_some();
+    let verifies_nodes = record.own.api.scheme() == "https" && record.authority.is_some();
     // The stored nodes have passed this check, so they outlast the removal of the context's own node.
     verifies_nodes
-        || is_reported(&record.api)
+        || is_reported(&record.own.api)
         || record.nodes.iter().any(|node| is_reported(&node.api))
 }
 

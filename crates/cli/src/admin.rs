@@ -231,17 +231,18 @@ async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
     }
     let users = all_users(options).await?;
     let email = user.to_lowercase();
-    let found = users
+    let ids: Vec<_> = users
         .iter()
         .filter(|found| text(&found["email"]).to_lowercase() == email)
-        .min_by_key(|found| found["state"] == "deleting");
-    found.map(|found| text(&found["id"])).ok_or_else(|| {
-        Failure::new(
-            Exit::Failed,
-            format!("no user has the email address {user}"),
-        )
-        .hint("`hearth admin users` lists the users")
-    })
+        .map(|found| text(&found["id"]))
+        .collect();
+    let message = match ids.as_slice() {
+        [id] => return Ok(id.clone()),
+        [] => format!("no user has the email address {user}"),
+        // An import by an earlier version may have left them.
+        _ => format!("several users have the email address {user}, expected one of their IDs"),
+    };
+    Err(Failure::new(Exit::Failed, message).hint("`hearth admin users` lists the users"))
 }
 
 async fn all_users(options: &Options) -> Result<Vec<Value>, Failure> {
@@ -356,12 +357,14 @@ mod tests {
     }
 
     #[test]
-    fn unknown_email_changes_nothing() {
-        let server = Server::new(&[("200 OK", &[], LAST_PAGE)]);
-        let outcome = server.run("admin delete-user eve@example.com");
-        assert_eq!(outcome.code, 1);
-        let expected = "no user has the email address eve@example.com";
-        assert!(outcome.err.contains(expected), "{outcome:?}");
-        assert_eq!(server.request().line, "GET /v1/users?limit=1000");
+    fn unknown_or_ambiguous_email_changes_nothing() {
+        let two = r#"{"users":[{"id":"1","email":"eve@b.c"},{"id":"2","email":"Eve@b.c"}]}"#;
+        for (page, expected) in [(LAST_PAGE, "no user has"), (two, "several users have")] {
+            let server = Server::new(&[("200 OK", &[], page)]);
+            let outcome = server.run("admin delete-user eve@b.c");
+            assert_eq!(outcome.code, 1);
+            assert!(outcome.err.contains(expected), "{outcome:?}");
+            assert_eq!(server.request().line, "GET /v1/users?limit=1000");
+        }
     }
 }

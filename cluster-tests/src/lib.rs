@@ -5,9 +5,12 @@
 
 pub mod account;
 pub mod api;
+pub mod archive;
 pub mod chaos;
+pub mod clock;
 pub mod clouds;
 pub mod disk;
+pub mod doctor;
 pub mod engine;
 pub mod history;
 pub mod load;

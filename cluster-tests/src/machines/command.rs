@@ -43,6 +43,11 @@ impl Outcome {
         }
     }
 
+    /// Its standard output, whatever its exit code.
+    pub fn output(&self) -> &str {
+        &self.output
+    }
+
     /// Whether it exited with 0.
     pub fn is_ok(&self) -> bool {
         self.code == Some(0)

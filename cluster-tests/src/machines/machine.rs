@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use protocol::api::{EtcdRole, MachineSetup, Machines};
+use protocol::api::{EtcdRole, Findings, MachineSetup, Machines};
 use reqwest::Method;
 
 use super::{Outcome, Site, WAIT_MAX};
@@ -45,6 +45,7 @@ struct Inner {
     /// The site's copy of the token of `init`.
     admin_token_file: PathBuf,
     link: Option<(Arc<Network>, u8)>,
+    env: Mutex<Vec<(String, String)>>,
     node: Mutex<Option<Node>>,
 }
 
@@ -93,6 +94,7 @@ impl Machine {
             cluster_id,
             admin_token_file: site.dir().join("admin-token"),
             link: site.network.clone().map(|network| (network, index)),
+            env: Mutex::default(),
             node: Mutex::default(),
         }))
     }
@@ -123,6 +125,11 @@ impl Machine {
     /// The data directory of its node.
     pub fn data_dir(&self) -> PathBuf {
         self.0.launch.data_dir.clone()
+    }
+
+    /// Sets further variables for the commands and nodes that start from now on, in place of those of an earlier call.
+    pub fn set_env(&self, env: Vec<(String, String)>) {
+        *self.0.env.lock() = env;
     }
 
     /// Runs `hearth cluster VERB` with the options of this machine, and further words that override them.
@@ -172,27 +179,35 @@ impl Machine {
     /// # Panics
     /// When the machine is not set up, since the command would use the default address.
     pub async fn cluster(&self, words: &[&str]) -> Outcome {
-        let settings = self.file("node.toml");
-        assert!(settings.exists(), "{} is not set up", self.name());
-        let mut command = self.hearth();
-        command.env("HEARTH_SETTINGS_FILE", settings);
+        let mut command = self.hearth_for_node();
         command.arg("cluster").args(words);
         Outcome::of(command, Stdio::null()).await
     }
 
+    /// Runs `hearth doctor` for this machine's node, without an address or a token.
+    ///
+    /// # Panics
+    /// When the machine is not set up, or the command prints no findings.
+    pub async fn doctor(&self) -> Findings {
+        let mut command = self.hearth_for_node();
+        command.args(["doctor", "--json"]);
+        let outcome = Outcome::of(command, Stdio::null()).await;
+        serde_json::from_str(outcome.output()).unwrap_or_else(|error| panic!("{error}: {outcome}"))
+    }
+
     /// Reads keys from this machine's member with etcdctl. `credentials` is a directory with `node.pem` and `node.key`.
     pub async fn etcdctl(&self, credentials: Option<&Path>) -> Outcome {
-        let mut command = Command::new("etcdctl");
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        command.env_clear().env("PATH", path);
-        command.arg(format!("--endpoints=https://{}", self.0.etcd_address));
-        command.arg("--cacert").arg(self.file("ca.pem"));
-        if let Some(dir) = credentials {
-            command.arg("--cert").arg(dir.join("node.pem"));
-            command.arg("--key").arg(dir.join("node.key"));
-        }
+        let mut command = self.etcdctl_command(credentials);
         command.args(["get", "--prefix", "--keys-only", "hearth/"]);
         Outcome::of(command, Stdio::null()).await
+    }
+
+    /// Runs etcdctl for this machine's member, with the machine's own certificate.
+    pub async fn etcdctl_as_node(&self, words: &[&str], input: Stdio) -> Outcome {
+        let own = self.file("data/cluster");
+        let mut command = self.etcdctl_command(Some(own.as_path()));
+        command.arg("--command-timeout=30s").args(words);
+        Outcome::of(command, input).await
     }
 
     /// Starts the node, and waits until it is ready.
@@ -207,10 +222,11 @@ impl Machine {
     pub fn spawn(&self) -> Node {
         self.kill9();
         let file = &self.0.admin_token_file;
-        let launch = Launch {
+        let mut launch = Launch {
             token: Some((read(file).trim().to_owned(), file.clone())),
             ..self.0.launch.clone()
         };
+        launch.env.extend(self.0.env.lock().clone());
         let node = Node::start(launch, https_client(&self.read("ca.pem")));
         *self.0.node.lock() = Some(node.clone());
         node
@@ -278,6 +294,28 @@ impl Machine {
         // The contexts of the person who runs the tests stay unused.
         let credentials = self.0.launch.dir.join("credentials.json");
         command.env("HEARTH_CREDENTIALS_FILE", credentials);
+        command.envs(self.0.env.lock().clone());
+        command
+    }
+
+    fn hearth_for_node(&self) -> Command {
+        let settings = self.file("node.toml");
+        assert!(settings.exists(), "{} is not set up", self.name());
+        let mut command = self.hearth();
+        command.env("HEARTH_SETTINGS_FILE", settings);
+        command
+    }
+
+    fn etcdctl_command(&self, credentials: Option<&Path>) -> Command {
+        let mut command = Command::new("etcdctl");
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        command.env_clear().env("PATH", path);
+        command.arg(format!("--endpoints=https://{}", self.0.etcd_address));
+        command.arg("--cacert").arg(self.file("ca.pem"));
+        if let Some(dir) = credentials {
+            command.arg("--cert").arg(dir.join("node.pem"));
+            command.arg("--key").arg(dir.join("node.key"));
+        }
         command
     }
 

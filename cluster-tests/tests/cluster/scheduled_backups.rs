@@ -3,16 +3,10 @@
 use std::path::PathBuf;
 use std::process::Output;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use cluster_tests::node::hearth;
-use cluster_tests::{Node, NodeOptions, Sandbox};
+use cluster_tests::{Node, NodeOptions, Sandbox, archive};
 use reqwest::Method;
 use serde_json::{Value, json};
-
-/// A zip archive with one file, and its digest.
-const ZIP: &str = "UEsDBBQAAAAAAAAAIQCWkhoOBQAAAAUAAAAGAAAAYXBwLnB5cGFzcwpQSwECFAMUAAAAAAAAACEAlpIaDgUAAAAFAAAABgAAAAAAAAAAAAAApIEAAAAAYXBwLnB5UEsFBgAAAAABAAEANAAAACkAAAAAAA==";
-const ZIP_SHA256: &str = "0ed6747c942a14cd20e49b54eed164a358420d4ba804a47478a00dd287c91532";
 
 fn backup(node: &Node, words: &[&str]) -> Output {
     let mut command = hearth();
@@ -27,26 +21,12 @@ fn status_after(node: &Node, words: &[&str]) -> Value {
     report["status"].clone()
 }
 
-/// Imports the function, since a registration needs a runtime to resolve its image.
-async fn deploy(node: &Node, zip: Vec<u8>) {
-    let url = node.config_url(&format!("/v1/spaces/default/archives/{ZIP_SHA256}"));
-    let uploaded = node.request(Method::PUT, &url).body(zip).send().await;
-    let archive: Value = uploaded.expect("it answers").json().await.expect("JSON");
-    let package = json!({"runtime": "python3.12", "code": archive});
-    let provider = json!({"image": "base", "contract": "lambda", "package": package});
-    let function = json!({"space": "default", "functionId": "zipped", "type": "container", "provider": provider});
-    let document = json!({"format": 1, "records": {"functions/default/zipped": function}});
-    let imported = node.config(Method::POST, "/v1/import", Some(&document));
-    let imported = imported.await;
-    assert_eq!(imported.status, 200, "{imported:?}");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_has_etcd_and_the_code_of_another_node() {
     let builder = Sandbox::builder().env("HEARTH_PACKAGES__SWEEP_INTERVAL", "1h");
     let mut sandbox = builder.nodes(1).start().await;
-    let (first, zip) = (sandbox.node(0), STANDARD.decode(ZIP).unwrap());
-    deploy(&first, zip.clone()).await;
+    let first = sandbox.node(0);
+    archive::deploy(&first).await;
     let second = sandbox.add_node(NodeOptions::default());
     sandbox.wait_settled().await;
     assert!(!second.data_dir().join("packages/archives").exists());
@@ -65,8 +45,8 @@ async fn backup_has_etcd_and_the_code_of_another_node() {
     let location = PathBuf::from(status["location"].as_str().unwrap());
     let series = location.parent().unwrap();
     assert_eq!(series.read_dir().unwrap().count(), 2, "code and a backup");
-    let code = series.join("code/default").join(ZIP_SHA256);
-    assert_eq!(std::fs::read(code).unwrap(), zip);
+    let code = series.join("code/default").join(archive::SHA256);
+    assert_eq!(std::fs::read(code).unwrap(), archive::content());
 
     let exported = first.config(Method::GET, "/v1/export", None).await;
     assert!(exported.is_ok() && !exported.body.contains("backups/"));

@@ -5,18 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cluster_tests::{Does, Node, NodeOptions, Record, Sandbox, Webhook, outage, until};
+use cluster_tests::{Does, Node, NodeOptions, Record, Sandbox, Webhook, clock, outage, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 /// The timeout of every wait, for a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-
-/// The library that changes the time for a program, by architecture.
-const FAKETIME: [&str; 2] = [
-    "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
-];
 
 fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -299,21 +293,9 @@ async fn check_missed(hook: &Webhook, missed: i64) {
 /// A node whose clock is an hour off follows the clocks of the others, and reports the skew.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_clock_skew_fires_nothing_early_or_twice() {
-    let library = FAKETIME
-        .into_iter()
-        .find(|path| std::fs::exists(path).unwrap());
-    let library = library.expect("libfaketime is installed: make deps");
     for (offset, how) in [("+1h", "ahead of"), ("-1h", "behind")] {
-        let env = [
-            ("LD_PRELOAD", library),
-            ("FAKETIME", offset),
-            // Only the wall clock is off.
-            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-        ];
         let wrong = NodeOptions {
-            env: env
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .into(),
+            env: clock::offset_env(offset),
             ..NodeOptions::default()
         };
         let sandbox = Sandbox::builder()

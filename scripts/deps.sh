@@ -104,7 +104,7 @@ for group in "${groups[@]}"; do
       need iproute2 has ip
       # What looks around in a container of a function.
       need busybox-static has_static_busybox
-      # A node whose clock is off, for the test of schedules.
+      # A node whose clock is off, for the tests of schedules, of `cluster join` and of `doctor`.
       need faketime has faketime
       # For the example plugins. A rustup that has the target (rustup target add wasm32-unknown-unknown) needs none of the three.
       need rustc scripts/plugins.sh --rustc

@@ -3,11 +3,13 @@
 use std::process::Stdio;
 use std::time::{Duration, UNIX_EPOCH};
 
+use cluster_tests::doctor::describe;
 use cluster_tests::node::hearth;
-use cluster_tests::{Etcd, Node, NodeOptions, Sandbox, eventually};
+use cluster_tests::{Etcd, Node, NodeOptions, Sandbox, eventually, until};
 use protocol::api::{Findings, Severity};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use reqwest::Method;
+use serde_json::{Value, json};
 
 /// How soon a fault must be found. Gossip takes the longest, to report a dead node.
 const FOUND: Duration = Duration::from_secs(20);
@@ -66,15 +68,28 @@ async fn doctor_finds_old_backup_dead_member_dead_node_and_lost_quorum() {
     let report = expect_errors(&node, &["backup -", "etcd_members -", "nodes n2"]).await;
     let remedy = &report.findings[1].remedy;
     assert!(remedy.contains("etcdctl member remove"), "{remedy}");
+    for (breakage, check) in [
+        ("the last backup is from 1970", "backup"),
+        ("one of etcd's three members is killed", "etcd_members"),
+        ("the node n2 is killed", "nodes"),
+    ] {
+        println!("{}", describe(breakage, &report, check));
+    }
 
     etcd[1].kill9();
-    eventually("the lost quorum is found", FOUND, || async {
+    let report = eventually("the lost quorum is found", FOUND, || async {
         let (_, report) = doctor(&node).await;
         let mut findings = report.findings.iter();
         let is_found = findings.any(|it| it.problem.contains("no quorum"));
-        is_found.then_some(()).ok_or_else(|| format!("{report:#?}"))
+        if is_found {
+            Ok(report)
+        } else {
+            Err(format!("{report:#?}"))
+        }
     })
     .await;
+    let breakage = "two of etcd's three members are killed";
+    println!("{}", describe(breakage, &report, "etcd_members"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,7 +122,13 @@ async fn doctor_finds_ending_certificate_full_disk_closed_port_and_stopped_node(
         .start()
         .await;
     let (first, second) = (sandbox.node(0), sandbox.node(1));
-    expect_errors(&first, &["certificates n2", "disk n2"]).await;
+    let report = expect_errors(&first, &["certificates n2", "disk n2"]).await;
+    for (breakage, check) in [
+        ("a certificate of n2 ends in a day", "certificates"),
+        ("the disk of n2 has less room than its reserve", "disk"),
+    ] {
+        println!("{}", describe(breakage, &report, check));
+    }
     let metrics = second.request(Method::GET, &second.config_url("/metrics"));
     let metrics = metrics.send().await.expect("an answer");
     let metrics = metrics.text().await.expect("a body");
@@ -116,8 +137,76 @@ async fn doctor_finds_ending_certificate_full_disk_closed_port_and_stopped_node(
 
     // Only the second node sees this, and the first one still reaches it.
     sandbox.tap().close_tcp_port(&first.peer_address());
-    expect_errors(&first, &["certificates n2", "disk n2", "ports n1"]).await;
+    let report = expect_errors(&first, &["certificates n2", "disk n2", "ports n1"]).await;
+    let breakage = "the peer port of n1 is closed";
+    println!("{}", describe(breakage, &report, "ports"));
 
     first.kill9();
-    expect_errors(&first, &["nodes -"]).await;
+    let report = expect_errors(&first, &["nodes -"]).await;
+    let breakage = "the node that the command asks is killed";
+    println!("{}", describe(breakage, &report, "nodes"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_doctor_finds_full_etcd_and_its_remedy_restores_writes() {
+    const QUOTA_BYTES: u64 = 2_000_000;
+    let etcd = Etcd::temporary_with(&[&format!("--quota-backend-bytes={QUOTA_BYTES}")]).await;
+    let sandbox = Sandbox::builder()
+        .nodes(1)
+        .embedded()
+        .env("HEARTH_STORE__ETCD__ENDPOINTS", &etcd.url())
+        .env("HEARTH_CONTAINERS__DISK_RESERVE", "1MiB")
+        .start()
+        .await;
+    let (node, secret) = (sandbox.node(0), json!({"value": "written"}));
+    let write = || {
+        node.config(
+            Method::PUT,
+            "/v1/spaces/default/secrets/probe",
+            Some(&secret),
+        )
+    };
+    expect_errors(&node, &[]).await;
+
+    // Each value stays in the history.
+    let value = "x".repeat(100_000);
+    until("etcd is full", FOUND, || async {
+        let mut put = tokio::process::Command::new("etcdctl");
+        put.args(["--endpoints", &etcd.url(), "put", "ballast", &value]);
+        let output = put.output().await.expect("run etcdctl");
+        String::from_utf8_lossy(&output.stderr).contains("database space exceeded")
+    })
+    .await;
+    let refused = write().await;
+    assert_eq!(refused.status, 503, "{refused:?}");
+    let report = expect_errors(&node, &["etcd_quota -"]).await;
+    let breakage = "an etcd that was set up by hand is filled to its quota";
+    println!("{}", describe(breakage, &report, "etcd_quota"));
+
+    let finding = &report.findings[0];
+    assert!(finding.problem.contains("NOSPACE"), "{finding:?}");
+    for step in [
+        "delete",
+        "etcdctl compact",
+        "etcdctl defrag",
+        "etcdctl alarm disarm",
+    ] {
+        assert!(finding.remedy.contains(step), "{finding:?}");
+    }
+    etcd.etcdctl(&["del", "ballast"]).await;
+    etcd.compact().await;
+    // etcd compacts in the background.
+    until("the file shrinks", FOUND, || async {
+        etcd.etcdctl(&["defrag"]).await;
+        let status = etcd.etcdctl(&["endpoint", "status", "-w", "json"]).await;
+        let status: Value = serde_json::from_str(&status).unwrap();
+        status[0]["Status"]["dbSize"].as_u64().unwrap() < QUOTA_BYTES / 2
+    })
+    .await;
+    etcd.etcdctl(&["alarm", "disarm"]).await;
+    until("the node writes", FOUND, || async {
+        write().await.status < 300
+    })
+    .await;
+    expect_errors(&node, &[]).await;
 }

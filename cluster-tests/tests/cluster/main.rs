@@ -17,6 +17,7 @@ mod drain;
 mod durable;
 mod edge;
 mod emit;
+mod etcd_maintenance;
 mod events;
 mod executions;
 mod hostile;

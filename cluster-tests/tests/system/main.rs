@@ -9,6 +9,7 @@ mod cloud;
 mod compose;
 mod console;
 mod dev;
+mod doctor;
 mod edge;
 mod engine_outage;
 mod full_disk;

@@ -197,13 +197,15 @@ network_works() {
   eventually port_is open '$P' && eventually downloads && port_is closed 8000
 }
 
+# systemd is not told that the drop-in is gone.
 init_cluster() {
   rm "$DROP_INS/native.conf"
   timeout 10m hearth cluster init --advertise 192.0.2.1 --name vm && hearth ready --wait 5m
 }
 
 calls_through_tls() {
-  hearth invoke echo --timeout 3m | grep called && ! curl --fail --silent --cacert /etc/hearth/ca.pem https://192.0.2.1:4001/v1/cluster
+  hearth invoke echo --timeout 3m | grep called \
+    && curl --silent --include --cacert /etc/hearth/ca.pem https://192.0.2.1:4001/v1/cluster | grep '^HTTP/.* 401'
 }
 
 recovers_from_snapshot() {

@@ -48,7 +48,7 @@ pub(super) fn check_available() -> Result<(), Error> {
 /// Stops the service. Returns whether it was running.
 pub(super) async fn stop() -> Result<bool, Error> {
     let was_active = systemctl(&["is-active", "hearth"]).await.is_ok();
-    if systemctl(&["cat", "hearth"]).await.is_ok() {
+    if is_installed().await? {
         // Also one that waits for its next restart.
         systemctl(&["stop", "hearth"]).await?;
     }
@@ -56,7 +56,13 @@ pub(super) async fn stop() -> Result<bool, Error> {
 }
 
 pub(super) async fn start() -> Result<(), Error> {
-    systemctl(&["start", "hearth"]).await
+    systemctl(&["start", "hearth"]).await.map(drop)
+}
+
+/// `systemctl cat` cannot tell: it also fails when a drop-in was deleted since the last reload.
+async fn is_installed() -> Result<bool, Error> {
+    let state = systemctl(&["show", "--property", "LoadState", "--value", "hearth"]).await?;
+    Ok(state.trim() != "not-found")
 }
 
 /// The user of the service. It is root (`None`), for the native runtime, unless functions may run commands.
@@ -98,7 +104,7 @@ pub(super) async fn enable(
     are_settings_changed: bool,
 ) -> Result<(), Error> {
     let user = user(settings)?;
-    if systemctl(&["cat", "hearth"]).await.is_err() {
+    if !is_installed().await? {
         let binary = install_binary()
             .map_err(|error| Error::file("write", Path::new(BINARY_FILE), error))?;
         write(
@@ -169,7 +175,8 @@ fn give_to(path: &Path, user: &User) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn systemctl(arguments: &[&str]) -> Result<(), Error> {
+/// Returns the output of the command.
+async fn systemctl(arguments: &[&str]) -> Result<String, Error> {
     let mut command = Command::new("systemctl");
     let output = within(
         SYSTEMCTL_TIMEOUT,
@@ -177,7 +184,9 @@ async fn systemctl(arguments: &[&str]) -> Result<(), Error> {
     )
     .await;
     let why = match output {
-        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) if output.status.success() => {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
         Ok(output) => String::from_utf8_lossy(&output.stderr)
             .lines()
             .next()

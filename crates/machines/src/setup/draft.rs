@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use config::Settings;
-use config::settings::{Flags, Origin};
+use config::settings::{AwsSettings, Flags, Origin};
 use toml::Value;
 
 use super::settings_file::{self, Values};
@@ -289,6 +289,17 @@ impl Draft {
             service::user(&settings)?;
         }
         Ok(settings)
+    }
+
+    /// The access to AWS of this command, which also comes from the environment. That part is never written.
+    pub(super) fn aws(&self, target: &Target) -> Result<AwsSettings, Error> {
+        let given = target.settings.iter();
+        let given = given.filter(|(key, _)| key.starts_with("aws."));
+        let flags: Flags = given
+            .map(|(key, text)| (key.clone(), text.as_str().into()))
+            .collect();
+        let file = Some(self.settings_file.as_path()).filter(|file| file.exists());
+        Ok(Settings::load_in(&self.layout.data_dir, file, &flags)?.aws)
     }
 
     /// The settings, with copies in `scratch` of the cluster's files that they name and this machine does not have yet.

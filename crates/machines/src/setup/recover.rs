@@ -71,8 +71,10 @@ impl Recovery {
             ));
         }
         draft.describe_machine(target).await?;
+        let mut settings = draft.settings()?;
+        settings.aws = draft.aws(target)?;
         let recovery = Self {
-            settings: draft.settings()?,
+            settings,
             draft,
             key,
             state,

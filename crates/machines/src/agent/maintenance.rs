@@ -36,10 +36,11 @@ pub(super) async fn run(agent: Arc<Agent>) {
             continue;
         };
         let period = agent.defragmentation_period(roster);
-        let is_due = last_period
-            .replace(period)
-            .is_some_and(|last| last != period)
-            && agent.are_voters_healthy(roster).await;
+        let is_due =
+            *last_period.get_or_insert(period) != period && agent.are_voters_healthy(roster).await;
+        if is_due {
+            last_period = Some(period);
+        }
         let failed = |why: String| {
             Error::unreachable(
                 format!("cannot defragment etcd: {why}"),

@@ -154,7 +154,7 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
     if errors.any(|error| error.contains(NO_SPACE_ALARM)) {
         let text = "etcd is out of space (alarm NOSPACE), and refuses writes";
         let then = if manages_etcd(facts.settings) {
-            "The nodes then clear the alarm"
+            "The nodes then clear the alarm, once a tenth of the quota is free"
         } else {
             "Then run `etcdctl alarm disarm`"
         };

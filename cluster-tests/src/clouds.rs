@@ -61,7 +61,7 @@ impl Moto {
         };
         let ready = format!("{}/moto-api/data.json", moto.url);
         eventually("moto answers", STARTS, || async {
-            reqwest::get(&ready).await.map(drop)
+            crate::client().get(&ready).send().await.map(drop)
         })
         .await;
         moto

@@ -86,6 +86,12 @@ impl Invoker {
                 // The call is in flight until its stream ends, so that the peer is probed until then.
                 let body = body.on_end(|_| drop(in_flight));
                 route.health.note_answered();
+                // A node refuses jobs long before it refuses calls.
+                if attempt.job.is_none()
+                    && matches!(&head.outcome, ReplyOutcome::Failed(failure) if failure.code == ErrorCode::Draining)
+                {
+                    route.health.note_draining();
+                }
                 self.learn(&route, &head, registered.key);
                 self.on_reply(
                     &route.peer.name,

@@ -22,6 +22,10 @@ use crate::executor::Kind;
 /// How long a peer that refused a connection is avoided before it is tried again.
 const REFUSED_PAUSE: Duration = Duration::from_millis(500);
 
+/// How long a peer that refused a call as draining is avoided. Its gossip can arrive after it has closed its idle connections, and
+/// a call that crosses such a close cannot be retried.
+const DRAINING_PAUSE: Duration = Duration::from_secs(2);
+
 /// Calls in flight are broken off when their peer has missed so many probes in a row, and for so long. Both must hold, since this
 /// node may have been paused itself.
 const UNREACHABLE_AFTER: (u32, Duration) = (8, Duration::from_secs(5));
@@ -79,6 +83,8 @@ pub struct Health {
     first_miss_ms: AtomicU64,
     /// Milliseconds after `epoch` until which the peer counts as unreachable.
     refused_until_ms: AtomicU64,
+    /// Milliseconds after `epoch` until which it counts as draining, whatever it gossips.
+    draining_until_ms: AtomicU64,
     failed_calls: Mutex<FailureLog>,
     /// How long its probes take.
     pub(super) latency: Latency,
@@ -276,6 +282,7 @@ impl Health {
             misses_max,
             first_miss_ms: AtomicU64::new(0),
             refused_until_ms: AtomicU64::new(0),
+            draining_until_ms: AtomicU64::new(0),
             failed_calls: Mutex::default(),
             latency: Latency::default(),
         }
@@ -296,6 +303,13 @@ impl Health {
     pub fn note_refused(&self) {
         let until = self.epoch.elapsed() + REFUSED_PAUSE;
         self.refused_until_ms
+            .store(duration_ms(until), Ordering::Release);
+    }
+
+    /// Notes that it refused a call because it drains.
+    pub fn note_draining(&self) {
+        let until = self.epoch.elapsed() + DRAINING_PAUSE;
+        self.draining_until_ms
             .store(duration_ms(until), Ordering::Release);
     }
 
@@ -338,8 +352,11 @@ impl Health {
     }
 
     fn is_refusing(&self) -> bool {
-        let until = self.refused_until_ms.load(Ordering::Acquire);
-        until > 0 && duration_ms(self.epoch.elapsed()) < until
+        let is_ahead = |until: &AtomicU64| {
+            let until = until.load(Ordering::Acquire);
+            until > 0 && duration_ms(self.epoch.elapsed()) < until
+        };
+        is_ahead(&self.refused_until_ms) || is_ahead(&self.draining_until_ms)
     }
 }
 

@@ -220,3 +220,19 @@ async fn drained_peer_gets_no_calls() {
     assert!(!call(&node).await.unwrap().is_forwarded);
     assert!(called_peers(&node).is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn peer_that_refused_as_draining_gets_no_call_before_its_gossip_arrives() {
+    let node = TestNode::start().await;
+    let key = node.register("echo", json!({})).await;
+    let peer = member("n2", &[(key, 8, 1)]);
+    let drains = refusal(ErrorCode::Draining, Component::Peer, "it drains");
+    node.peers.script(&peer.id, [PeerStep::fail(drains)]);
+    let id = peer.id.clone();
+    node.set_members([peer]).await;
+    assert!(!call(&node).await.unwrap().is_forwarded);
+    assert_eq!(called_peers(&node).len(), 1);
+    let is_usable = || node.running.control.invoker.parts.routes.load().peers[&id].is_usable();
+    assert!(!is_usable());
+    until("the peer is tried again", is_usable).await;
+}

@@ -40,11 +40,23 @@ pub enum Feature {
     NodeDrain,
     /// The cluster takes backups on a schedule.
     ScheduledBackups,
+    /// A subscription, a schedule or a destination calls an alias.
+    AliasTargets,
+    /// A host name leads to a function.
+    Domains,
+    /// The store has certificates for domains.
+    Certificates,
+    /// Records belong to an application, which changes by releases.
+    Applications,
+    /// A space has members who change nothing.
+    Viewers,
+    /// A node takes streamed requests and WebSockets from its peers.
+    StreamedRequests,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 24] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -63,6 +75,12 @@ impl Feature {
         Self::Placement,
         Self::NodeDrain,
         Self::ScheduledBackups,
+        Self::AliasTargets,
+        Self::Domains,
+        Self::Certificates,
+        Self::Applications,
+        Self::Viewers,
+        Self::StreamedRequests,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -86,6 +104,12 @@ impl Feature {
             Self::Placement => "placement",
             Self::NodeDrain => "node.drain",
             Self::ScheduledBackups => "backups.schedule",
+            Self::AliasTargets => "targets.alias",
+            Self::Domains => "domains",
+            Self::Certificates => "certificates",
+            Self::Applications => "applications",
+            Self::Viewers => "spaces.viewers",
+            Self::StreamedRequests => "requests.streamed",
         }
     }
 

@@ -159,6 +159,18 @@ text_id!(
 );
 
 text_id!(
+    /// An application's name within its space: 1 to 64 letters, digits, '-' and '_'.
+    ApplicationName,
+    |value| match value {
+        "" => Err(("required", "an application's name is required")),
+        _ if !is_name(value) || value.contains('.') || value.len() > 64 => {
+            Err(("applicationname", "an application's name has at most 64 letters, digits, '-' and '_'"))
+        }
+        _ => Ok(()),
+    }
+);
+
+text_id!(
     /// A node's permanent identity, generated once and stored in its data directory.
     NodeId,
     |value| match value {

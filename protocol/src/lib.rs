@@ -3,9 +3,11 @@
 //! This crate does no I/O, reads no clock and knows no runtime; every other crate may depend on it.
 
 pub mod api;
+pub mod application;
 pub mod code;
 pub mod cors;
 pub mod destination;
+pub mod domain;
 pub mod event;
 pub mod event_source;
 pub mod event_type;
@@ -40,6 +42,7 @@ pub mod version;
 pub use code::{Answered, Component, Effect, ErrorCode, Failure};
 pub use cors::{CorsId, CorsRecord};
 pub use destination::Destination;
+pub use domain::{Domain, DomainName};
 pub use event::Event;
 pub use event_source::{EventSourceMapping, QueueArn};
 pub use event_type::EventTypeRecord;
@@ -48,8 +51,8 @@ pub use feature::Feature;
 pub use function::Function;
 pub use function_url::FunctionUrl;
 pub use id::{
-    AliasName, FunctionId, Generation, InstanceId, InstanceKey, InvocationId, NodeId, SecretName,
-    Space,
+    AliasName, ApplicationName, FunctionId, Generation, InstanceId, InstanceKey, InvocationId,
+    NodeId, SecretName, Space,
 };
 pub use invocation::{Deadline, Hop, Invocation, Phases, Reply};
 pub use nearest::nearest;

@@ -263,6 +263,9 @@ pub struct DeadLetter {
     pub space: Space,
     /// The function of the delivery.
     pub function_id: FunctionId,
+    /// The alias that selects the function's version, also after a redrive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alias: Option<crate::AliasName>,
     /// The subscription that it was made for; absent for a notification to a destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscription_id: Option<String>,

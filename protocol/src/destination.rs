@@ -4,12 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use utoipa::ToSchema;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 
 use crate::api::ExecutionResult;
 use crate::execution::{ExecutionId, Status, Trouble};
-use crate::function::DeliverySpec;
-use crate::id::{FunctionId, Space};
+use crate::function::{DeliverySpec, Function};
+use crate::id::{AliasName, FunctionId, Space};
 use crate::subscription::EventType;
 
 mod message;
@@ -26,11 +27,11 @@ pub const DEPTH_EXTENSION: &str = "hearthdepth";
 const URL_LEN_MAX: usize = 2_048;
 
 /// Who is notified of an end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase", try_from = "Members")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "Written", try_from = "Members")]
 pub enum Destination {
-    /// A function of the same space is called.
-    Function(FunctionId),
+    /// A function of the same space is called: the version that the alias selects, or else its current record.
+    Function(FunctionId, Option<AliasName>),
     /// An event of this type is emitted in the same space.
     Event(EventType),
     /// The notification is posted to this URL.
@@ -39,11 +40,54 @@ pub enum Destination {
     Arn(MessageArn),
 }
 
-/// A destination as it is written: exactly one of these is set.
+/// Who is notified of an end.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+enum Written {
+    /// A function of the same space is called.
+    Function {
+        function: FunctionId,
+        /// The alias that selects the version to call; without one, the function's current record is called.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        alias: Option<AliasName>,
+    },
+    /// An event of this type is emitted in the same space.
+    Event { event: EventType },
+    /// The notification is posted to this URL.
+    Url { url: String },
+    /// The notification is sent to this SQS queue or SNS topic, with the node's credentials.
+    Arn { arn: MessageArn },
+}
+
+impl From<Destination> for Written {
+    fn from(destination: Destination) -> Self {
+        match destination {
+            Destination::Function(function, alias) => Self::Function { function, alias },
+            Destination::Event(event) => Self::Event { event },
+            Destination::Url(url) => Self::Url { url },
+            Destination::Arn(arn) => Self::Arn { arn },
+        }
+    }
+}
+
+impl PartialSchema for Destination {
+    fn schema() -> RefOr<Schema> {
+        Written::schema()
+    }
+}
+
+impl ToSchema for Destination {
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        Written::schemas(schemas);
+    }
+}
+
+/// A destination as it is read: exactly one of these is set, besides `alias`.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `function`, `event`, `url` or `arn`")]
 struct Members {
     function: Option<FunctionId>,
+    alias: Option<AliasName>,
     event: Option<EventType>,
     url: Option<String>,
     arn: Option<MessageArn>,
@@ -53,8 +97,11 @@ impl TryFrom<Members> for Destination {
     type Error = &'static str;
 
     fn try_from(members: Members) -> Result<Self, Self::Error> {
+        if members.alias.is_some() && members.function.is_none() {
+            return Err("`alias` is set, expected it only beside `function`");
+        }
         match (members.function, members.event, members.url, members.arn) {
-            (Some(id), None, None, None) => Ok(Self::Function(id)),
+            (Some(id), None, None, None) => Ok(Self::Function(id, members.alias)),
             (None, Some(event), None, None) => Ok(Self::Event(event)),
             (None, None, Some(url), None) => Ok(Self::Url(url)),
             (None, None, None, Some(arn)) => Ok(Self::Arn(arn)),
@@ -161,7 +208,7 @@ impl Destination {
     /// The invalid field, whose name begins with `field`, its value and what was expected.
     pub fn check(&self, field: &str) -> Result<(), String> {
         match self {
-            Self::Function(_) | Self::Arn(_) => Ok(()),
+            Self::Function(..) | Self::Arn(_) => Ok(()),
             Self::Event(event) => event
                 .check_emitted()
                 .map_err(|expected| format!("{field}.event is \"{event}\", expected {expected}")),
@@ -173,11 +220,25 @@ impl Destination {
 impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Function(id) => write!(f, "function {id}"),
+            Self::Function(id, None) => write!(f, "function {id}"),
+            Self::Function(id, Some(alias)) => write!(f, "function {id}:{alias}"),
             Self::Event(event) => write!(f, "event {event}"),
             Self::Url(url) => f.write_str(url),
             Self::Arn(arn) => f.write_str(arn.as_str()),
         }
+    }
+}
+
+impl Function {
+    /// The aliases among its destinations, each with the name of its field and its function.
+    pub fn destination_aliases(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, &FunctionId, &AliasName)> {
+        let all = self.delivery.iter().flat_map(DeliverySpec::destinations);
+        all.filter_map(|(field, destination)| match destination {
+            Destination::Function(id, Some(alias)) => Some((field, id, alias)),
+            _ => None,
+        })
     }
 }
 
@@ -284,6 +345,22 @@ mod tests {
         check(Status::Succeeded, None, &none, &[]);
         check(Status::Failed, None, &spec("http://s", ""), &[]);
         assert!(destinations(Status::Failed, None, None).is_empty());
+    }
+
+    #[test]
+    fn destination_is_written_as_it_was_read() {
+        for text in [
+            r#"{"function":"f"}"#,
+            r#"{"function":"f","alias":"live"}"#,
+            r#"{"event":"a.b"}"#,
+            r#"{"url":"http://h/"}"#,
+            r#"{"arn":"arn:aws:sqs:eu-west-1:123456789012:q"}"#,
+        ] {
+            let destination: Destination = serde_json::from_str(text).unwrap();
+            assert_eq!(serde_json::to_string(&destination).unwrap(), text);
+        }
+        let refused = serde_json::from_str::<Destination>(r#"{"event":"a","alias":"live"}"#);
+        assert!(refused.unwrap_err().to_string().contains("only beside"));
     }
 
     #[test]

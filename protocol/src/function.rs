@@ -378,7 +378,7 @@ impl Record for Function {
         let mut destinations = delivery.into_iter().flat_map(DeliverySpec::destinations);
         let separators = destinations.find_map(|(_, destination)| match destination {
             Destination::Event(event_type) => event_type.feature(),
-            Destination::Function(_) | Destination::Url(_) | Destination::Arn(_) => None,
+            Destination::Function(..) | Destination::Url(_) | Destination::Arn(_) => None,
         });
         let has_headers = self
             .webhook()
@@ -386,10 +386,12 @@ impl Record for Function {
         let headers = has_headers.then_some(Feature::WebhookHeaders);
         let user = self.user().map(|_| Feature::SandboxUser);
         let threads = self.threads().map(|_| Feature::ThreadLimit);
+        let alias = self.destination_aliases().next();
         [disk, hops, retry_on, separators, headers, user, threads]
             .into_iter()
             .flatten()
             .chain((!self.placement.is_empty()).then_some(Feature::Placement))
+            .chain(alias.map(|_| Feature::AliasTargets))
             .chain(self.attached_features())
             .collect()
     }

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 
 use crate::feature::Feature;
-use crate::id::{FunctionId, Space};
+use crate::id::{AliasName, FunctionId, Space};
 use crate::record::Record;
 use crate::subscription::EventType;
 
@@ -54,6 +54,9 @@ pub struct ScheduleRecord {
     /// The only function that gets the event; when absent, all subscriptions to its type get it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub function_id: Option<FunctionId>,
+    /// The alias of that function that selects the version to call; when absent, its current record is called.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alias: Option<AliasName>,
     /// The type of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_type: Option<EventType>,
@@ -91,7 +94,8 @@ impl Record for ScheduleRecord {
     fn features(&self) -> Vec<Feature> {
         let separators = self.event_type.as_ref().and_then(EventType::feature);
         let overlap = self.skips_overlap().then_some(Feature::ScheduleOverlap);
-        separators.into_iter().chain(overlap).collect()
+        let alias = self.alias.as_ref().map(|_| Feature::AliasTargets);
+        [separators, overlap, alias].into_iter().flatten().collect()
     }
 }
 

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
 use crate::feature::Feature;
-use crate::id::{FunctionId, InvalidId, Space};
+use crate::id::{AliasName, FunctionId, InvalidId, Space};
 use crate::record::Record;
 
 mod id;
@@ -38,6 +38,8 @@ pub struct Subscription {
     pub event: EventType,
     /// The function that gets the event.
     pub function_id: FunctionId,
+    /// The alias that selects the version to call; without one, the function's current record is called. It is no part of the id.
+    pub alias: Option<AliasName>,
     /// The method of an `http` or a typed subscription; others ignore it.
     pub method: Option<Method>,
     /// The path that the event must be sent to; a pattern for `http`, and for typed ones that are sync.
@@ -178,7 +180,9 @@ impl Record for Subscription {
         let delivery = self.delivery.as_ref();
         let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
         let retry_on = retry_on.map(|_| Feature::RetryOn);
-        retry_on.into_iter().chain(self.event.feature()).collect()
+        let alias = self.alias.as_ref().map(|_| Feature::AliasTargets);
+        let features = [retry_on, self.event.feature(), alias];
+        features.into_iter().flatten().collect()
     }
 
     fn key_of(space: &str, id: &str) -> String {

@@ -118,7 +118,7 @@ impl Catalog {
         Err(contended(id))
     }
 
-    /// Deletes an alias. With `at`, only if the record is at that revision.
+    /// Deletes an alias that no record names. With `at`, only if the record is at that revision.
     ///
     /// # Errors
     /// [`Error`]; nothing is deleted then.
@@ -132,6 +132,7 @@ impl Catalog {
         for attempt in 0..ATTEMPTS_MAX {
             let (before, _, mut change) = self.alias_before(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
+            self.check_alias_unused(&before.record).await?;
             change.delete(before.record.key());
             let url = FunctionUrl::id_of(id, Some(name));
             change.delete(FunctionUrl::key_of(space, &url));

@@ -91,6 +91,13 @@ impl Rules for Function {
             };
             change.require(Self::key_of(space, named), unknown);
         }
+        let aliases: Vec<_> = self.destination_aliases().collect();
+        for (field, named, alias) in aliases {
+            let field = format!("{field}.alias");
+            catalog
+                .require_alias(space, (named, alias), &field, change)
+                .await?;
+        }
         for (field, name) in secret_fields(self) {
             let unknown = Error::UnknownSecret {
                 field,
@@ -187,7 +194,7 @@ fn destinations(function: &Function) -> impl Iterator<Item = (&'static str, &str
     let set = function.delivery.as_ref();
     let all = set.into_iter().flat_map(DeliverySpec::destinations);
     all.filter_map(|(field, destination)| match destination {
-        Destination::Function(id) => Some((field, id.as_str())),
+        Destination::Function(id, _) => Some((field, id.as_str())),
         _ => None,
     })
 }

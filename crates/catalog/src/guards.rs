@@ -11,7 +11,7 @@
 //! | `feeds/<space>/<function>` | the event source mappings of a function |
 //! | `needs/<space>/<secret>` | the functions that name a secret |
 //! | `pins/<space>/<secret>` | the versions that name a secret |
-//! | `numbers/<space>/<function>` | the versions and aliases of a function; it has the number of the newest version |
+//! | `numbers/<space>/<function>` | the versions and aliases of a function, and each write of a record that names one of its aliases; it has the number of the newest version |
 //! | `counts/<space>/<kind>` | the number of records of a kind, where it is limited and the store cannot check it |
 
 use protocol::Record;

@@ -11,6 +11,7 @@ pub mod registry;
 pub mod snapshot;
 pub mod transfer;
 
+mod alias_targets;
 mod aliases;
 mod archives;
 mod capabilities;

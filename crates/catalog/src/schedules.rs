@@ -1,5 +1,5 @@
-//! Schedules. Their function must exist, they may not be due more often than the settings allow, and their progress is deleted
-//! with them.
+//! Schedules. Their function and alias must exist, they may not be due more often than the settings allow, and their progress is
+//! deleted with them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,6 +58,12 @@ impl Rules for ScheduleRecord {
         if let Some(function_id) = &self.function_id {
             let unknown = Error::UnknownFunction(function_id.to_string());
             change.require(Function::key_of(space, function_id.as_str()), unknown);
+            if let Some(alias) = &self.alias {
+                let target = (function_id, alias);
+                catalog
+                    .require_alias(space, target, "alias", change)
+                    .await?;
+            }
         }
         Ok(())
     }

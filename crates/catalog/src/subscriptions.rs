@@ -1,5 +1,5 @@
-//! Subscriptions. Their function, authorizer and event type must exist, and the paths of those whose functions answer requests
-//! must not conflict.
+//! Subscriptions. Their function, alias, authorizer and event type must exist, and the paths of those whose functions answer
+//! requests must not conflict.
 
 use std::sync::Arc;
 
@@ -104,6 +104,12 @@ impl Rules for Subscription {
         let function_id = self.function_id.as_str();
         let unknown = Error::UnknownFunction(function_id.to_owned());
         change.require(Function::key_of(space, function_id), unknown);
+        if let Some(alias) = &self.alias {
+            let target = (&self.function_id, alias);
+            catalog
+                .require_alias(space, target, "alias", change)
+                .await?;
+        }
         if let Some(authorizer) = &self.authorizer_id {
             let unknown = Error::UnknownSubscriptionAuthorizer(authorizer.to_string());
             change.require(Function::key_of(space, authorizer.as_str()), unknown);

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::testing::TestCatalog;
 
+mod alias_targets;
 mod cors;
 mod event_types;
 mod schedules;

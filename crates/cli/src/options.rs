@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use clap::Args;
 use parking_lot::Mutex;
-use protocol::Space;
+use protocol::id::InvalidId;
+use protocol::{AliasName, FunctionId, Space};
 use url::Url;
 
 use crate::api::{Endpoint, Nodes, Trust, is_same_host, with_default_port};
@@ -412,6 +413,14 @@ pub fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("expected KEY=VALUE".to_owned()),
+    }
+}
+
+/// Parses `FUNCTION` or `FUNCTION:ALIAS`.
+pub(crate) fn function_and_alias(text: &str) -> Result<(FunctionId, Option<AliasName>), InvalidId> {
+    match text.split_once(':') {
+        Some((id, alias)) => Ok((id.parse()?, Some(alias.parse()?))),
+        None => Ok((text.parse()?, None)),
     }
 }
 

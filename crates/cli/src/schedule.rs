@@ -95,9 +95,10 @@ fn row(record: &Value) -> [String; 6] {
         (Some(cron), None) => cron.to_owned(),
         _ => format!("every {}", text(&record["every"])),
     };
-    let fires = match record["functionId"].as_str() {
-        Some(function) => format!("function {function}"),
-        None => format!("event {}", text(&record["eventType"])),
+    let fires = match (record["functionId"].as_str(), record["alias"].as_str()) {
+        (Some(function), Some(alias)) => format!("function {function}:{alias}"),
+        (Some(function), None) => format!("function {function}"),
+        (None, _) => format!("event {}", text(&record["eventType"])),
     };
     let next = match record["enabled"] {
         Value::Bool(false) => "disabled".to_owned(),

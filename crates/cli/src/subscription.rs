@@ -103,7 +103,10 @@ fn row(record: &Value) -> [String; 6] {
             .map(|method| method.to_string())
             .unwrap_or_default(),
         subscription.path.clone(),
-        subscription.function_id.to_string(),
+        match &subscription.alias {
+            Some(alias) => format!("{}:{alias}", subscription.function_id),
+            None => subscription.function_id.to_string(),
+        },
         (subscription.authorizer_id.as_ref())
             .map(ToString::to_string)
             .unwrap_or_default(),

@@ -10,8 +10,8 @@ use protocol::destination::{EventName, InvocationEnded};
 use protocol::execution::{Status, Trouble};
 use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
 use protocol::{
-    Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, FunctionId,
-    InvocationId, Reply, Space, subscription,
+    Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, InvocationId,
+    Reply, Version, subscription,
 };
 use queue::delivery::RetryOverride;
 use queue::{
@@ -21,6 +21,7 @@ use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;
 
+use crate::callee::{Callee, alias_of, delivery_settings};
 use crate::destinations::{self, CompletionEvent, CompletionNotice, Invoked, Payloads};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
@@ -50,18 +51,8 @@ impl Invocations {
         Self { emitter, guarantee }
     }
 
-    /// The function of a delivery.
-    fn function(&self, space: &Space, function_id: &FunctionId) -> Result<Arc<Function>, Failure> {
-        let registry = self.emitter.node().registry();
-        match registry.function(space, function_id) {
-            Some(registered) => Ok(Arc::clone(&registered.function)),
-            None => Err(Failure::new(
-                ErrorCode::FunctionNotFound,
-                Component::Gateway,
-                Effect::Refused,
-                format!("function {function_id} is not registered in space {space}"),
-            )),
-        }
+    fn callee(&self, delivery: &Delivery) -> Result<Callee, Failure> {
+        Callee::of(&self.emitter.node().registry(), delivery)
     }
 
     /// The chain of an event's delivery. Notifications may exceed the limit, so that `onFailure` learns of a stopped loop.
@@ -81,19 +72,24 @@ impl Invocations {
         }
     }
 
-    async fn call(&self, attempt: &Attempt<'_>, event: &mut Event) -> Result<Completed, Failure> {
+    async fn call(
+        &self,
+        attempt: &Attempt<'_>,
+        event: &mut Event,
+        callee: &Callee,
+    ) -> Result<Completed, Failure> {
         let leased = attempt.leased;
         let delivery = &leased.delivery;
         let (space, function_id) = (&delivery.space, &delivery.function_id);
-        let function = self.function(space, function_id)?;
-        node::check_reserved(&function)?;
-        event.attributes.chain = Some(self.next_hop(leased, event, &function)?);
-        let _admitted = node::admit(self.emitter.node(), &function, leased).await?;
+        let function = &*callee.function;
+        node::check_reserved(&callee.current)?;
+        event.attributes.chain = Some(self.next_hop(leased, event, function)?);
+        let _admitted = node::admit(self.emitter.node(), &callee.current, leased).await?;
         let permitted = self
             .emitter
             .run_invoking_plugins(space, function_id, event)
             .await;
-        let request = permitted.and_then(|()| self.request(delivery, event, &function));
+        let request = permitted.and_then(|()| self.request(delivery, event, callee));
         let outcome = match request {
             Ok(request) => {
                 let started = StepKind::Started(request.id.clone());
@@ -105,7 +101,7 @@ impl Invocations {
                     .invoke_job(request, &EventGate(attempt))
                     .await;
                 let outcome = outcome.map_err(|failed| failed.failure);
-                outcome.and_then(|completed| check_answer(&function, completed))
+                outcome.and_then(|completed| check_answer(function, completed))
             }
             Err(failure) => Err(failure),
         };
@@ -129,8 +125,9 @@ impl Invocations {
         &self,
         delivery: &Delivery,
         event: &Event,
-        function: &Function,
+        callee: &Callee,
     ) -> Result<Request, Failure> {
+        let function = &*callee.function;
         let is_typed = match &delivery.origin {
             Origin::Subscription(id) => id.is_typed(),
             Origin::Execution(_) | Origin::End(_) => false,
@@ -153,7 +150,7 @@ impl Invocations {
             id: InvocationId::random(),
             space: delivery.space.clone(),
             function_id: delivery.function_id.clone(),
-            version: None,
+            version: callee.version,
             payload: encoded.payload,
             content_type: encoded.content_type,
             call: Some(Arc::new(encoded.call)),
@@ -167,7 +164,7 @@ impl Invocations {
         let leased = attempt.leased;
         let notice = self.notice(&leased.delivery)?;
         match &notice.destination {
-            Destination::Function(_) => self.call_and_notify(attempt, notice.event).await,
+            Destination::Function(..) => self.call_and_notify(attempt, notice.event).await,
             Destination::Url(url) => {
                 attempt.start().await?;
                 destinations::post(&self.emitter, url, &notice.event).await
@@ -202,8 +199,9 @@ impl Invocations {
     ) -> Result<(), Failure> {
         let leased = attempt.leased;
         let delivery = &leased.delivery;
-        let completed = self.call(attempt, &mut event).await?;
-        if !self.has_destination(delivery, &event, Status::Succeeded) {
+        let callee = self.callee(delivery)?;
+        let completed = self.call(attempt, &mut event, &callee).await?;
+        if !self.has_destination(delivery, callee.version, &event, Status::Succeeded) {
             return Ok(());
         }
         let value_max = self.value_max();
@@ -215,7 +213,13 @@ impl Invocations {
             ..self.ended(leased, &event, Status::Succeeded)
         };
         let notified = self
-            .notify_destinations(delivery, &event, ended, Some(completed.reply))
+            .notify_destinations(
+                delivery,
+                callee.version,
+                &event,
+                ended,
+                Some(completed.reply),
+            )
             .await;
         notified.map_err(|failure| Failure {
             effect: Effect::Interrupted,
@@ -231,7 +235,7 @@ impl Invocations {
             // A notice to a URL, an event type or an ARN has no function whose record could have destinations.
             Origin::End(_) => match self.notice(delivery) {
                 Ok(CompletionNotice {
-                    destination: Destination::Function(_),
+                    destination: Destination::Function(..),
                     event,
                     ..
                 }) => Some(event),
@@ -242,7 +246,8 @@ impl Invocations {
         let Some(event) = event else {
             return Ok(());
         };
-        if !self.has_destination(delivery, &event, Status::Failed) {
+        let version = self.callee(delivery).ok().and_then(|callee| callee.version);
+        if !self.has_destination(delivery, version, &event, Status::Failed) {
             return Ok(());
         }
         let status = match failure.code {
@@ -255,13 +260,27 @@ impl Invocations {
             error: Some(Trouble::from(failure)),
             ..self.ended(leased, &event, status)
         };
-        self.notify_destinations(delivery, &event, ended, None)
+        self.notify_destinations(delivery, version, &event, ended, None)
             .await
     }
 
     /// Deliveries of system events are best effort, and notify no destination.
-    fn has_destination(&self, delivery: &Delivery, event: &Event, status: Status) -> bool {
-        !event.is_system() && destinations::has_destination(&self.emitter, delivery, None, status)
+    fn has_destination(
+        &self,
+        delivery: &Delivery,
+        version: Option<Version>,
+        event: &Event,
+        status: Status,
+    ) -> bool {
+        let alias = alias_of(delivery);
+        !event.is_system()
+            && destinations::has_destination(
+                &self.emitter,
+                delivery,
+                alias.as_ref(),
+                version,
+                status,
+            )
     }
 
     fn ended(&self, leased: &Leased, event: &Event, status: Status) -> InvocationEnded {
@@ -296,6 +315,7 @@ impl Invocations {
     async fn notify_destinations(
         &self,
         delivery: &Delivery,
+        version: Option<Version>,
         event: &Event,
         data: InvocationEnded,
         reply: Option<Reply>,
@@ -304,8 +324,9 @@ impl Invocations {
         let completion = CompletionEvent {
             id: delivery.id,
             invoked: Invoked {
+                qualifier: alias_of(delivery),
+                version,
                 payloads: Some(Payloads::new(request, &event.data_type, reply)),
-                ..Invoked::default()
             },
             data,
             ended_at_ms: now_ms(),
@@ -356,9 +377,11 @@ impl Deliver for Invocations {
             let is_qualified = matches!(delivery.origin, Origin::Execution(_))
                 && registered.function.delivery_qualifiers().next().is_some();
             let qualifier = is_qualified.then(|| executions::qualifier(delivery));
-            registered
-                .function
-                .delivery_of(qualifier.flatten().as_ref())
+            let qualifier = qualifier.flatten().or_else(|| alias_of(delivery));
+            let version = Callee::of(&registry, delivery)
+                .ok()
+                .and_then(|callee| callee.version);
+            delivery_settings(&registry, &registered.function, qualifier.as_ref(), version)
         });
         let function_spec = function_spec.as_deref();
         let registered = match &delivery.origin {
@@ -415,7 +438,7 @@ impl Deliver for Invocations {
         let delivery = &attempt.leased.delivery;
         match delivery.origin {
             Origin::Execution(id) => {
-                let function = self.function(&delivery.space, &delivery.function_id)?;
+                let function = self.callee(delivery)?.current;
                 executions::run(&self.emitter, attempt, id, &function).await
             }
             Origin::End(_) => self.deliver_end(attempt).await.map(|()| Settled::Delivered),

@@ -19,12 +19,14 @@ use protocol::event::{AwsAccount, rfc3339};
 use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{
-    Component, Destination, Effect, ErrorCode, Event, Failure, Function, Qualifier, Space, api,
+    Component, Destination, Effect, ErrorCode, Event, Failure, Function, Qualifier, Space, Version,
+    api,
 };
 use queue::{Delivery, DeliveryId, Origin};
 use support::Backoff;
 use tokio::time::Instant;
 
+use crate::callee::{Callee, delivery_settings};
 use crate::content;
 use crate::emit::Emitter;
 use crate::executions::{CompletionNotifier, PendingNotification};
@@ -200,9 +202,15 @@ pub(crate) async fn notify(
     let (status, invoked) = (completion.data.status, &completion.invoked);
     let mut targets = destinations(status, completion.callback, None);
     if let Some(registered) = function.filter(|_| !is_too_deep) {
+        // An execution has the settings of the current record, whichever version it ran.
+        let version = invoked
+            .version
+            .filter(|_| completion.data.execution.is_none());
         targets.extend(destinations_of(
+            &registry,
             &registered.function,
             invoked.qualifier.as_ref(),
+            version,
             status,
         ));
     }
@@ -274,6 +282,7 @@ pub(crate) fn has_destination(
     emitter: &Emitter,
     delivery: &Delivery,
     qualifier: Option<&Qualifier>,
+    version: Option<Version>,
     status: Status,
 ) -> bool {
     let registry = emitter.node().registry();
@@ -281,17 +290,20 @@ pub(crate) fn has_destination(
     // While the functions are not loaded, assumes so: `notify` looks again.
     !registry.is_loaded
         || function.is_some_and(|registered| {
-            !destinations_of(&registered.function, qualifier, status).is_empty()
+            !destinations_of(&registry, &registered.function, qualifier, version, status).is_empty()
         })
 }
 
-/// The destinations that a function's record has for an end with this status.
+/// The destinations that a function, or a version of it, has for an end with this status.
 fn destinations_of(
+    registry: &Registry,
     function: &Function,
     qualifier: Option<&Qualifier>,
+    version: Option<Version>,
     status: Status,
 ) -> Vec<(Reason, Destination)> {
-    let mut all = destinations(status, None, function.delivery_of(qualifier).as_deref());
+    let settings = delivery_settings(registry, function, qualifier, version);
+    let mut all = destinations(status, None, settings.as_deref());
     if matches!(status, Status::Failed | Status::Expired)
         && let Some(target) = function.dead_letter_target()
     {
@@ -323,10 +335,13 @@ impl CompletionEvent<'_> {
         let bytes_max = match destination {
             Destination::Arn(arn) if arn.is_topic() => aws::TOPIC_BYTES_MAX,
             Destination::Arn(_) => aws::QUEUE_BYTES_MAX,
-            Destination::Function(id) => match registry.function(&self.data.space, id) {
-                Some(registered) if takes_record(&registered.function) => aws::QUEUE_BYTES_MAX,
-                _ => return notice,
-            },
+            Destination::Function(id, alias) => {
+                let (space, target) = (&self.data.space, (id, alias.as_ref()));
+                match Callee::resolve(registry, space, target, self.id_for(reason)) {
+                    Ok(callee) if takes_record(&callee.function) => aws::QUEUE_BYTES_MAX,
+                    _ => return notice,
+                }
+            }
             Destination::Event(_) | Destination::Url(_) => return notice,
         };
         let bytes_max = if is_whole { bytes_max } else { 0 };
@@ -341,10 +356,10 @@ impl CompletionEvent<'_> {
 
     /// A notification to a function is queued for that function, others for the function that ended.
     fn delivery_of(&self, reason: Reason, notice: &CompletionNotice) -> Delivery {
-        let function_id = match &notice.destination {
-            Destination::Function(function_id) => function_id,
+        let (function_id, alias) = match &notice.destination {
+            Destination::Function(function_id, alias) => (function_id, alias.as_ref()),
             Destination::Event(_) | Destination::Url(_) | Destination::Arn(_) => {
-                &self.data.function_id
+                (&self.data.function_id, None)
             }
         };
         Delivery {
@@ -352,6 +367,7 @@ impl CompletionEvent<'_> {
             event: notice.write(),
             space: self.data.space.clone(),
             function_id: function_id.clone(),
+            alias: alias.cloned(),
             origin: Origin::End(self.id),
             ordinal: 0,
             accepted_at: SystemTime::now(),
@@ -366,7 +382,7 @@ impl CompletionEvent<'_> {
         } = &self.data;
         let event_type = match destination {
             Destination::Event(event_type) => event_type.as_str(),
-            Destination::Function(_) | Destination::Url(_) | Destination::Arn(_) => {
+            Destination::Function(..) | Destination::Url(_) | Destination::Arn(_) => {
                 ENDED_EVENT_TYPE
             }
         };

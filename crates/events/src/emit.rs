@@ -23,6 +23,7 @@ mod system;
 
 pub use system::{About, Outcome};
 
+use crate::callee::Callee;
 use crate::destinations::Destinations;
 use crate::event_log::{EventLog, Step, StepKind};
 use crate::executions::Executions;
@@ -319,8 +320,8 @@ impl Emission<'_> {
         // The data of an HTTP request's event contains the body, so only other events keep their compressed form.
         let is_as_sent = self.event.attributes.compression.is_some();
         let can_read = |delivery: &Delivery| {
-            let registered = registry.function(&delivery.space, &delivery.function_id);
-            registered.is_none_or(|known| is_as_sent && known.function.takes_compressed_data())
+            let callee = Callee::of(registry, delivery).ok();
+            callee.is_none_or(|known| is_as_sent && known.function.takes_compressed_data())
         };
         match deliveries.iter().all(can_read) {
             true => Ok(()),
@@ -352,6 +353,7 @@ fn delivery(
         event,
         space: subscription.space.clone(),
         function_id: subscription.function_id.clone(),
+        alias: subscription.alias.clone(),
         origin: Origin::Subscription(subscription.subscription_id.clone()),
         ordinal,
         accepted_at,

@@ -1,5 +1,6 @@
 //! Processes accepted events and executions: matching, delivery, retries, destinations, schedules.
 
+mod callee;
 pub mod content;
 mod deliver;
 pub mod destinations;

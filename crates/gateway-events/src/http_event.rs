@@ -9,7 +9,7 @@ use gateway_core::{AnswerBody, Error, Shared};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use protocol::event::Payload;
-use protocol::{InvocationId, Space, Subscription};
+use protocol::{InvocationId, Qualifier, Space, Subscription};
 
 use crate::arrival::{Arrival, Params};
 use crate::cors::{self, Rules};
@@ -107,7 +107,8 @@ fn is_taken_as_sent(shared: &Shared, arrival: &Arrival) -> bool {
         .is_ok_and(|space| has_raw_route(shared, &registry, parts, &arrival.target, space.as_ref()))
 }
 
-/// Whether the function that would answer a request as an `http` event takes it as it was sent.
+/// Whether the function that would answer a request as an `http` event takes it as it was sent. The weights of an alias are
+/// ignored, so that equal requests are of the same kind.
 pub(crate) fn has_raw_route(
     shared: &Shared,
     registry: &Registry,
@@ -130,8 +131,16 @@ pub(crate) fn has_raw_route(
         default_space.as_ref(),
         &paths,
     );
-    let registered =
-        matched.and_then(|(route, _)| registry.function(&route.space, &route.function_id));
+    let registered = matched.and_then(|(route, _)| {
+        let (space, id) = (&route.space, &route.function_id);
+        let qualifier = route
+            .alias
+            .clone()
+            .map_or(Qualifier::Latest, Qualifier::Alias);
+        let header = |name: &str| parts.headers.get(name).map(HeaderValue::as_bytes);
+        let version = registry.resolve(space, id, &qualifier, header, f64::INFINITY);
+        registry.at(space, id, version.ok()?)
+    });
     registered.is_some_and(|registered| registered.function.event_format().is_request_as_sent())
 }
 

@@ -50,9 +50,15 @@ async fn run(
     let (function_id, qualifier) =
         Qualifier::split(text(fields, &dispatch::FUNCTION_ID)).map_err(|_| not_found())?;
     let path = arrival.target.event_path();
-    if !registry.subscriptions.invokable(space, &function_id, &path) {
-        return Err(not_found());
-    }
+    let subscription = registry
+        .subscriptions
+        .invoke_route(space, &function_id, &path);
+    let alias = subscription.ok_or_else(not_found)?.alias.clone();
+    // The subscription of an alias opens only that alias.
+    let qualifier = match (alias.map(Qualifier::Alias), qualifier) {
+        (Some(alias), Some(named)) if alias != named => return Err(not_found()),
+        (alias, named) => alias.or(named),
+    };
     let version = match &qualifier {
         Some(qualifier) => qualified::resolve(&registry, space, &function_id, qualifier, fields)?,
         None => None,

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use actors::invoker::Completed;
 use catalog::Registry;
 use events::emit::Emission;
-use gateway_core::{AnswerBody, Error, Shared};
+use gateway_core::{AnswerBody, Error, Shared, qualified};
 use http::{HeaderMap, Method, Response, StatusCode};
 use protocol::event::Payload;
 use protocol::event::cloudevents::{self, Mode};
 use protocol::subscription::HTTP_REQUEST;
-use protocol::{Event, FunctionId, InvocationId, Space, Subscription};
+use protocol::{
+    Event, Function, FunctionId, InvocationId, Qualifier, Space, Subscription, Version,
+};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -37,6 +39,16 @@ pub(crate) struct TypedRequest<'a> {
     /// When the request was read, and the deadline of its authorizers. The function has the time that they leave.
     begun: Instant,
     until: Option<Instant>,
+    /// What answers the request, once it is selected.
+    callee: Option<Callee<'a>>,
+}
+
+/// The record that a subscription calls for one request.
+#[derive(Clone, Copy)]
+struct Callee<'a> {
+    function: &'a Function,
+    /// `None` for the current record.
+    version: Option<Version>,
 }
 
 impl<'a> TypedRequest<'a> {
@@ -56,18 +68,46 @@ impl<'a> TypedRequest<'a> {
             authorizers: Authorizers::default(),
             begun: Instant::now(),
             until: None,
+            callee: None,
         }
     }
 
     /// Limits the authorizers to the deadline of the request, which is that of the function that answers it.
     pub(crate) fn limit(&mut self, subscription: &Subscription) {
-        let (space, function_id) = (&subscription.space, &subscription.function_id);
         if self.has_authorizer(subscription)
-            && let Some(registered) = self.registry.function(space, function_id)
+            && let Ok(callee) = self.select(subscription)
         {
-            let timeout = registered.function.limits().timeout;
+            let timeout = callee.function.limits().timeout;
             self.until = Some(self.begun + timeout + self.shared.start_timeout);
         }
+    }
+
+    /// Selects the version that answers the request, once.
+    fn select(&mut self, subscription: &Subscription) -> Result<Callee<'a>, Error> {
+        if let Some(callee) = self.callee {
+            return Ok(callee);
+        }
+        let (registry, space, id) = (
+            self.registry,
+            &subscription.space,
+            &subscription.function_id,
+        );
+        let version = match &subscription.alias {
+            Some(alias) => {
+                let (alias, fields) =
+                    (Qualifier::Alias(alias.clone()), &self.arrival.parts.headers);
+                qualified::resolve(registry, space, id, &alias, fields)?
+            }
+            None => None,
+        };
+        let registered = registry.at(space, id, version);
+        let registered = registered.ok_or_else(|| Error::not_found("resource not found"))?;
+        let callee = Callee {
+            function: &registered.function,
+            version,
+        };
+        self.callee = Some(callee);
+        Ok(callee)
     }
 
     /// Answers an emitted event: queues it for its subscribers, and then calls the function that answers it, if there is one.
@@ -287,7 +327,12 @@ impl<'a> TypedRequest<'a> {
         match answered {
             Ok((completed, format)) => {
                 let method = &self.arrival.parts.method;
-                function::client_response(self.shared, completed, format, method, fields)
+                let mut response =
+                    function::client_response(self.shared, completed, format, method, fields)?;
+                if let Some(callee) = self.callee.filter(|_| subscription.alias.is_some()) {
+                    qualified::set_version_header(response.headers_mut(), callee.version);
+                }
+                Ok(response)
             }
             Err(error) => Err(error.with_fields(fields)),
         }
@@ -308,7 +353,8 @@ impl<'a> TypedRequest<'a> {
             false => Admitted::default(),
         };
         let event = authorized(event, admitted.said.as_deref());
-        function::run(self, subscription, &event, &admitted).await
+        let callee = self.select(subscription)?;
+        function::run(self, subscription, callee, &event, &admitted).await
     }
 
     /// A plain request as an event of the type `http.request`, which contains forms as text.

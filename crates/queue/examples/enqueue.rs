@@ -148,6 +148,7 @@ fn delivery() -> Delivery {
         event: Bytes::from_static(&[b'x'; EVENT_BYTES]),
         space: Space::default_space(),
         function_id: "function".parse().expect("that is an id"),
+        alias: None,
         origin: Origin::Subscription(SubscriptionId::from_url("user.created,function,%2F")),
         ordinal: 0,
         accepted_at: SystemTime::now(),

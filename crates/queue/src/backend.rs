@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
-    Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space, SubscriptionId,
+    AliasName, Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space,
+    SubscriptionId,
 };
 use tokio::time::Instant;
 
@@ -62,6 +63,8 @@ pub struct Delivery {
     pub space: Space,
     /// The function to call.
     pub function_id: FunctionId,
+    /// The alias that selects the function's version. An execution has its qualifier in `event` instead.
+    pub alias: Option<AliasName>,
     /// What it belongs to.
     pub origin: Origin,
     /// Its index among the deliveries of its event, from 0.

@@ -8,7 +8,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::{Missed, Overlap, ScheduleRecord, cron};
-use crate::id::FunctionId;
+use crate::id::{AliasName, FunctionId};
 use crate::subscription::EventType;
 
 /// Fields that answers have besides the record; they are ignored when a client sends them back.
@@ -39,6 +39,7 @@ struct Sent {
     time_zone: Option<String>,
     every: Option<String>,
     function_id: Option<String>,
+    alias: Option<String>,
     event_type: Option<String>,
     #[serde(rename = "data")]
     _data: Option<Value>,
@@ -86,6 +87,7 @@ impl ScheduleRecord {
             time_zone: sent.time_zone,
             every: every.transpose()?,
             function_id: sent.function_id.map(function_id).transpose()?,
+            alias: sent.alias.as_deref().map(alias).transpose()?,
             event_type: sent.event_type.map(event_type).transpose()?,
             data,
             missed: missed(sent.missed.as_deref())?,
@@ -108,6 +110,10 @@ impl ScheduleRecord {
                 "the type of the event that is emitted, or functionId, the function that gets it";
             return Err(Invalid::missing("eventType", expected));
         }
+        if record.function_id.is_none() && record.alias.is_some() {
+            let expected = "none: only a schedule with functionId has an alias";
+            return Err(Invalid::new("alias", &record.alias, expected));
+        }
         if record.function_id.is_none() && record.skips_overlap() {
             let expected = "allow: only a schedule with functionId has runs";
             return Err(Invalid::new("overlap", &record.overlap, expected));
@@ -119,6 +125,12 @@ impl ScheduleRecord {
 fn function_id(id: String) -> Result<FunctionId, Invalid> {
     id.parse()
         .map_err(|error: crate::id::InvalidId| Invalid::new("functionId", &id, error.expected))
+}
+
+fn alias(name: &str) -> Result<AliasName, Invalid> {
+    name.parse().map_err(|error: crate::id::InvalidId| {
+        Invalid::new("alias", &name, format!("an alias: {}", error.expected))
+    })
 }
 
 fn event_type(name: String) -> Result<EventType, Invalid> {

@@ -10,7 +10,7 @@ use super::{
     WhenFull,
 };
 use crate::function::{check_delivery, check_retry_on};
-use crate::id::{FunctionId, InvalidId, Space};
+use crate::id::{AliasName, FunctionId, InvalidId, Space};
 use crate::json;
 
 mod typed;
@@ -41,6 +41,7 @@ struct Sent {
     mode: Option<Value>,
     event_type: Option<String>,
     function_id: Option<String>,
+    alias: Option<String>,
     method: Option<String>,
     path: Option<String>,
     cors: Option<SentCors>,
@@ -173,6 +174,7 @@ impl Subscription {
             mode: None,
             event,
             function_id,
+            alias: sent.alias.as_deref().map(alias).transpose()?,
             method,
             path,
             cors,
@@ -272,6 +274,13 @@ impl SentDelivery {
         };
         (spec != DeliverySpec::default()).then_some(spec)
     }
+}
+
+fn alias(name: &str) -> Result<AliasName, Invalid> {
+    name.parse().map_err(|error: InvalidId| {
+        let why = error.expected;
+        Invalid::Validation(format!("alias is {name:?}, expected an alias: {why}"))
+    })
 }
 
 /// Parses the id of an authorizer.

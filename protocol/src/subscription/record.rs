@@ -8,12 +8,12 @@ use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use super::{Cors, DeliverySpec, EventType, Method, Mode, OneOrMany, Subscription, SubscriptionId};
-use crate::id::{FunctionId, Space};
+use crate::id::{AliasName, FunctionId, Space};
 
 /// A field that was not set is absent. The order is Event Gateway's, where a typed record has its path before its method.
 impl Serialize for Subscription {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut record = serializer.serialize_struct("Subscription", 12)?;
+        let mut record = serializer.serialize_struct("Subscription", 13)?;
         record.serialize_field("space", &self.space)?;
         record.serialize_field("subscriptionId", &self.subscription_id)?;
         if let Some(mode) = self.mode {
@@ -28,6 +28,7 @@ impl Serialize for Subscription {
             set(&mut record, "method", self.method.as_ref())?;
             record.serialize_field("path", &self.path)?;
         }
+        set(&mut record, "alias", self.alias.as_ref())?;
         set(&mut record, "cors", self.cors.as_ref())?;
         set(&mut record, "authorizerId", self.authorizer_id.as_ref())?;
         set(&mut record, "metadata", self.metadata.as_ref())?;
@@ -63,6 +64,8 @@ struct Record {
     /// The event type, in a typed record.
     event_type: Option<EventType>,
     function_id: FunctionId,
+    /// The alias of `functionId` that selects the version to call; without one, the function's current record is called.
+    alias: Option<AliasName>,
     method: Option<Method>,
     #[schema(required = false)]
     path: String,
@@ -102,6 +105,7 @@ impl<'de> Deserialize<'de> for Subscription {
             mode,
             event,
             function_id: record.function_id,
+            alias: record.alias,
             method: record.method,
             path: record.path,
             cors: record.cors,

@@ -185,15 +185,17 @@ impl Subscriptions {
             .filter(move |subscription| subscription.is_typed() && subscription.method == method)
     }
 
-    /// Whether a function may be called with an `invoke` event on a path.
-    pub fn invokable(&self, space: &Space, function_id: &FunctionId, decoded_path: &str) -> bool {
-        let spaces = self.events.get("invoke");
-        let groups = spaces
-            .into_iter()
-            .flat_map(|spaces| groups(spaces, Some(space)));
-        groups
-            .flat_map(|group| group.at(decoded_path))
-            .any(|subscribed| subscribed.subscription.function_id == *function_id)
+    /// Finds the subscription by which a function may be called with an `invoke` event on a path.
+    pub fn invoke_route(
+        &self,
+        space: &Space,
+        function_id: &FunctionId,
+        decoded_path: &str,
+    ) -> Option<&Arc<Subscription>> {
+        let group = self.events.get("invoke")?.get(space)?;
+        let all = group.at(decoded_path).iter();
+        all.map(|subscribed| &subscribed.subscription)
+            .find(|subscription| subscription.function_id == *function_id)
     }
 
     /// Whether an `invoke` subscription has this path.

@@ -69,6 +69,28 @@ pub enum VersionError {
         /// The function.
         function: String,
     },
+    /// A record names an alias that the function does not have.
+    #[error("{field} is \"{name}\", expected an alias that function \"{function}\" has")]
+    UnknownAlias {
+        /// The field of the record.
+        field: String,
+        /// The alias that it names.
+        name: AliasName,
+        /// The function.
+        function: String,
+    },
+    /// A record calls the alias.
+    #[error(
+        "Alias \"{name}\" of function \"{function}\" cannot be deleted because it's used by {user}."
+    )]
+    AliasInUse {
+        /// The function.
+        function: String,
+        /// The alias.
+        name: AliasName,
+        /// The kind and id of the record.
+        user: String,
+    },
     /// The function has as many aliases as it may have.
     #[error(
         "function {function} has {max} aliases, the maximum (versions.aliases_per_function_max)"
@@ -111,9 +133,12 @@ impl VersionError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::NotFound { .. } | Self::AliasNotFound { .. } => ErrorCode::NotFound,
-            Self::Unknown { .. } | Self::Invalid(_) => ErrorCode::InvalidRequest,
+            Self::Unknown { .. } | Self::UnknownAlias { .. } | Self::Invalid(_) => {
+                ErrorCode::InvalidRequest
+            }
             Self::TooMany { .. }
             | Self::InUse { .. }
+            | Self::AliasInUse { .. }
             | Self::AliasExists { .. }
             | Self::AliasChanged { .. }
             | Self::TooManyAliases { .. }

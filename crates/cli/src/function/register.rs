@@ -12,7 +12,7 @@ use super::record;
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::options::{Options, pair};
+use crate::options::{Options, function_and_alias, pair};
 use crate::placement;
 
 const EXAMPLES: &str = "\
@@ -185,11 +185,11 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "STATUS", value_delimiter = ',', help_heading = SCALING)]
     pub(super) retry_on: Vec<u16>,
 
-    /// Destination for reports of successful queued events and invocations: `function:ID`, `event:TYPE`, a URL, or the ARN of an SQS queue or SNS topic
+    /// Destination for reports of successful queued events and invocations: `function:ID`, `function:ID:ALIAS`, `event:TYPE`, a URL, or the ARN of an SQS queue or SNS topic
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]
     pub(super) on_success: Option<Destination>,
 
-    /// Destination for reports of queued events and invocations that failed and are not retried: `function:ID`, `event:TYPE`, a URL, or the ARN of an SQS queue or SNS topic
+    /// Destination for reports of queued events and invocations that failed and are not retried: `function:ID`, `function:ID:ALIAS`, `event:TYPE`, a URL, or the ARN of an SQS queue or SNS topic
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]
     pub(super) on_failure: Option<Destination>,
 
@@ -313,7 +313,9 @@ fn is_about(failure: &Failure, id: &FunctionId, what: &str) -> bool {
 fn destination(text: &str) -> Result<Destination, String> {
     let invalid = |error: InvalidId| error.expected.to_owned();
     match text.split_once(':') {
-        Some(("function", id)) => id.parse().map(Destination::Function).map_err(invalid),
+        Some(("function", id)) => function_and_alias(id)
+            .map(|(id, alias)| Destination::Function(id, alias))
+            .map_err(invalid),
         Some(("event", event)) => event.parse().map(Destination::Event).map_err(invalid),
         Some(("http" | "https", _)) => Ok(Destination::Url(text.to_owned())),
         Some(("arn", _)) => text.parse().map(Destination::Arn).map_err(invalid),

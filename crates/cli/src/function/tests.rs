@@ -102,6 +102,10 @@ fn destinations_are_functions_event_types_urls_and_arns() {
             json!({ "onSuccess": { "function": "g" }, "onFailure": { "event": "order.failed" } }),
         ),
         (
+            "--on-failure function:g:live",
+            json!({ "onFailure": { "function": "g", "alias": "live" } }),
+        ),
+        (
             "--on-failure function:g --retry-on 404,409",
             json!({ "onFailure": { "function": "g" }, "retryOn": [404, 409] }),
         ),

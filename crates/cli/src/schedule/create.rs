@@ -1,14 +1,14 @@
 //! `hearth schedule create`.
 
 use clap::Args;
-use protocol::{FunctionId, ScheduleId, ScheduleRecord};
+use protocol::{AliasName, FunctionId, ScheduleId, ScheduleRecord};
 use reqwest::{Method, StatusCode};
 use serde_json::{Map, Value};
 
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::options::{Options, pair};
+use crate::options::{Options, function_and_alias, pair};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -49,9 +49,9 @@ pub struct CreateArgs {
     #[arg(long, value_name = "TYPE", required_unless_present = "function")]
     event: Option<String>,
 
-    /// Function that gets the event, in place of the subscribers
-    #[arg(long, value_name = "FUNCTION")]
-    function: Option<FunctionId>,
+    /// Function that gets the event, in place of the subscribers, or `FUNCTION:ALIAS` for the version that the alias selects
+    #[arg(long, value_name = "FUNCTION", value_parser = function_and_alias)]
+    function: Option<(FunctionId, Option<AliasName>)>,
 
     /// Data of the event, any JSON [default: the schedule's ID and the time of the slot]
     #[arg(long, value_name = "JSON")]
@@ -131,11 +131,14 @@ pub(super) async fn run(
 /// A record with only the given options, and with the data unchanged.
 fn record(args: &CreateArgs) -> Result<Vec<u8>, Failure> {
     let mut record = Map::new();
+    let function = args.function.as_ref();
+    let alias = function.and_then(|(_, alias)| alias.as_ref());
     let texts = [
         ("cron", args.cron.as_deref()),
         ("timeZone", args.time_zone.as_deref()),
         ("every", args.every.as_deref()),
-        ("functionId", args.function.as_ref().map(FunctionId::as_str)),
+        ("functionId", function.map(|(id, _)| id.as_str())),
+        ("alias", alias.map(AliasName::as_str)),
         ("eventType", args.event.as_deref()),
         ("missed", args.missed.as_deref()),
         ("overlap", args.overlap.as_deref()),

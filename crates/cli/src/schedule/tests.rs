@@ -25,6 +25,10 @@ fn create_sends_only_what_was_set() {
         &json!({"scheduleId": "a", "every": "30s", "functionId": "f"}),
     );
     check_created(
+        "--every 30s --function f:live",
+        &json!({"scheduleId": "a", "every": "30s", "functionId": "f", "alias": "live"}),
+    );
+    check_created(
         "--every 30s --function f --overlap skip",
         &json!({"scheduleId": "a", "every": "30s", "functionId": "f", "overlap": "skip"}),
     );

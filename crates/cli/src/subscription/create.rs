@@ -3,19 +3,21 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use protocol::{FunctionId, Subscription};
+use protocol::{AliasName, FunctionId, Subscription};
 use reqwest::Method;
 use serde_json::{Map, Value, json};
 
 use crate::api::{Api, Call};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
-use crate::options::{Options, pair};
+use crate::options::{Options, function_and_alias, pair};
 
 const EXAMPLES: &str = "\
 Examples:
   # HTTP requests to the events API: GET /users/7 invokes hello with the parameter id.
   hearth subscription create http hello --method GET --path /users/:id
+  # HTTP requests to the version that the alias prod selects, so that `hearth rollback hello prod` moves them.
+  hearth subscription create http hello:prod --method GET --path /
   # HTTP requests from web pages of one origin.
   hearth subscription create http hello --method POST --path /users --cors-origin https://shop.example
   # HTTP requests that the function who-calls authorises.
@@ -42,9 +44,9 @@ pub struct CreateArgs {
     #[arg(value_name = "EVENT", required_unless_present = "file")]
     event: Option<String>,
 
-    /// Function that gets the event
-    #[arg(value_name = "FUNCTION", required_unless_present = "file")]
-    function: Option<FunctionId>,
+    /// Function that gets the event, or `FUNCTION:ALIAS` for the version that the alias selects
+    #[arg(value_name = "FUNCTION", required_unless_present = "file", value_parser = function_and_alias)]
+    function: Option<(FunctionId, Option<AliasName>)>,
 
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
@@ -171,10 +173,10 @@ fn record(args: &CreateArgs) -> Value {
         }
         None => set("event", event),
     }
-    set(
-        "functionId",
-        args.function.as_ref().map(|id| id.as_str().into()),
-    );
+    if let Some((id, alias)) = &args.function {
+        set("functionId", Some(id.as_str().into()));
+        set("alias", alias.as_ref().map(|name| name.as_str().into()));
+    }
     set(
         "method",
         args.method

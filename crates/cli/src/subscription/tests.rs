@@ -35,6 +35,10 @@ fn create_sends_only_what_was_set() {
         json!({"event": "user.created", "functionId": "f"}),
     );
     check_record(
+        "user.created f:live",
+        json!({"event": "user.created", "functionId": "f", "alias": "live"}),
+    );
+    check_record(
         "http f --method get --path /a --cors",
         json!({"event": "http", "functionId": "f", "method": "GET", "path": "/a", "cors": {}}),
     );

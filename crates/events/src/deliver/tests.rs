@@ -1,5 +1,8 @@
+use catalog::Expected;
+use catalog::testing::TestCatalog;
 use config::Settings;
-use protocol::Subscription;
+use config::store::MemoryStore;
+use protocol::{Alias, Space, Subscription};
 use serde_json::{Value, json};
 
 use super::*;
@@ -22,6 +25,7 @@ async fn subscription_retry_settings_override_those_of_function() {
             event: bytes::Bytes::new(),
             space: subscription.space.clone(),
             function_id: subscription.function_id.clone(),
+            alias: None,
             origin: Origin::Subscription(subscription.subscription_id.clone()),
             ordinal: 0,
             accepted_at: std::time::SystemTime::now(),
@@ -74,4 +78,42 @@ async fn delivery_waits_until_the_node_has_loaded_its_functions() {
         load(loaded);
     });
     assert_eq!(ready, Ok(()));
+}
+
+#[tokio::test]
+async fn delivery_to_an_alias_has_the_retry_settings_of_its_version() {
+    let function = |attempts: u32| {
+        let record = json!({ "type": "http", "provider": { "url": "http://a.example/" }, "delivery": { "attempts": attempts } });
+        Function::parse("default", Some("f"), record.to_string().as_bytes()).unwrap()
+    };
+    let records = TestCatalog::start(Arc::new(MemoryStore::new()));
+    let catalog = &records.catalog;
+    catalog.create(function(2)).await.unwrap();
+    catalog.publish("default", "f", None, None).await.unwrap();
+    catalog.update(function(7), None).await.unwrap();
+    let (id, name) = ("f".parse().unwrap(), "live".parse().unwrap());
+    let live = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#).unwrap();
+    catalog.set_alias(live, Expected::Any).await.unwrap();
+
+    let node = Arc::new(TestNode::default());
+    *node.registry.lock() = records.registry.get();
+    let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
+    let deliver = Invocations::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
+    for (alias, expected) in [(Some("live"), 2), (None, 7), (Some("gone"), 7)] {
+        let delivery = Delivery {
+            id: queue::DeliveryId::random(),
+            event: bytes::Bytes::new(),
+            space: Space::default_space(),
+            function_id: "f".parse().unwrap(),
+            alias: alias.map(|name| name.parse().unwrap()),
+            origin: Origin::Subscription(protocol::SubscriptionId::from_url("a,f,%2F")),
+            ordinal: 0,
+            accepted_at: std::time::SystemTime::now(),
+            not_before: None,
+            may_overflow: false,
+        };
+        let attempts = deliver.retry_override(&delivery).attempts_max;
+        assert_eq!(attempts, Some(expected), "{alias:?}");
+        assert_eq!(deliver.callee(&delivery).is_err(), alias == Some("gone"));
+    }
 }

@@ -38,7 +38,7 @@ pub struct Payloads {
 }
 
 /// What AWS's formats need beyond the data of a notification, whose values are truncated.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Invoked {
     /// The version or alias that the caller named.
     pub(crate) qualifier: Option<Qualifier>,

@@ -95,6 +95,7 @@ fn delivery_to(function_id: &FunctionId, schedule: &ScheduleRecord, event: &Even
         event: write(event),
         space: schedule.space.clone(),
         function_id: function_id.clone(),
+        alias: schedule.alias.clone(),
         origin: Origin::Subscription(SubscriptionId::of_schedule(&schedule.schedule_id)),
         ordinal: 0,
         accepted_at: SystemTime::now(),

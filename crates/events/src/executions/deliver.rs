@@ -189,7 +189,7 @@ async fn succeed(
     };
     let qualifier = submitted.qualifier.as_ref();
     let has_destination =
-        destinations::has_destination(emitter, delivery, qualifier, Status::Succeeded);
+        destinations::has_destination(emitter, delivery, qualifier, None, Status::Succeeded);
     let recorded = executions.succeed(run, &node_name, (start, phases), &result, has_destination);
     // The function has run, so the attempt counts.
     let (is_recorded, notification) = recorded
@@ -287,7 +287,7 @@ async fn give_up(
         .as_ref()
         .and_then(|submitted| submitted.qualifier.as_ref());
     let has_destination =
-        destinations::has_destination(emitter, delivery, qualifier, Status::Failed);
+        destinations::has_destination(emitter, delivery, qualifier, None, Status::Failed);
     let (executions, space) = (emitter.executions(), &delivery.space);
     // First, so that no failed execution lacks its payload because its node died in between.
     let kept = executions

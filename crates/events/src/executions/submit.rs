@@ -166,6 +166,7 @@ async fn enqueue(
         event: event.into_boxed_slice().into(),
         space: request.space,
         function_id: request.function_id,
+        alias: None,
         origin: Origin::Execution(id),
         ordinal: 0,
         accepted_at,

@@ -15,6 +15,7 @@ use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::callee::{Callee, alias_of, delivery_settings};
 use crate::emit::Emitter;
 use crate::node::loaded;
 
@@ -121,12 +122,13 @@ async fn remove(store: &dyn Store, key: &str, delivery: &Delivery) -> Result<(),
 /// The age at which a run counts as lost: its latest start, and then its time limit.
 fn lost_after(emitter: &Emitter, delivery: &Delivery) -> Result<Duration, Failure> {
     let registry = loaded(emitter.node())?;
-    let Some(registered) = registry.function(&delivery.space, &delivery.function_id) else {
+    let Ok(callee) = Callee::of(&registry, delivery) else {
         return Ok(WAIT_MAX);
     };
-    let function = &registered.function;
-    let age_max = function.delivery.as_ref().and_then(|spec| spec.age_max());
-    Ok(age_max.unwrap_or(WAIT_MAX) + function.limits().timeout)
+    let alias = alias_of(delivery);
+    let settings = delivery_settings(&registry, &callee.current, alias.as_ref(), callee.version);
+    let age_max = settings.and_then(|spec| spec.age_max());
+    Ok(age_max.unwrap_or(WAIT_MAX) + callee.function.limits().timeout)
 }
 
 /// Reads a record; an unreadable one counts as missing.

@@ -104,7 +104,7 @@ pub(super) async fn set(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such alias", body = Errors),
-        (status = 409, description = "Other requests change the alias at the same time", body = Errors),
+        (status = 409, description = "A subscription, a schedule or a destination names the alias, or other requests change the alias at the same time", body = Errors),
         (status = 412, description = "`if-match` names another revision", body = Errors),
     ),
 )]

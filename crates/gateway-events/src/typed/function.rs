@@ -7,8 +7,8 @@ use protocol::function::EventFormat;
 use protocol::invocation::AnswerRule;
 use protocol::{Event, Subscription};
 
-use super::TypedRequest;
 use super::authorizer::Admitted;
+use super::{Callee, TypedRequest};
 use crate::call::FunctionCall;
 use crate::response::{self, AnswerFormat};
 use crate::{lambda_request, plugins};
@@ -17,15 +17,12 @@ use crate::{lambda_request, plugins};
 pub(super) async fn run(
     request: &TypedRequest<'_>,
     subscription: &Subscription,
+    callee: Callee<'_>,
     event: &Event,
     admitted: &Admitted,
 ) -> Result<(Completed, AnswerFormat), Error> {
     let (shared, id, arrival) = (request.shared, request.id, request.arrival);
-    let registered = request
-        .registry
-        .function(&subscription.space, &subscription.function_id);
-    let registered = registered.ok_or_else(|| Error::not_found("resource not found"))?;
-    let function = &registered.function;
+    let Callee { function, version } = callee;
     let format = function.event_format();
     let (space, function_id) = (&subscription.space, &subscription.function_id);
     let invoking = plugins::run_invoking_plugins(shared, arrival, event, space, function_id).await;
@@ -40,7 +37,7 @@ pub(super) async fn run(
         event,
         space,
         function_id,
-        version: None,
+        version,
         begun: admitted.begun,
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;

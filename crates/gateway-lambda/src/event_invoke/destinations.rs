@@ -117,7 +117,7 @@ impl SentConfig {
             )),
             Target::Function(id) => {
                 match context.catalog().get::<Function>(space, id.as_str()).await {
-                    Ok(_) => Ok(Destination::Function(id)),
+                    Ok(_) => Ok(Destination::Function(id, None)),
                     Err(catalog::Error::NotFound { .. }) => Err(missing()),
                     Err(error) => Err(error.into()),
                 }
@@ -131,7 +131,7 @@ impl SentConfig {
                 let mut functions = functions.into_iter().map(|stored| stored.record);
                 // Such a function may have credentials that the node lacks.
                 match functions.find(|function| is_target(&function.provider)) {
-                    Some(function) => Ok(Destination::Function(function.function_id.clone())),
+                    Some(function) => Ok(Destination::Function(function.function_id.clone(), None)),
                     None => direct(),
                 }
             }
@@ -213,7 +213,10 @@ pub(super) fn destination_json(
     let (region, account) = (&context.region, &context.account_id);
     let arn = match destination {
         None => return json!({}),
-        Some(Destination::Function(id)) => {
+        Some(Destination::Function(id, Some(alias))) => {
+            format!("{}:{alias}", context.arn(id, None))
+        }
+        Some(Destination::Function(id, None)) => {
             let registered = registry.function(&context.space, id);
             let queue = registered.and_then(|registered| match &registered.function.provider {
                 Provider::AwsSqs(queue) => queue_of(queue),

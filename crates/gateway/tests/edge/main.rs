@@ -9,6 +9,7 @@ mod access;
 mod accounts;
 mod admin;
 mod admission;
+mod alias_targets;
 mod aws;
 mod aws_destinations;
 mod aws_records;

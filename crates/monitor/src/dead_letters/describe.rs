@@ -39,6 +39,7 @@ fn to_api(dead: &DlqEntry) -> (api::DeadLetter, Option<Event>) {
         position: dead.position,
         space: delivery.space.clone(),
         function_id: delivery.function_id.clone(),
+        alias: delivery.alias.clone(),
         subscription_id: match &delivery.origin {
             Origin::Subscription(id) => Some(id.to_string()),
             Origin::Execution(_) | Origin::End(_) => None,

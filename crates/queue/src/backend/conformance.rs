@@ -140,6 +140,7 @@ fn delivery(function: &str, ordinal: u32, bytes: usize) -> Delivery {
         event: Bytes::from(vec![b'x'; bytes]),
         space: Space::default_space(),
         function_id: function.parse().unwrap(),
+        alias: None,
         origin: match ordinal % 2 {
             0 => Origin::Subscription(SubscriptionId::from_url(&format!(
                 "user.created,{function},%2F"

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use protocol::{ExecutionId, Failure, FunctionId, Space, SubscriptionId};
+use protocol::{AliasName, ExecutionId, Failure, FunctionId, Space, SubscriptionId};
 use serde::{Deserialize, Serialize};
 
 use super::{Delivery, DeliveryId, Origin};
@@ -62,6 +62,8 @@ pub(super) struct Row {
     pub(super) space: Space,
     #[serde(rename = "f")]
     pub(super) function_id: FunctionId,
+    #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
+    pub(super) alias: Option<AliasName>,
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub(super) subscription_id: Option<SubscriptionId>,
     /// Instead of a subscription.
@@ -180,6 +182,7 @@ impl<'a> Put<'a> {
                 event,
                 space: delivery.space.clone(),
                 function_id: delivery.function_id.clone(),
+                alias: delivery.alias.clone(),
                 subscription_id,
                 execution_id,
                 end_of,
@@ -214,6 +217,7 @@ impl<'a> Put<'a> {
                 event: event.clone(),
                 space: row.space.clone(),
                 function_id: row.function_id.clone(),
+                alias: row.alias.clone(),
                 origin: row.origin()?,
                 ordinal: row.ordinal,
                 accepted_at: system_time(row.accepted_at),
@@ -348,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn other_origins_are_read_back_as_they_were() {
+    fn other_origins_and_the_alias_are_read_back_as_they_were() {
         for origin in [
             Origin::Execution(ExecutionId::at(SystemTime::now())),
             Origin::End(DeliveryId::random()),
@@ -358,6 +362,7 @@ mod tests {
                 event: Bytes::from_static(b"invocation"),
                 space: Space::default_space(),
                 function_id: "mail".parse().unwrap(),
+                alias: Some("live".parse().unwrap()),
                 origin: origin.clone(),
                 ordinal: 0,
                 accepted_at: system_time(5),
@@ -368,7 +373,8 @@ mod tests {
             let Record::Put(put) = Record::read(&record).unwrap() else {
                 panic!("that is a put");
             };
-            assert_eq!(put.deliveries(|_| true)[0].origin, origin);
+            let read = put.deliveries(|_| true).remove(0);
+            assert_eq!((read.origin, read.alias), (origin, written.alias));
         }
     }
 }

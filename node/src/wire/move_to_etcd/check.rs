@@ -88,6 +88,7 @@ mod tests {
             event: vec![b'x'; bytes].into(),
             space: Space::default_space(),
             function_id: "f".parse().unwrap(),
+            alias: None,
             origin: Origin::Execution(ExecutionId::at(SystemTime::now())),
             ordinal: 0,
             accepted_at: SystemTime::now(),

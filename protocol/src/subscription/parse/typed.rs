@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Invalid, Sent, SentDelivery, ValidationErrors, authorizer};
+use super::{Invalid, Sent, SentDelivery, ValidationErrors, alias, authorizer};
 use crate::id::{FunctionId, Space};
 use crate::subscription::{EventType, Method, Mode, Subscription, SubscriptionId};
 
@@ -50,6 +50,7 @@ impl Subscription {
             mode: Some(mode),
             event,
             function_id,
+            alias: sent.alias.as_deref().map(alias).transpose()?,
             method: Some(method),
             path,
             cors: None,

@@ -123,7 +123,9 @@ fn invoke_event_needs_subscription_of_function_on_path() {
         custom("one", "x", "/a", "g", 1),
     ]);
     let check = |named: &str, function: &str, path: &str, expected: bool| {
-        let is_invokable = index.invokable(&space(named), &function.parse().unwrap(), path);
+        let is_invokable = index
+            .invoke_route(&space(named), &function.parse().unwrap(), path)
+            .is_some();
         assert_eq!(is_invokable, expected, "{named} {function} {path}");
     };
     check("one", "f", "/a", true);

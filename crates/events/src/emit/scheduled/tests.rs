@@ -206,3 +206,11 @@ async fn lost_run_is_replaced_and_its_late_end_changes_nothing() {
         SlotOutcome::Skipped
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn delivery_of_a_slot_has_the_alias_of_its_schedule() {
+    let (_, queues) = start(&Settings::default());
+    let slot = slot(&json!({"functionId": "f", "alias": "live"}));
+    let deliveries = queues.emitter.deliveries(&slot).unwrap();
+    assert_eq!(deliveries[0].alias, Some("live".parse().unwrap()));
+}

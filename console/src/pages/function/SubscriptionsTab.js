@@ -36,6 +36,7 @@ export function SubscriptionsTab({ space, id }) {
   const columns = [
     { title: 'Event', cell: (row) => row.event ?? `${row.eventType} (${row.type})` },
     { title: 'Path', cell: (row) => `${row.method ?? ''} ${row.path}` },
+    { title: 'Alias', cell: (row) => row.alias ?? '–' },
     { title: 'Filter', kind: 'wide', cell: (row) => (row.filter ? JSON.stringify(row.filter) : '–') },
     {
       title: 'Actions',

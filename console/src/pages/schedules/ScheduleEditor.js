@@ -14,10 +14,12 @@ const INTERVAL = /^(\s*\d+\s*[a-z]+)+\s*$/;
 export function ScheduleEditor({ space, schedule, onDone }) {
   /** @param {Fields} fields */
   async function save({ scheduleId, when, timeZone, functionId, eventType, data, enabled }) {
+    const [id, ...alias] = functionId.split(':');
     const record = {
       scheduleId,
       ...(INTERVAL.test(when) ? { every: when } : { cron: when, timeZone }),
-      functionId: functionId || undefined,
+      functionId: id || undefined,
+      alias: alias.join(':') || undefined,
       eventType: eventType || undefined,
       data: parseJson('The data', data),
       enabled: Boolean(enabled),
@@ -32,14 +34,15 @@ export function ScheduleEditor({ space, schedule, onDone }) {
   const button = schedule
     ? { label: 'Edit', title: `Edit ${schedule.scheduleId}` }
     : { label: 'New schedule', tone: 'primary' };
+  const target = schedule?.alias ? `${schedule.functionId}:${schedule.alias}` : schedule?.functionId;
   return html`
     <${DialogButton} ...${button} submit="Save" onSubmit=${save}>
       <${Field} label="Name" name="scheduleId" defaultValue=${schedule?.scheduleId} readOnly=${Boolean(schedule)} required />
       <${Field} label="When" name="when" defaultValue=${schedule?.cron ?? schedule?.every} required
         hint="An interval such as 15m, or a cron expression such as 0 3 * * *." />
       <${Field} label="Time zone, for cron" name="timeZone" defaultValue=${schedule?.timeZone ?? 'UTC'} required />
-      <${Field} label="Function" name="functionId" defaultValue=${schedule?.functionId}
-        hint="Without one, the event goes to all subscribers of its type." />
+      <${Field} label="Function" name="functionId" defaultValue=${target}
+        hint="An ID, or ID:ALIAS. Without one, the event goes to all subscribers of its type." />
       <${Field} label="Event type" name="eventType" defaultValue=${schedule?.eventType} />
       <${Field} label="Data (JSON)" name="data" rows="2" defaultValue=${formatJson(schedule?.data)} />
       <label><input type="checkbox" name="enabled" defaultChecked=${schedule?.enabled !== false} /> Enabled</label>

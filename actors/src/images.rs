@@ -236,6 +236,15 @@ impl Capabilities for Images {
         self.routes.load().nodes_without(feature)
     }
 
+    fn peer_hosts(&self) -> Vec<String> {
+        let routes = self.routes.load();
+        let hosts = routes.peers.values().filter_map(|route| {
+            let (_, authority) = route.state.urls.as_ref()?.events_api.split_once("://")?;
+            Some(authority.rsplit_once(':')?.0.to_owned())
+        });
+        hosts.collect()
+    }
+
     fn allows_processes(&self) -> bool {
         let routes = self.routes.load();
         let mut peers = routes.peers.values();

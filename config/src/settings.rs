@@ -9,6 +9,7 @@ mod cluster;
 mod containers;
 mod destinations;
 mod docker;
+mod domains;
 mod error;
 mod event_sources;
 mod executions;
@@ -48,6 +49,7 @@ pub use cluster::{ClusterSettings, SECRETS_MAX};
 pub use containers::{ContainerRuntime, ContainersSettings};
 pub use destinations::DestinationsSettings;
 pub use docker::{DockerSettings, RegistrySettings};
+pub use domains::DomainsSettings;
 pub use error::{Error, Origin};
 pub use event_sources::EventSourcesSettings;
 pub use executions::ExecutionsSettings;
@@ -135,6 +137,8 @@ section! {
         pub secrets: SecretsSettings = SecretsSettings::default(),
         /// Limits on versions and aliases of functions.
         pub versions: VersionsSettings = VersionsSettings::default(),
+        /// Limits on domains.
+        pub domains: DomainsSettings = DomainsSettings::default(),
         /// Plugins, which are WebAssembly modules that observe, change or refuse events.
         pub plugins: PluginsSettings = PluginsSettings::default(),
         /// Logs of the node and output of functions.

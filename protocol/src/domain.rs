@@ -1,13 +1,16 @@
 //! The record of a domain: a host name, or a path below one, whose requests go to a function as the client sent them.
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::feature::Feature;
 use crate::id::{AliasName, FunctionId, Space};
 use crate::record::Record;
 
+pub mod hosted;
 mod name;
+pub mod pattern;
 
 pub use name::DomainName;
 
@@ -45,5 +48,92 @@ impl Record for Domain {
 
     fn features(&self) -> Vec<Feature> {
         vec![Feature::Domains]
+    }
+}
+
+/// A domain in responses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DomainView {
+    /// The record.
+    #[serde(flatten)]
+    pub domain: Domain,
+    /// Its URLs, with the ports of the node that answers.
+    pub urls: Vec<String>,
+}
+
+/// The domains of a space.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Domains {
+    /// The domains, by name.
+    pub domains: Vec<DomainView>,
+}
+
+impl From<Vec<DomainView>> for Domains {
+    fn from(domains: Vec<DomainView>) -> Self {
+        Self { domains }
+    }
+}
+
+impl Domain {
+    /// Reads and checks a record. `name` comes from the URL of an update and replaces the body's.
+    ///
+    /// # Errors
+    /// Names the invalid field. Unknown fields are refused, since a misspelled `authorizerId` would leave the domain open.
+    pub fn parse(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, String> {
+        let mut sent: Map<String, Value> =
+            serde_json::from_slice(body).map_err(|error| error.to_string())?;
+        sent.remove("urls");
+        sent.insert("space".to_owned(), space.into());
+        sent.extend(name.map(|name| ("name".to_owned(), Value::from(name))));
+        let known = crate::json::fields::<Self>();
+        if let Some(field) = sent.keys().find(|field| !known.contains(&field.as_str())) {
+            return Err(format!(
+                "unknown field {field:?}, expected only {}",
+                known.join(", ")
+            ));
+        }
+        serde_path_to_error::deserialize(Value::Object(sent)).map_err(|error| error.to_string())
+    }
+
+    /// Whether a path is its prefix, or below it.
+    pub fn covers(&self, path: &str) -> bool {
+        let prefix = self.name.prefix();
+        let rest = path.strip_prefix(prefix);
+        prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(body: &str) -> Result<Domain, String> {
+        Domain::parse("default", None, body.as_bytes())
+    }
+
+    #[test]
+    fn response_is_accepted_as_an_update() {
+        let body = br#"{"space":"other","name":"a.example","functionId":"f","urls":[]}"#;
+        let domain = Domain::parse("default", Some("b.example/api"), body).unwrap();
+        assert_eq!(domain.key(), "domains/default/b.example/api");
+    }
+
+    #[test]
+    fn invalid_domain_names_the_field() {
+        for (body, expected) in [
+            (r#"{"name":"a.example"}"#, "missing field `functionId`"),
+            (r#"{"name":"a","functionId":"f"}"#, "name: a domain is"),
+            (r#"{"authorizer":"f"}"#, "unknown field \"authorizer\""),
+        ] {
+            let error = parse(body).unwrap_err();
+            assert!(error.contains(expected), "{body}: {error}");
+        }
+    }
+
+    #[test]
+    fn prefix_covers_whole_segments() {
+        let api = parse(r#"{"name":"a.example/api","functionId":"f"}"#).unwrap();
+        let covered = ["/api", "/api/", "/api/x", "/apis", "/API", "/"].map(|it| api.covers(it));
+        assert_eq!(covered, [true, true, true, false, false, false]);
     }
 }

@@ -15,6 +15,10 @@ section! {
         pub events: SocketAddr = loopback(4000),
         /// Address of the config API, which manages records and reports status and metrics.
         pub config: SocketAddr = loopback(4001),
+        /// Address that serves only domains, with plain HTTP, such as `0.0.0.0:80`. It redirects to `listen.https` once a host has a certificate.
+        pub http: Option<SocketAddr> = None,
+        /// Address that serves only domains, with TLS, such as `0.0.0.0:443`.
+        pub https: Option<SocketAddr> = None,
         /// Address for peers, TCP and UDP.
         pub peer: SocketAddr = loopback(7400),
         /// Port at which functions reach their node (`HEARTH_URL`), on 127.0.0.1 and on the gateway of the containers' network. 0 selects a port from 28000 to 32699 that depends on the node's ID.
@@ -40,6 +44,13 @@ impl ListenSettings {
         ]
     }
 
+    /// The listeners that serve only domains, by key, as far as they are set.
+    pub fn domain_listeners(&self) -> Vec<(&'static str, SocketAddr)> {
+        let http = self.http.map(|address| ("listen.http", address));
+        let https = self.https.map(|address| ("listen.https", address));
+        http.into_iter().chain(https).collect()
+    }
+
     /// The networks of [`ListenSettings::trusted_proxies`]. [`Settings::validate`](super::Settings::validate) has checked them.
     pub fn trusted_networks(&self) -> Vec<Network> {
         let networks = self.trusted_proxies.iter();
@@ -57,12 +68,13 @@ impl ListenSettings {
                 "an address, or a network in CIDR notation such as 10.0.0.0/8",
             )?;
         }
-        let all = [
+        let mut all = vec![
             ("listen.functions", self.functions),
             ("listen.events", self.events),
             ("listen.config", self.config),
             ("listen.peer", self.peer),
         ];
+        all.extend(self.domain_listeners());
         for (index, (key, address)) in all.iter().enumerate() {
             let duplicate = all[..index]
                 .iter()

@@ -185,6 +185,7 @@ impl Settings {
         self.schedules.check()?;
         self.secrets.check()?;
         self.versions.check()?;
+        self.domains.check()?;
         self.plugins.check()?;
         self.logs.check()?;
         self.telemetry.check()?;

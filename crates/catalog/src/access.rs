@@ -20,6 +20,7 @@ use protocol::{Function, FunctionId, SecretName, Space, Subscription};
 pub(crate) use self::audit::ImageChecks;
 pub use self::audit::{Audit, Finding};
 pub(crate) use self::images::IMAGES_PREFIX;
+use crate::domains::DomainRules;
 use crate::{Catalog, Error, Rules};
 
 /// What the operator's settings allow to members and spaces.
@@ -31,6 +32,7 @@ pub struct AccessRules {
     /// `docker.spaces`.
     image_spaces: Vec<String>,
     base_images: BTreeSet<String>,
+    pub(crate) domains: DomainRules,
 }
 
 /// Something that only admins grant, worded as the refusal that others get.
@@ -78,6 +80,7 @@ impl AccessRules {
             base_images: packages::base_images(&settings.packages)
                 .into_values()
                 .collect(),
+            domains: DomainRules::new(settings),
         }
     }
 

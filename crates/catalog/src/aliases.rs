@@ -134,6 +134,8 @@ impl Catalog {
             let before = expect_at(before, id, name, at)?;
             self.check_alias_unused(&before.record).await?;
             change.delete(before.record.key());
+            self.require_no_domain((space, id), Some(name), &mut change)
+                .await?;
             let url = FunctionUrl::id_of(id, Some(name));
             change.delete(FunctionUrl::key_of(space, &url));
             if let Some(revision) = self.commit(change).await? {

@@ -78,6 +78,11 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The hosts at which clients reach the other nodes.
+    fn peer_hosts(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Whether some node runs functions of type `process`.
     fn allows_processes(&self) -> bool;
 }

@@ -113,6 +113,9 @@ pub enum Error {
     /// A version or an alias.
     #[error(transparent)]
     Version(#[from] VersionError),
+    /// A domain is refused.
+    #[error(transparent)]
+    Domain(#[from] crate::DomainError),
     /// A zip archive is missing or too large.
     #[error(transparent)]
     Package(#[from] packages::Error),
@@ -188,6 +191,7 @@ impl Error {
             | Self::UnknownSecret { .. }
             | Self::SecretSize { .. } => ErrorCode::InvalidRequest,
             Self::Version(error) => error.code(),
+            Self::Domain(error) => error.code(),
             Self::Package(error) => error.code(),
             Self::Vault(error) => error.code(),
             Self::Contended(_) => ErrorCode::Overloaded,

@@ -179,6 +179,7 @@ impl Rules for Function {
             change.require_unchanged(key.clone(), guard.as_ref());
             change.delete(key);
         }
+        catalog.require_no_domain((space, id), None, change).await?;
         change.delete(FunctionUrl::key_of(space, id));
         catalog.delete_mappings_with(space, id, change).await?;
         catalog.delete_versions_with(space, id, change).await

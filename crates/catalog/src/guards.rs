@@ -9,6 +9,7 @@
 //! | `authorizes/<space>/<function>` | the event types that a function authorizes |
 //! | `fires/<space>/<function>` | the schedules that are for a function |
 //! | `feeds/<space>/<function>` | the event source mappings of a function |
+//! | `serves/<space>` | the domains of a space |
 //! | `needs/<space>/<secret>` | the functions that name a secret |
 //! | `pins/<space>/<secret>` | the versions that name a secret |
 //! | `numbers/<space>/<function>` | the versions and aliases of a function, and each write of a record that names one of its aliases; it has the number of the newest version |
@@ -46,6 +47,10 @@ pub(crate) fn fires(space: &str, function_id: &str) -> String {
 
 pub(crate) fn feeds(space: &str, function_id: &str) -> String {
     format!("feeds/{space}/{function_id}")
+}
+
+pub(crate) fn serves(space: &str) -> String {
+    format!("serves/{space}")
 }
 
 pub(crate) fn needs(space: &str, secret: &str) -> String {

@@ -4,7 +4,7 @@ use accounts::backup::{check_key, check_space, check_user};
 use accounts::records::{key, space, user};
 use protocol::package::LayerVersion;
 use protocol::{
-    Alias, CorsRecord, EventSourceMapping, EventTypeRecord, Function, FunctionUrl,
+    Alias, CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, FunctionUrl,
     PublishedVersion, ScheduleRecord, SecretRecord, Subscription,
 };
 
@@ -15,6 +15,7 @@ use crate::registry::tables::{TableKind, table_of};
 /// The kinds that each node looks up by space and id only.
 pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
     vec![
+        table_of::<Domain>(),
         table_of::<EventSourceMapping>(),
         table_of::<EventTypeRecord>(),
         table_of::<FunctionUrl>(),
@@ -24,7 +25,7 @@ pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
 }
 
 /// The kinds that are exported, in the order in which an import writes them: records come after those that they name.
-pub(crate) const BACKUP_KINDS: [Kind; 18] = [
+pub(crate) const BACKUP_KINDS: [Kind; 20] = [
     Kind::account(user::PREFIX, check_user),
     // An import makes these anew from the users.
     Kind::account(user::EMAILS_PREFIX, |_, _| Ok(())),
@@ -39,6 +40,8 @@ pub(crate) const BACKUP_KINDS: [Kind; 18] = [
     Kind::record::<PublishedVersion>(),
     Kind::record::<Alias>(),
     Kind::record::<FunctionUrl>(),
+    Kind::record::<Domain>(),
+    Kind::plain(crate::domains::HOSTS_PREFIX, crate::domains::check_claim),
     Kind::record::<EventTypeRecord>(),
     Kind::record::<Subscription>(),
     Kind::record::<CorsRecord>(),

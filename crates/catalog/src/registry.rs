@@ -13,6 +13,7 @@ use protocol::{
 mod changes;
 mod cors;
 mod disk;
+mod domains;
 pub mod follow;
 mod records;
 mod replica;
@@ -25,6 +26,7 @@ pub(crate) mod versions;
 use crate::Versioned;
 pub use changes::FunctionChanges;
 pub use cors::CorsIndex;
+pub use domains::{DomainIndex, HostDomains};
 pub use subscriptions::{Matched, Subscribed, Subscriptions};
 pub use table::{Indexed, Table};
 pub use tables::Tables;
@@ -44,6 +46,8 @@ pub struct Registry {
     pub subscriptions: Subscriptions,
     /// The CORS configurations.
     pub cors: CorsIndex,
+    /// The domains, by host.
+    pub domains: DomainIndex,
     /// The revision as of which the versions of functions are complete.
     pub versions_revision: Revision,
     /// The revision as of which the aliases are complete.

@@ -16,6 +16,7 @@ use crate::testing::TestCatalog;
 
 mod alias_targets;
 mod cors;
+mod domains;
 mod event_types;
 mod schedules;
 mod secrets;

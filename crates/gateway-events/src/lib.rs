@@ -10,7 +10,6 @@ mod cors;
 mod custom;
 mod dispatch;
 mod function_url;
-mod hosted;
 mod http_event;
 mod invoke;
 mod lambda_request;

@@ -7,8 +7,7 @@ use gateway_core::{Error, headers};
 use http::request::Parts;
 use http::{HeaderMap, Uri, header};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
-
-use crate::hosted;
+use protocol::domain::hosted;
 
 /// The characters that a path cannot contain. `%` is not among them, so that existing escapes stay as they are.
 const NOT_IN_PATH: &AsciiSet = &CONTROLS

@@ -441,6 +441,11 @@ fn numbers_out_of_range_are_refused() {
         ("[store.etcd]\ncert_file = \"c\"", "store.etcd.key_file"),
         ("[store.etcd]\nprefix = \"/x\"", "store.etcd.prefix"),
         ("[listen]\nevents = \"127.0.0.1:3000\"", "listen.events"),
+        ("[listen]\nhttps = \"127.0.0.1:4000\"", "listen.https"),
+        (
+            "[domains]\nreserved = [\"a.example:80\"]",
+            "domains.reserved",
+        ),
         ("[docker]\nhost = \"/var/run/docker.sock\"", "docker.host"),
         ("[docker]\npids_max = 0", "docker.pids_max"),
     ] {

@@ -27,6 +27,9 @@ pub struct SpaceSettings {
     /// The limits of the space.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: SpaceLimits,
+    /// The host names that its members may take as domains; `*.example.com` means all names below that one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<String>,
     /// Fields that later versions add.
     #[serde(flatten)]
     pub rest: serde_json::Map<String, serde_json::Value>,

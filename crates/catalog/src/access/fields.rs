@@ -24,6 +24,7 @@ const SYSTEM_EVENTS: Decision = Checked("`event` of a subscription");
 const URL: Decision = Checked("URLs");
 const AWS: Decision = Checked("AWS resources");
 const PUBLIC_URL: Decision = Checked("`AuthType`");
+const HOST: Decision = Checked("`name` of a domain");
 const ACCOUNT: Decision = Checked("role, spaces and limits");
 const KEY: Decision = Checked("scopes and spaces");
 
@@ -50,6 +51,8 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("destination::Destination", URL, "Url"),
     ("destination::Destination", AWS, "Arn"),
     ("destination::Destination", Harmless, "Function Event"),
+    ("domain::Domain", HOST, "name"),
+    ("domain::Domain", Harmless, "space function_id alias authorizer_id"),
     ("event_source::EventSourceMapping", AWS, "queue"),
     ("event_source::EventSourceMapping", Harmless, "space uuid function_id qualifier enabled batch_size window_seconds"),
     ("event_source::EventSourceMapping", Harmless, "concurrency_max reports_item_failures filters metrics tags modified_at_ms"),
@@ -88,7 +91,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("secret::SecretRecord", SECRET, "sealed"),
     ("secret::SecretRecord", Harmless, "space name version created_at_ms updated_at_ms"),
     ("secret::SecretUse", Harmless, "name env file"),
-    ("space::SpaceSettings", ACCOUNT, "events limits"),
+    ("space::SpaceSettings", ACCOUNT, "events limits domains"),
     ("space::SpaceSettings", Harmless, "rest"),
     ("subscription::Cors", Harmless, "origins methods headers allow_credentials"),
     ("subscription::DeliverySpec", Harmless, "attempts max_age_seconds retry_on when_full"),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use config::store::{Entry, Listing, WatchEvent};
 use protocol::{
-    Alias, CorsRecord, Function, PublishedVersion, Record, SecretRecord, Space, Subscription,
+    Alias, CorsRecord, Domain, Function, PublishedVersion, Record, SecretRecord, Space,
+    Subscription,
 };
 use tokio::time::Instant;
 
@@ -150,6 +151,9 @@ impl Replica {
             return BTreeSet::new();
         };
         let changed = kind.apply(events, &mut registry.tables);
+        if prefix == Domain::PREFIX {
+            registry.domains.update(registry.tables.get(), &changed);
+        }
         if prefix == SecretRecord::PREFIX {
             for (space, name) in changed.iter().filter_map(|key| split(prefix, key)) {
                 self.rebuild_users_of_secret(registry, &space, name);

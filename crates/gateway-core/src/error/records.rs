@@ -121,6 +121,7 @@ impl From<catalog::Error> for Error {
             | catalog::Error::UnknownDestination { .. }
             | catalog::Error::SecretSize { .. }
             | catalog::Error::Contended(_)
+            | catalog::Error::Domain(_)
             | catalog::Error::ProcessesOff
             | catalog::Error::Unsupported(_)
             | catalog::Error::Privileged(_)

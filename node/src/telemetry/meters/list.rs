@@ -373,6 +373,11 @@ pub const METERS: &[Meter] = &[
         "idempotency keys removed within `executions.key_window`, because there were more than `executions.keys_max`",
     ),
     gauge(
+        "hearth_domains",
+        &[("space", &[])],
+        "domains that this node knows: the same on every node",
+    ),
+    gauge(
         "hearth_function_urls",
         &[("space", &[])],
         "function URLs that this node knows: the same on every node",

@@ -1,7 +1,7 @@
 //! Hosted domains, which many users share: the first label of the host names the user whose events they are.
 
 /// The first label of a host that matches `eventgateway<letters or dashes>.io` or `slsgateway.com` anywhere.
-pub(crate) fn label(host: &str) -> Option<&str> {
+pub fn label(host: &str) -> Option<&str> {
     // Spares nearly all requests the two searches.
     if !host.contains("gateway") {
         return None;

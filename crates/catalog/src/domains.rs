@@ -1,0 +1,320 @@
+//! Domains. A host belongs to one space, which `hosts/<host>` names. The function, alias and authorizer of a domain must exist,
+//! and cannot be deleted before it. See docs/adr/0068.
+
+use accounts::SpaceSettings;
+use config::Settings;
+use protocol::domain::{hosted, pattern};
+use protocol::json::read_exported;
+use protocol::{Alias, Domain, ErrorCode, Function, FunctionId, Record, Space};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::registry::{Indexed, Registry};
+use crate::versioned::{damaged, parse};
+use crate::versions::encode;
+use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
+
+/// The prefix of the claims of hosts.
+pub(crate) const HOSTS_PREFIX: &str = "hosts/";
+
+/// Why a domain is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum DomainError {
+    /// Another space has a domain with this host.
+    #[error("host {0} belongs to another space, which must remove its domains first")]
+    Taken(String),
+    /// No admin has allowed the host for the space.
+    #[error(
+        "host {host} is not allowed for space {space}; an admin allows it with: hearth space set --space {space} --domains '{with_host}'"
+    )]
+    NotAllowed {
+        /// The host.
+        host: String,
+        /// The space.
+        space: Space,
+        /// The patterns of the space and the host, separated by commas.
+        with_host: String,
+    },
+    /// The host has another meaning to the nodes.
+    #[error("host {host} is reserved for {purpose}, expected another one")]
+    Reserved {
+        /// The host.
+        host: String,
+        /// Its meaning, with the setting.
+        purpose: &'static str,
+    },
+    /// The function, the alias or the authorizer does not exist.
+    #[error("{field} is \"{value}\", expected {expected}")]
+    UnknownTarget {
+        /// The field of the record.
+        field: &'static str,
+        /// Its value.
+        value: String,
+        /// What it must name.
+        expected: &'static str,
+    },
+}
+
+impl DomainError {
+    pub(crate) fn code(&self) -> ErrorCode {
+        match self {
+            Self::Taken(_) => ErrorCode::Conflict,
+            Self::NotAllowed { .. } => ErrorCode::Forbidden,
+            Self::Reserved { .. } | Self::UnknownTarget { .. } => ErrorCode::InvalidRequest,
+        }
+    }
+}
+
+/// What a node's settings say about domains.
+#[derive(Debug)]
+pub(crate) struct DomainRules {
+    per_space_max: usize,
+    /// Patterns of hosts, each with its purpose.
+    reserved: Vec<(String, &'static str)>,
+}
+
+const NODE_NAME: &str = "a node (node.advertise)";
+
+impl DomainRules {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let urls = format!("*.{}", settings.lambda.url_domain);
+        let mut reserved = vec![(urls, "function URLs (lambda.url_domain)")];
+        let own = settings.node.advertise.iter();
+        reserved.extend(own.map(|host| (host.clone(), NODE_NAME)));
+        let listed = settings.domains.reserved.iter();
+        reserved.extend(listed.map(|host| (host.clone(), "the cluster (domains.reserved)")));
+        Self {
+            per_space_max: settings.domains.per_space_max,
+            reserved,
+        }
+    }
+}
+
+/// The owner of a host. Each new or deleted domain of the host writes it, so it is their guard too.
+#[derive(Serialize, Deserialize)]
+struct Claim {
+    space: Space,
+}
+
+/// Checks a claim that is imported.
+pub(crate) fn check_claim(_: &str, value: &mut Value) -> Result<(), String> {
+    read_exported::<Claim>(value).map(drop)
+}
+
+impl Indexed for Domain {
+    const GAUGE: &'static str = "hearth_domains";
+    type Entry = Versioned<Self>;
+
+    fn index(stored: Versioned<Self>) -> Option<Versioned<Self>> {
+        Some(stored)
+    }
+
+    fn stored(entry: &Versioned<Self>) -> Versioned<Self> {
+        entry.clone()
+    }
+}
+
+impl Guarded for Domain {
+    fn guards(&self) -> Vec<String> {
+        vec![guards::serves(self.space.as_str())]
+    }
+}
+
+impl Rules for Domain {
+    fn index(registry: &Registry) -> &dyn Index<Self> {
+        registry.table::<Self>()
+    }
+
+    async fn check(
+        &self,
+        previous: Option<&Previous<Self>>,
+        change: &mut Change,
+        catalog: &Catalog,
+    ) -> Result<(), Error> {
+        if previous.is_none() {
+            let host = self.name.host();
+            catalog.refuse_reserved_host(host)?;
+            catalog.claim_host(&self.space, host, change).await?;
+            let max = catalog.access.domains.per_space_max;
+            let limit = (max, "domains.per_space_max");
+            catalog
+                .require_room::<Self>(&self.space, limit, change)
+                .await?;
+        }
+        require_targets(self, change);
+        // An update keeps its guard, but may name another function.
+        change.touch(self.guards());
+        Ok(())
+    }
+
+    async fn check_delete(
+        (space, name): (&str, &str),
+        change: &mut Change,
+        catalog: &Catalog,
+    ) -> Result<(), Error> {
+        let host = name.split_once('/').map_or(name, |(host, _)| host);
+        let key = format!("{HOSTS_PREFIX}{host}");
+        let entry = catalog.store.get(&key).await?;
+        change.require_unchanged(key.clone(), entry.as_ref());
+        let claim = entry.as_ref().and_then(parse::<Claim>);
+        if let Some(claim) = claim.filter(|claim| claim.space.as_str() == space) {
+            if catalog.count_on_host(space, host).await? > 1 {
+                change.put(key, encode(&claim));
+            } else {
+                change.delete(key);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Requires that the function, the alias and the authorizer of a domain exist.
+fn require_targets(domain: &Domain, change: &mut Change) {
+    let (space, id) = (domain.space.as_str(), domain.function_id.as_str());
+    let unknown = |field, value: &str, expected| {
+        Error::from(DomainError::UnknownTarget {
+            field,
+            value: value.to_owned(),
+            expected,
+        })
+    };
+    let function = "a function that is registered in the space";
+    change.require(
+        Function::key_of(space, id),
+        unknown("functionId", id, function),
+    );
+    if let Some(alias) = &domain.alias {
+        let key = Alias::key_of(space, &Alias::id_of(id, alias.as_str()));
+        change.require(
+            key,
+            unknown("alias", alias.as_str(), "an alias of the function"),
+        );
+    }
+    if let Some(id) = domain.authorizer_id.as_ref().map(FunctionId::as_str) {
+        change.require(
+            Function::key_of(space, id),
+            unknown("authorizerId", id, function),
+        );
+    }
+}
+
+impl Catalog {
+    /// Requires that no domain names a function, or this alias of it.
+    pub(crate) async fn require_no_domain(
+        &self,
+        (space, id): (&str, &str),
+        alias: Option<&str>,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        let key = guards::serves(space);
+        let guard = self.store.get(&key).await?;
+        change.require_unchanged(key, guard.as_ref());
+        if guard.is_none() {
+            return Ok(());
+        }
+        for stored in self.list_stored::<Domain>(space).await? {
+            let domain = &*stored.record;
+            let is_target = domain.function_id.as_str() == id;
+            let is_authorizer = domain.authorizer_id.as_ref().map(FunctionId::as_str) == Some(id);
+            let why = |what: &str| {
+                format!(
+                    "{what} cannot be deleted because domain {} uses it.",
+                    domain.name
+                )
+            };
+            match (alias, &domain.alias) {
+                (None, _) if is_target || is_authorizer => {
+                    return Err(Error::in_use::<Function>(why("Function")));
+                }
+                (Some(alias), Some(named)) if is_target && named.as_str() == alias => {
+                    return Err(Error::in_use::<Alias>(why("Alias")));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn refuse_reserved_host(&self, host: &str) -> Result<(), DomainError> {
+        let peers = self.cluster.peer_hosts();
+        let mut reserved = self.access.domains.reserved.iter();
+        let purpose = match reserved.find(|(reserved, _)| pattern::matches(reserved, host)) {
+            Some((_, purpose)) => *purpose,
+            None if peers.iter().any(|peer| peer.eq_ignore_ascii_case(host)) => NODE_NAME,
+            None if hosted::label(host).is_some() => "Event Gateway's hosted domains",
+            None => return Ok(()),
+        };
+        let host = host.to_owned();
+        Err(DomainError::Reserved { host, purpose })
+    }
+
+    /// Gives a host to a space. A space that has it needs no permission for further paths.
+    async fn claim_host(
+        &self,
+        space: &Space,
+        host: &str,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        let key = format!("{HOSTS_PREFIX}{host}");
+        let entry = self.store.get(&key).await?;
+        let owner = entry
+            .as_ref()
+            .and_then(parse::<Claim>)
+            .map(|claim| claim.space);
+        if owner.as_ref() != Some(space) {
+            self.require_allowed_host(space, host, change).await?;
+            // An import can bring a claim without its domains.
+            if let Some(owner) = owner
+                && self.count_on_host(owner.as_str(), host).await? > 0
+            {
+                return Err(DomainError::Taken(host.to_owned()).into());
+            }
+        }
+        change.require_unchanged(key.clone(), entry.as_ref());
+        let space = space.clone();
+        change.put(key, encode(&Claim { space }));
+        Ok(())
+    }
+
+    async fn require_allowed_host(
+        &self,
+        space: &Space,
+        host: &str,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        if self.has_admin_rights() {
+            return Ok(());
+        }
+        let key = format!("{}{space}", accounts::records::space::PREFIX);
+        let entry = self.store.get(&key).await?;
+        let mut allowed = match &entry {
+            Some(entry) => {
+                parse::<SpaceSettings>(entry)
+                    .ok_or_else(|| damaged(entry))?
+                    .domains
+            }
+            None => Vec::new(),
+        };
+        if allowed
+            .iter()
+            .any(|allowed| pattern::matches(allowed, host))
+        {
+            change.require_unchanged(key, entry.as_ref());
+            return Ok(());
+        }
+        allowed.push(host.to_owned());
+        Err(Error::from(DomainError::NotAllowed {
+            host: host.to_owned(),
+            space: space.clone(),
+            with_host: allowed.join(","),
+        }))
+    }
+
+    /// The number of domains that a space has with a host.
+    async fn count_on_host(&self, space: &str, host: &str) -> Result<usize, Error> {
+        let key = Domain::key_of(space, host);
+        let whole = self.store.get(&key).await?;
+        let prefix = format!("{key}/");
+        Ok(usize::from(whole.is_some()) + self.store.count(&prefix).await?)
+    }
+}

@@ -1,0 +1,101 @@
+//! The domains by host, for the lookup of each request.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use protocol::{Domain, Record, Space};
+
+use super::replica::split;
+use super::{Registry, Table};
+use crate::persistent_map::PersistentMap;
+
+/// RFC 1035, section 2.3.4.
+const HOST_LEN_MAX: usize = 253;
+
+/// The domains of all spaces, by host. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct DomainIndex(PersistentMap<Arc<str>, Arc<HostDomains>>);
+
+/// The domains of one host, by space and then longest prefix first; never empty. Only an edited import gives a host to several
+/// spaces. The first one then has it, on every node.
+#[derive(Debug)]
+pub struct HostDomains(Vec<Arc<Domain>>);
+
+impl DomainIndex {
+    /// Whether there is no domain.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Finds a host as a client names it: in any case, and with or without port and final dot. Allocates nothing.
+    pub fn host(&self, sent: &str) -> Option<&Arc<HostDomains>> {
+        let host = sent.split_once(':').map_or(sent, |(host, _)| host);
+        let host = host.strip_suffix('.').unwrap_or(host);
+        if !host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return self.0.get(host);
+        }
+        let mut buffer = [0; HOST_LEN_MAX];
+        let lower = buffer.get_mut(..host.len())?;
+        lower.copy_from_slice(host.as_bytes());
+        lower.make_ascii_lowercase();
+        self.0.get(std::str::from_utf8(lower).ok()?)
+    }
+
+    /// Applies the changed keys of a table.
+    pub(super) fn update(&mut self, table: &Table<Domain>, changed: &BTreeSet<String>) {
+        for (space, name) in changed.iter().filter_map(|key| split(Domain::PREFIX, key)) {
+            let host = name.split_once('/').map_or(name, |(host, _)| host);
+            let before = self.0.remove(host);
+            let mut all = before.map_or_else(Vec::new, |before| before.0.clone());
+            all.retain(|domain| domain.space != space || domain.name.as_str() != name);
+            let stored = table.get(space.as_str(), name);
+            all.extend(stored.map(|stored| Arc::clone(&stored.record)));
+            all.sort_by_key(|domain| (domain.space.clone(), Reverse(domain.name.as_str().len())));
+            if !all.is_empty() {
+                self.0.insert(host.into(), Arc::new(HostDomains(all)));
+            }
+        }
+    }
+}
+
+impl HostDomains {
+    /// The host, in lower case.
+    pub fn host(&self) -> &str {
+        self.0[0].name.host()
+    }
+
+    /// The space that has the host.
+    pub fn space(&self) -> &Space {
+        &self.0[0].space
+    }
+
+    /// The domain with the longest prefix that covers a path.
+    pub fn find(&self, path: &str) -> Option<&Arc<Domain>> {
+        let domain = self.0.iter().find(|domain| domain.covers(path))?;
+        (domain.space == *self.space()).then_some(domain)
+    }
+
+    /// Whether the path of a request decides which authorizer it must pass.
+    pub fn authorizes_by_path(&self) -> bool {
+        let first = &self.0[0].authorizer_id;
+        self.0.iter().any(|domain| domain.authorizer_id != *first)
+    }
+}
+
+impl Registry {
+    /// Every host that has a domain, with its space, sorted.
+    pub fn domain_hosts(&self) -> Vec<(Space, String)> {
+        let hosts = self.domains.0.values();
+        let mut hosts: Vec<_> = hosts
+            .map(|domains| (domains.space().clone(), domains.host().to_owned()))
+            .collect();
+        hosts.sort_unstable();
+        hosts
+    }
+
+    /// The space that has a host.
+    pub fn host_space(&self, host: &str) -> Option<&Space> {
+        self.domains.host(host).map(|domains| domains.space())
+    }
+}

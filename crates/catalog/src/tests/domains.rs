@@ -1,0 +1,214 @@
+use config::Settings;
+use protocol::{Alias, Domain, Record};
+
+use super::*;
+use crate::access::AccessRules;
+use crate::testing::vault;
+
+fn domain(space: &str, name: &str) -> Domain {
+    let body = json!({"name": name, "functionId": "f"});
+    Domain::parse(space, None, body.to_string().as_bytes()).unwrap()
+}
+
+/// Two nodes whose spaces `default` and `other` have the function `f`.
+async fn with_functions() -> (TestCatalog, TestCatalog, Arc<MemoryStore>) {
+    let (node, other, store) = two_nodes().await;
+    for space in ["default", "other"] {
+        let space = space.parse().unwrap();
+        let record = Function {
+            space,
+            ..function("f")
+        };
+        node.catalog.create(record).await.unwrap();
+    }
+    (node, other, store)
+}
+
+#[tokio::test]
+async fn request_finds_its_host_and_the_longest_prefix() {
+    let (node, _, _) = with_functions().await;
+    for name in [
+        "a.example/api",
+        "a.example",
+        "a.example/api/v2",
+        "b.example/x",
+    ] {
+        node.catalog.create(domain("default", name)).await.unwrap();
+    }
+    let find = |host: &str, path: &str| {
+        let registry = node.registry.get();
+        Some(registry.domains.host(host)?.find(path)?.name.to_string())
+    };
+    for (host, path, expected) in [
+        ("a.example", "/", Some("a.example")),
+        ("A.Example.:8443", "/api", Some("a.example/api")),
+        ("a.example", "/apis", Some("a.example")),
+        ("a.example", "/api/v2/x", Some("a.example/api/v2")),
+        ("b.example", "/", None),
+        ("www.a.example", "/", None),
+    ] {
+        assert_eq!(find(host, path).as_deref(), expected, "{host}{path}");
+    }
+    assert_eq!(find(&"A".repeat(300), "/"), None);
+    assert_eq!(node.registry.get().domain_hosts().len(), 2);
+    for name in ["a.example/api", "b.example/x"] {
+        node.catalog
+            .delete::<Domain>("default", name, None)
+            .await
+            .unwrap();
+    }
+    assert_eq!(find("a.example", "/api").as_deref(), Some("a.example"));
+    assert_eq!(node.registry.get().host_space("b.example"), None);
+}
+
+#[tokio::test]
+async fn host_belongs_to_one_space_until_its_last_domain_is_deleted() {
+    let (node, other, store) = with_functions().await;
+    let (first, second) = tokio::join!(
+        node.catalog.create(domain("default", "a.example")),
+        other.catalog.create(domain("other", "a.example/api")),
+    );
+    assert_ne!(first.is_ok(), second.is_ok());
+    let won = first.or(second).unwrap().record;
+    let owner = won.space.as_str();
+    let loser = if owner == "other" { "default" } else { "other" };
+    node.catalog
+        .create(domain(owner, "a.example/b"))
+        .await
+        .unwrap();
+    for name in [won.name.as_str(), "a.example/b"] {
+        let refused = other.catalog.create(domain(loser, "a.example/c")).await;
+        assert!(message(refused).contains("belongs to another space"));
+        node.catalog
+            .delete::<Domain>(owner, name, None)
+            .await
+            .unwrap();
+    }
+    assert_eq!(store.count("hosts/").await.unwrap(), 0);
+    other
+        .catalog
+        .create(domain(loser, "a.example/c"))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn members_take_only_allowed_hosts() {
+    let (node, _, store) = with_functions().await;
+    let member = Catalog {
+        is_admin: false,
+        ..node.catalog.clone()
+    };
+    let allowed = json!({"domains": ["*.example.com"]}).to_string();
+    store
+        .put("spaces/default", allowed.into(), None)
+        .await
+        .unwrap();
+    member
+        .create(domain("default", "a.example.com"))
+        .await
+        .unwrap();
+    let refused = member.create(domain("other", "b.example.com")).await;
+    assert_eq!(refused.unwrap_err().code(), ErrorCode::Forbidden);
+    let refused = message(member.create(domain("default", "shop.org")).await);
+    let command = "hearth space set --space default --domains '*.example.com,shop.org'";
+    assert!(refused.ends_with(command), "{refused}");
+    node.catalog
+        .create(domain("default", "shop.org"))
+        .await
+        .unwrap();
+    member
+        .create(domain("default", "shop.org/api"))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn reserved_hosts_and_too_many_domains_are_refused() {
+    let (node, _, _) = with_functions().await;
+    let mut settings = Settings::default();
+    settings.node.advertise = Some("N1.example.com".to_owned());
+    settings.domains.reserved = vec!["*.internal".to_owned()];
+    settings.domains.per_space_max = 1;
+    let catalog = node
+        .catalog
+        .clone()
+        .with_access(AccessRules::new(&settings));
+    catalog
+        .create(domain("default", "a.example"))
+        .await
+        .unwrap();
+    for (name, expected) in [
+        ("n1.example.com/x", "node.advertise"),
+        ("api.internal", "domains.reserved"),
+        ("a.lambda-url.localhost", "lambda.url_domain"),
+        ("a.slsgateway.com", "hosted domains"),
+        ("b.example", "domains.per_space_max"),
+    ] {
+        let refused = message(catalog.create(domain("default", name)).await);
+        assert!(refused.contains(expected), "{name}: {refused}");
+    }
+}
+
+#[tokio::test]
+async fn function_alias_and_authorizer_exist_as_long_as_their_domain() {
+    let (node, other, _) = with_functions().await;
+    let record = Domain {
+        alias: Some("live".parse().unwrap()),
+        authorizer_id: Some("gate".parse().unwrap()),
+        ..domain("default", "a.example")
+    };
+    let create = || node.catalog.create(record.clone());
+    assert!(message(create().await).starts_with("alias is \"live\""));
+    node.catalog
+        .publish("default", "f", None, None)
+        .await
+        .unwrap();
+    let (space, id) = (record.space.clone(), record.function_id.clone());
+    let alias = Alias::parse(space, id, "live".parse().unwrap(), br#"{"version":1}"#);
+    node.catalog
+        .set_alias(alias.unwrap(), Expected::Any)
+        .await
+        .unwrap();
+    assert!(message(create().await).starts_with("authorizerId is \"gate\""));
+    node.catalog.create(function("gate")).await.unwrap();
+    create().await.unwrap();
+
+    let catalog = &other.catalog;
+    for refused in [
+        catalog.delete::<Function>("default", "f", None).await,
+        catalog.delete::<Function>("default", "gate", None).await,
+        catalog.delete_alias("default", "f", "live", None).await,
+    ] {
+        assert!(message(refused).ends_with("domain a.example uses it."));
+    }
+    catalog
+        .update(domain("default", "a.example"), None)
+        .await
+        .unwrap();
+    catalog
+        .delete_alias("default", "f", "live", None)
+        .await
+        .unwrap();
+    catalog
+        .delete::<Function>("default", "gate", None)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn imported_host_keeps_its_space() {
+    let (node, _, store) = with_functions().await;
+    let record = domain("default", "a.example");
+    node.catalog.create(record.clone()).await.unwrap();
+    let backup = |store: &Arc<dyn Store>| Backup::new(Arc::clone(store), vault(store));
+    let (old, new): (Arc<dyn Store>, Arc<dyn Store>) = (store, Arc::new(MemoryStore::new()));
+    let records = backup(&old).export().await.unwrap();
+    assert!(records.contains_key(&record.key()));
+    backup(&new).import(&records, "test", None).await.unwrap();
+    let restored = TestCatalog::start(new);
+    let taken = restored.catalog.create(domain("other", "a.example")).await;
+    assert_eq!(taken.unwrap_err().code(), ErrorCode::Conflict);
+    let used = restored.catalog.delete::<Function>("default", "f", None);
+    assert!(message(used.await).contains("domain a.example"));
+}

@@ -92,6 +92,8 @@ for group in "${groups[@]}"; do
       need etcd-server has etcd
       need etcd-client has etcdctl
       need nats-server has nats-server
+      # An ACME server and a DNS server, for the tests of certificates.
+      need pebble has pebble pebble-challtestsrv
       need curl has curl
       need shellcheck has shellcheck
       ;;
@@ -219,7 +221,7 @@ install_for_user() {
   local package
   for package in "${missing[@]}"; do
     case $package in
-      protobuf-compiler | libprotobuf-dev | etcd-server | etcd-client | nats-server | curl | shellcheck) ;;
+      protobuf-compiler | libprotobuf-dev | etcd-server | etcd-client | nats-server | pebble | curl | shellcheck) ;;
       *) die "$package can only be installed by root; as root, run: apt-get install ${missing[*]}" ;;
     esac
   done

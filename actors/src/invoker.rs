@@ -14,7 +14,7 @@ use catalog::registry::{Registered, Registry, Unresolved};
 use cluster::PeerClient;
 use futures_util::future::Either;
 use limits::{Exceeded, RateLimitStatus};
-use protocol::invocation::{Body, Call, StartKind, TraceContext};
+use protocol::invocation::{Body, Call, RequestStream, StartKind, TraceContext};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, Hop, InstanceId,
     Invocation, InvocationId, NodeId, Phases, Reply, Space, Version,
@@ -33,6 +33,7 @@ mod job;
 mod nested;
 mod open_pool;
 mod remote;
+mod request_stream;
 mod run;
 mod serve;
 mod wait;
@@ -41,6 +42,7 @@ use self::attempt::{Attempt, Mode};
 use self::detach::Detach;
 use self::job::{Job, Jobs};
 pub use self::job::{OpenGate, StartGate};
+pub use self::request_stream::close_when_retired;
 use crate::executor::{Checkout, Launchers, Pools};
 use crate::function_log;
 use crate::remotes::Remotes;
@@ -237,6 +239,7 @@ impl Invoker {
         attempt.holds_permit = admitted.holds_permit();
         let (version, begun) = (request.version, request.begun.unwrap_or(attempt.begun));
         let mut invocation = request.into_invocation(begun);
+        attempt.has_request_stream = invocation.request_stream().is_some();
         let outcome = loop {
             if let Err(failure) = self.apply_limits(&registered, &mut invocation, begun) {
                 break Err(failure);
@@ -336,7 +339,8 @@ impl Invoker {
             .deadline
             .remaining(Instant::now().into_std())
             .is_zero();
-        if is_late || attempt.local_failures > self.parts.refusals_max {
+        let is_consumed = (invocation.request_stream()).is_some_and(RequestStream::is_taken);
+        if is_late || is_consumed || attempt.local_failures > self.parts.refusals_max {
             return Err(failure);
         }
         attempt.last_failure = Some(Box::new(failure));
@@ -431,6 +435,9 @@ impl Invoker {
         invocation: &mut Invocation,
         begun: Instant,
     ) -> Result<(), Failure> {
+        if invocation.request_stream().is_some() {
+            request_stream::check_contract(&registered.function)?;
+        }
         let limits = registered.function.limits();
         let (bytes, bytes_max) = (invocation.payload.len(), limits.body_bytes);
         if let Some(bytes_max) = bytes_max.filter(|bytes_max| bytes > *bytes_max as usize) {

@@ -46,10 +46,13 @@ nav:
       - guides/events.md
       - guides/background-work.md
       - guides/http-requests.md
+      - guides/domains.md
+      - guides/websockets.md
       - guides/typed-subscriptions.md
       - guides/dead-letters.md
       - guides/schedules.md
       - guides/secrets.md
+      - guides/certificates.md
       - guides/versions.md
       - guides/scaling.md
       - guides/users.md

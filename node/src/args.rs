@@ -78,6 +78,12 @@ pub struct NodeArguments {
     /// Listen address of the config API [setting: listen.config]
     #[arg(long, value_name = "ADDRESS")]
     pub config_listen: Option<String>,
+    /// Listen address for domains, with plain HTTP [setting: listen.http]
+    #[arg(long, value_name = "ADDRESS")]
+    pub http_listen: Option<String>,
+    /// Listen address for domains, with TLS [setting: listen.https]
+    #[arg(long, value_name = "ADDRESS")]
+    pub https_listen: Option<String>,
     /// Listen address for peers, TCP and UDP [setting: listen.peer]
     #[arg(long, value_name = "ADDRESS")]
     pub peer_listen: Option<String>,
@@ -140,6 +146,8 @@ impl NodeArguments {
             ("listen.functions", self.functions_listen.clone()),
             ("listen.events", self.events_listen.clone()),
             ("listen.config", self.config_listen.clone()),
+            ("listen.http", self.http_listen.clone()),
+            ("listen.https", self.https_listen.clone()),
             ("listen.peer", self.peer_listen.clone()),
             ("auth.mode", self.auth.clone()),
             ("docker.host", self.docker_host.clone()),

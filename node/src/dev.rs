@@ -124,6 +124,7 @@ async fn run_in_process(
             functions,
             events,
             config,
+            ..
         } = handle.addresses();
         print_addresses(&name, schemes, [functions, events, config]);
         nodes.push(handle);
@@ -254,6 +255,9 @@ fn node_settings(
         "listen.peer".into(),
         shift(settings.listen.peer, number - 1)?,
     );
+    for (key, address) in settings.listen.domain_listeners() {
+        flags.insert(key.into(), shift(address, step)?);
+    }
     if settings.listen.inner_port != 0 {
         let port = settings.listen.inner_port.checked_add(number - 1);
         let port = port.context("the nodes need ports above 65535")?;
@@ -282,6 +286,12 @@ fn node_arguments(arguments: &DevArguments, node: &Settings, secret: &Path) -> V
     );
     flag("--events-listen", node.listen.events.to_string().into());
     flag("--config-listen", node.listen.config.to_string().into());
+    if let Some(address) = node.listen.http {
+        flag("--http-listen", address.to_string().into());
+    }
+    if let Some(address) = node.listen.https {
+        flag("--https-listen", address.to_string().into());
+    }
     flag("--peer-listen", node.listen.peer.to_string().into());
     flag("--cluster-secret-file", secret.into());
     if let Some(host) = &node.docker.host {

@@ -36,6 +36,7 @@ mod archives;
 #[cfg_attr(not(feature = "aws"), path = "wire/without_aws.rs")]
 mod aws;
 pub(crate) mod backups;
+pub(crate) mod certificates;
 mod containers;
 #[cfg(feature = "http")]
 mod destinations;
@@ -434,6 +435,8 @@ mod tests {
             functions: address,
             events: address,
             config: address,
+            http: None,
+            https: None,
         };
         let state = local_state(&settings, addresses);
         assert_eq!(state.load.memory_max_mb, 0);

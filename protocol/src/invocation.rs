@@ -11,12 +11,14 @@ mod body;
 mod call;
 mod chain;
 mod deadline;
+mod request_stream;
 mod run_exit;
 
 pub use body::{Body, BodyStream};
 pub use call::{AnswerRule, Call, RedirectRule, is_hop_by_hop};
 pub use chain::{Chain, WaitingCall};
 pub use deadline::Deadline;
+pub use request_stream::{RequestPieces, RequestStream, StreamKind};
 pub use run_exit::{Outcome, RunExit};
 
 /// A request to run a function, as every layer passes it on.
@@ -40,6 +42,13 @@ pub struct Invocation {
     pub hop: Hop,
     /// W3C trace context to hand on.
     pub trace: TraceContext,
+}
+
+impl Invocation {
+    /// What its client sends instead of a payload, if anything.
+    pub fn request_stream(&self) -> Option<&RequestStream> {
+        self.call.as_deref()?.stream.as_ref()
+    }
 }
 
 /// What an invocation belongs to: the W3C trace context headers, verbatim, and its chain.

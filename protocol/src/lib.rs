@@ -4,6 +4,7 @@
 
 pub mod api;
 pub mod application;
+pub mod certificate;
 pub mod code;
 pub mod cors;
 pub mod destination;

@@ -267,6 +267,7 @@ mod tests {
             answer: AnswerRule::Whole,
             may_stream,
             redirects: repeats.then_some(RedirectRule::Repeat),
+            stream: None,
         })
     }
 

@@ -35,6 +35,8 @@ pub(super) struct Attempt {
     pub(super) has_returned: bool,
     /// Whether a node could not get the image. From then on it goes to nodes that have it.
     pub(super) needs_image: bool,
+    /// Whether its request is streamed, which peers of earlier versions do not take.
+    pub(super) has_request_stream: bool,
     /// Attempts on peers that did not succeed.
     pub(super) peer_refusals: u32,
     /// Attempts on this node that did not succeed.
@@ -68,6 +70,7 @@ impl Attempt {
             may_return: false,
             has_returned: false,
             needs_image: false,
+            has_request_stream: false,
             peer_refusals: 0,
             local_failures: 0,
             may_have_run: false,

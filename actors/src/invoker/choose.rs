@@ -6,6 +6,7 @@ use catalog::registry::Registered;
 use protocol::{Component, ErrorCode, Failure};
 use tokio::time::timeout_at;
 
+use super::request_stream::takes_streams;
 use super::{Attempt, Invoker, refusal};
 use crate::executor::{Kind, PoolKind};
 use crate::router::pick::{Choice, Local, PickRequest, Remote, ShedReason, pick};
@@ -119,7 +120,8 @@ impl Invoker {
             };
             let is_candidate = route.is_usable()
                 && route.state.drain.is_none()
-                && !attempt.refused_by.contains(id);
+                && !attempt.refused_by.contains(id)
+                && (!attempt.has_request_stream || takes_streams(&route.state.features));
             is_candidate.then(|| Remote {
                 id: id.clone(),
                 site,

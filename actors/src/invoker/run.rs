@@ -112,6 +112,10 @@ impl Invoker {
                     Body::Stream(stream) => {
                         let (invoker, function) = (self.clone(), Arc::clone(&registered.function));
                         let id = invocation.id.clone();
+                        let stream = match reply.status {
+                            101 => self.close_with_instance(stream, invocation, &checkout),
+                            _ => stream,
+                        };
                         let stream = stream.on_end(move |ended| {
                             if let Err(failure) = &ended {
                                 let ran = (Some(checkout.instance_id()), &id);

@@ -17,6 +17,7 @@ mod declining;
 mod function_log;
 mod joining;
 mod remote;
+mod request_streams;
 mod secrets;
 mod serving;
 mod spreading;

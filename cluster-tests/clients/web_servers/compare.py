@@ -1,4 +1,5 @@
 """Sends the same exchanges to one application through nginx, through the node that runs it, and through a node that forwards.
+That node is asked by a route and by the domain DOMAIN.
 
 usage: compare.py NGINX_PORT LOCAL_PORT FORWARDED_PORT
 
@@ -15,11 +16,13 @@ JSON = "content-type: application/json"
 LARGE = bytes(range(256)) * 16_000
 # The servers close a connection that is idle for one second.
 IDLE_SECONDS = 1
+DOMAIN = "web.localhost"
 
 
-def connect(port, line, headers):
+def connect(server, line, headers):
+    host, port = server
     client = socket.create_connection(("127.0.0.1", port), 30)
-    client.sendall("\r\n".join([f"{line} HTTP/1.1", "host: localhost", *headers, "", ""]).encode("latin-1"))
+    client.sendall("\r\n".join([f"{line} HTTP/1.1", f"host: {host}", *headers, "", ""]).encode("latin-1"))
     return client
 
 
@@ -37,8 +40,8 @@ def request(line, *headers, body=None, pieces=(), pause=0.0):
     if body is not None:
         headers, pieces = (*headers, f"content-length: {len(body)}"), [body]
 
-    def exchange(port):
-        client = connect(port, line, headers)
+    def exchange(server):
+        client = connect(server, line, headers)
         for piece in pieces:
             time.sleep(pause)
             client.sendall(piece)
@@ -50,8 +53,8 @@ def request(line, *headers, body=None, pieces=(), pause=0.0):
 def leave(line, *headers, sent=b"", read=0, after=0.0):
     """An exchange whose caller closes the connection early."""
 
-    def exchange(port):
-        with connect(port, line, headers) as client, client.makefile("rb") as reader:
+    def exchange(server):
+        with connect(server, line, headers) as client, client.makefile("rb") as reader:
             client.sendall(sent)
             time.sleep(after)
             return reader.read(read)[:12]
@@ -60,17 +63,17 @@ def leave(line, *headers, sent=b"", read=0, after=0.0):
 
 
 def after_idle(exchange):
-    def delayed(port):
+    def delayed(server):
         time.sleep(IDLE_SECONDS)
-        return exchange(port)
+        return exchange(server)
 
     return delayed
 
 
 def at_once(exchange, count):
-    def concurrent(port):
+    def concurrent(server):
         with ThreadPoolExecutor(count) as pool:
-            return list(pool.map(exchange, [port] * count))
+            return list(pool.map(exchange, [server] * count))
 
     return concurrent
 
@@ -126,30 +129,31 @@ EXCHANGES = {
 }
 
 
-def visit(port):
+def visit(server):
     """Runs all exchanges. Each is followed by a POST, which no proxy repeats."""
     process = request("POST /pid", body=b"")
-    first, results = process(port), {}
+    first, results = process(server), {}
     assert first[0] == 200, first
     for name, exchange in EXCHANGES.items():
-        results[name] = exchange(port)
-        following = process(port)
-        assert following == first, f"port {port}, after {name}: {following}, expected {first}"
+        results[name] = exchange(server)
+        following = process(server)
+        assert following == first, f"{server}, after {name}: {following}, expected {first}"
     return first, results
 
 
 def main():
-    nginx, local, forwarded = map(int, sys.argv[1:])
+    nginx, local, forwarded = (("localhost", int(port)) for port in sys.argv[1:])
     with ThreadPoolExecutor() as pool:
         expected = pool.submit(visit, nginx)
         # One after the other, or the instance's connections would never be idle.
         (process, through_local), (same_process, through_peer) = visit(local), visit(forwarded)
-    assert process == same_process, "the second node has an instance of its own"
+        domain_process, through_domain = visit((DOMAIN, forwarded[1]))
+    assert process == same_process == domain_process, "the second node has an instance of its own"
     for name, result in expected.result()[1].items():
         if name[:3].isdigit() and result[0] == 502:
             # nginx loses an early response if the server closes while nginx still sends the body. The node must not.
             result = int(name[:3]), b""
-        for route, other in (("local", through_local[name]), ("forwarded", through_peer[name])):
+        for route, other in (("local", through_local[name]), ("forwarded", through_peer[name]), ("domain", through_domain[name])):
             if other != result:
                 print(f"{name}, {route}: nginx {result[0]}, node {other[0]}")
                 print(f"{name}, {route}: {result!r:.300} and {other!r:.300}", file=sys.stderr)

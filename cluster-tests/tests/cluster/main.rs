@@ -1,4 +1,4 @@
-//! The tests that an ordinary user can run, with the built programs, etcd, nats-server and curl.
+//! The tests that an ordinary user can run, with the built programs, etcd, nats-server, pebble and curl.
 //!
 //! Run them with nextest: some change limits of their process, so each needs a process of its own.
 
@@ -8,11 +8,13 @@ mod auth_matrix;
 mod authorizers;
 mod backlog;
 mod backup;
+mod certificates;
 mod checker;
 mod contexts;
 mod dead_letters;
 mod destinations;
 mod doctor;
+mod domains;
 mod drain;
 mod durable;
 mod edge;
@@ -42,3 +44,4 @@ mod tls;
 mod traces;
 mod users;
 mod versions;
+mod websockets;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_tests::program::{self, library};
 use cluster_tests::{Record, Sandbox, until};
+use reqwest::Method;
 use serde_json::json;
 use test_servers::ports::Ports;
 use test_servers::process::Process;
@@ -45,7 +46,8 @@ async fn go_runs_as_behind_nginx() {
         .args(["build", "-o"])
         .args([&server, &program::path("web_servers/app.go")]);
     program::stdout_of("go build", build).await;
-    // A panic closes the connection without a response, and the events API answers every failed call with 500.
+    // A panic closes the connection without a response, and the events API answers every failed call with 500. A domain
+    // answers as nginx does.
     let mut expected = Vec::new();
     for method in ["GET", "POST"] {
         let line = |route| format!("exception in {method}, {route}: nginx 502, node 500");
@@ -85,6 +87,10 @@ async fn differences(server: &str) -> Vec<String> {
     }
     let record = record.event_format("raw").concurrency(32).max(1);
     sandbox.register(&record).await;
+    let domain = json!({"name": "web.localhost", "functionId": "web"});
+    let (node, domains) = (sandbox.node(0), "/v1/spaces/default/domains");
+    let added = node.config(Method::POST, domains, Some(&domain)).await;
+    assert_eq!(added.status, 201, "{added:?}");
     for method in METHODS {
         let route =
             json!({"event": "http", "method": method, "path": "/*path", "functionId": "web"});
@@ -98,6 +104,11 @@ async fn differences(server: &str) -> Vec<String> {
     for port in [front, upstream] {
         let listens = || async { TcpStream::connect(("127.0.0.1", port)).await.is_ok() };
         until("nginx and its server listen", STARTED, listens).await;
+    }
+
+    for node in sandbox.nodes() {
+        let knows = || async { node.metric("hearth_domains", "default").await > 0.0 };
+        until("each node knows the domain", STARTED, knows).await;
     }
 
     let nodes = [home.clone(), sandbox.others(home.name()).remove(0)];

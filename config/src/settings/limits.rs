@@ -33,6 +33,22 @@ section! {
         /// Maximum pause of a function during a streamed response.
         #[serde(with = "humantime_serde")]
         pub stream_idle_timeout: Duration = Duration::from_secs(60),
+        /// Maximum size of a request body that a domain streams to a web server. A function's `bodyBytes` can set a lower limit.
+        #[serde(with = "size")]
+        pub upload_max: ByteSize = ByteSize::gib(5),
+        /// Time for which such a body may pause, or fall behind a rate of 1 kB/s.
+        #[serde(with = "humantime_serde")]
+        pub upload_idle_timeout: Duration = Duration::from_secs(60),
+        /// Maximum open WebSockets of this node's clients; at most three quarters of `connections_max` apply. Further ones get 503.
+        pub websockets_max: usize = 3072,
+        /// Maximum open WebSockets of this node's clients to the functions of one space. Further ones get 429.
+        pub websockets_per_space_max: usize = 2048,
+        /// Time without a byte in either direction after which a WebSocket is closed.
+        #[serde(with = "humantime_serde")]
+        pub websocket_idle_timeout: Duration = Duration::from_secs(600),
+        /// Time for which a WebSocket stays open after its node began to drain, or its instance or version was replaced.
+        #[serde(with = "humantime_serde")]
+        pub websocket_grace: Duration = Duration::from_secs(10),
         /// Maximum client invocations in flight on this node. Further ones get 503.
         pub in_flight_max: usize = 2048,
         /// Maximum concurrent requests of one user to the config API of this node, such as followed logs. Further ones get 429. Admins have no such limit.
@@ -67,7 +83,7 @@ section! {
 
 impl LimitsSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("limits", self: body_max, answer_max, stream_max, stream_idle_timeout, in_flight_max, config_requests_per_user_max, connections_max, connections_per_address_max, streams_max, head_timeout, idle_timeout, body_timeout, write_timeout, apply_timeout);
+        above_zero!("limits", self: body_max, answer_max, stream_max, stream_idle_timeout, upload_max, upload_idle_timeout, websockets_max, websockets_per_space_max, websocket_idle_timeout, in_flight_max, config_requests_per_user_max, connections_max, connections_per_address_max, streams_max, head_timeout, idle_timeout, body_timeout, write_timeout, apply_timeout);
         require(
             (HEAD_MIN..=HEAD_MAX).contains(&self.head_max),
             "limits.head_max",

@@ -11,7 +11,7 @@ use accounts::backup::{EmailConflict, Replacement, index_emails, is_access_key};
 use config::Store;
 use config::store::{self, Entry, Precondition, Transaction, Write};
 use packages::{ArchiveRecord, archives_of};
-use protocol::{Component, Effect, ErrorCode, Failure, Record, SecretRecord};
+use protocol::{Component, Effect, ErrorCode, Failure};
 use serde_json::Value;
 use vault::Vault;
 
@@ -26,6 +26,7 @@ mod tests;
 mod users;
 
 use kinds::{check, features_of, guards_of, is_of_user};
+use seal::is_sealed;
 
 /// Records that are read or written at once; etcd takes 128 in a transaction.
 const AT_ONCE: usize = 100;
@@ -153,7 +154,7 @@ impl Backup {
         let mut records = self.read().await?;
         if records
             .iter()
-            .any(|(key, value)| key.starts_with(SecretRecord::PREFIX) || is_access_key(key, value))
+            .any(|(key, value)| is_sealed(key) || is_access_key(key, value))
             && let Some(entry) = self.store.get(vault::RECORD).await?
         {
             // The data key of the secrets and the access keys, sealed with the cluster's secret.

@@ -2,6 +2,7 @@
 
 use accounts::backup::{check_key, check_space, check_user};
 use accounts::records::{key, space, user};
+use protocol::certificate::UploadedCertificate;
 use protocol::package::LayerVersion;
 use protocol::{
     Alias, CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, FunctionUrl,
@@ -33,6 +34,8 @@ pub(crate) const BACKUP_KINDS: [Kind; 20] = [
     Kind::plain(space::PREFIX, check_space),
     Kind::plain(crate::access::IMAGES_PREFIX, crate::stored_images::check),
     Kind::record::<SecretRecord>(),
+    Kind::record::<UploadedCertificate>(),
+    Kind::ACME,
     Kind::plain(crate::layers::NUMBERS_PREFIX, check_numbers),
     Kind::record::<LayerVersion>(),
     Kind::record::<Function>(),

@@ -15,6 +15,7 @@ mod alias_targets;
 mod aliases;
 mod archives;
 mod capabilities;
+mod certificates;
 mod change;
 mod cors;
 mod domains;

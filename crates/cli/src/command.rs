@@ -10,12 +10,14 @@ use crate::alias::{self, AliasArgs, AliasCommand};
 use crate::api::{self, Endpoint, Nodes};
 use crate::backup::{self, ExportArgs, ImportArgs};
 use crate::build::{self, BuildArgs};
+use crate::certificate::{self, CertificateCommand};
 use crate::cluster::{self, ClusterArgs};
 use crate::console::{Console, with_process_streams};
 use crate::context::{self, ContextCommand, Refresh};
 use crate::credentials;
 use crate::dead_letter::{self, DeadLetterCommand};
 use crate::doctor;
+use crate::domain::{self, DomainCommand};
 use crate::emit::{self, EmitArgs};
 use crate::event_type::{self, EventTypeCommand};
 use crate::execution::{self, ExecutionCommand};
@@ -104,6 +106,10 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     Subscription(SubscriptionCommand),
 
+    /// Manage domains, which send all requests for a host name to a function
+    #[command(subcommand, after_help = EXIT_CODES)]
+    Domain(DomainCommand),
+
     /// Manage event types, which typed subscriptions refer to
     #[command(subcommand, after_help = EXIT_CODES)]
     EventType(EventTypeCommand),
@@ -119,6 +125,10 @@ pub enum Command {
     /// Manage secrets; functions can read their values, users cannot
     #[command(subcommand, after_help = EXIT_CODES)]
     Secret(SecretCommand),
+
+    /// Manage the certificates of domains; they are ordered by ACME, or uploaded
+    #[command(subcommand, after_help = EXIT_CODES)]
+    Certificate(CertificateCommand),
 
     /// Manage dead letters, which are deliveries that failed; with the `embedded` queue, each node has its own
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -437,10 +447,12 @@ async fn perform(
         Command::Alias(command) => alias::run(options, command, console).await,
         Command::Rollback(args) => alias::roll_back(options, args, console).await,
         Command::Subscription(command) => subscription::run(options, command, console).await,
+        Command::Domain(command) => domain::run(options, command, console).await,
         Command::EventType(command) => event_type::run(options, command, console).await,
         Command::Execution(command) => execution::run(options, command, console).await,
         Command::Schedule(command) => schedule::run(options, command, console).await,
         Command::Secret(command) => secret::run(options, command, console).await,
+        Command::Certificate(command) => certificate::run(options, command, console).await,
         Command::DeadLetter(command) => dead_letter::run(options, command, console).await,
         Command::Login(args) => login::login(options, args, console).await,
         Command::Logout => login::logout(options, console).await,

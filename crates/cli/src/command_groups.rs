@@ -19,6 +19,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "image",
             "execution",
             "secret",
+            "domain",
+            "certificate",
             "migrate",
         ],
     ),

@@ -36,6 +36,8 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "execution list", "execution get", "execution wait", "execution cancel", "execution retry",
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
         "image list", "image delete",
+        "domain add", "domain list", "domain remove",
+        "certificate list", "certificate upload", "certificate remove", "certificate retry",
         "secret set", "secret list", "secret delete", "key create", "admin join", "admin leave", "space get", "space set",
     ]),
     (SpaceUse::Narrows, &[
@@ -49,6 +51,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
         "admin delete-user",
         "cluster backup", "cluster backup schedule", "cluster backup unschedule", "cluster backup now",
+        "certificate acme enable", "certificate acme show", "certificate acme disable",
     ]),
     (SpaceUse::Unrelated, &[
         "settings", "new", "build", "simulate", "completions", "man", "ready", "login", "logout",

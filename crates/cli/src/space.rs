@@ -17,10 +17,10 @@ pub enum SpaceCommand {
     /// List the spaces that have records and that you may read
     List,
 
-    /// Print the event access and the limits of the space as JSON
+    /// Print the event access, the limits and the allowed domains of the space as JSON
     Get,
 
-    /// Change the event access and the limits of the space
+    /// Change the event access, the limits and the allowed domains of the space
     Set(SetArgs),
 }
 
@@ -41,6 +41,10 @@ pub struct SetArgs {
     /// Maximum number of queued events and invocations of the space
     #[arg(long, value_name = "N")]
     queued: Option<u32>,
+
+    /// Host names that members may take as domains, such as `shop.org,*.example.com`; replaces the list, and '' empties it
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
+    domains: Option<Vec<String>>,
 }
 
 /// Limits of a space (invocations) or a user (requests). Together they replace all previous limits.
@@ -123,6 +127,11 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     body.extend(events.map(|events| ("events".to_owned(), events)));
     let limits = args.limits.change(&more);
     body.extend(limits.map(|limits| ("limits".to_owned(), limits)));
+    if let Some(hosts) = &args.domains {
+        let hosts = hosts.iter().map(|host| host.trim());
+        let hosts: Value = hosts.filter(|host| !host.is_empty()).collect();
+        body.insert("domains".to_owned(), hosts);
+    }
     if body.is_empty() {
         return Err(Failure::usage(
             "no change given: see hearth space set --help",
@@ -138,8 +147,10 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     let set: Value = answer.json()?;
     let events = set["events"].as_str().unwrap_or_default();
     let limits = shown(&set["limits"]);
+    let domains = set.get("domains");
+    let domains = domains.map_or_else(String::new, |hosts| format!(", domains {hosts}"));
     Ok(console.text(&format!(
-        "space {}: events {events}, limits {limits}",
+        "space {}: events {events}, limits {limits}{domains}",
         options.space
     ))?)
 }

@@ -24,6 +24,11 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     /// The functions and subscriptions that this node has loaded. Runs for every event, so it must be cheap.
     fn registry(&self) -> Arc<Registry>;
 
+    /// Whether the registry has a domain. Runs for every event, so it should not count a reference that all threads share.
+    fn has_domains(&self) -> bool {
+        !self.registry().domains.is_empty()
+    }
+
     /// Runs a function once and waits for its response, or for the head of a streamed one. Dropping the future, or the stream,
     /// means that the caller has left: see [`actors::invoker::Invoker::invoke`].
     ///
@@ -53,6 +58,10 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
 impl Node for actors::Control {
     fn registry(&self) -> Arc<Registry> {
         self.registry.get()
+    }
+
+    fn has_domains(&self) -> bool {
+        !self.registry.load().domains.is_empty()
     }
 
     async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {

@@ -12,7 +12,7 @@ use axum::{Extension, Router, middleware};
 use gateway_core::{Error, Shared, body, headers};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use protocol::json::Sent;
-use protocol::{CorsRecord, EventTypeRecord, ScheduleRecord, Subscription};
+use protocol::{CorsRecord, Domain, EventTypeRecord, ScheduleRecord, Subscription};
 use serde::de::DeserializeOwned;
 use serde::{Deserializer, Serialize};
 use utoipa_axum::router::OpenApiRouter;
@@ -26,9 +26,11 @@ mod archives;
 mod attention;
 mod backup;
 mod blobs;
+mod certificates;
 mod cors;
 mod dead_letter_search;
 mod dead_letters;
+mod domains;
 pub(crate) mod drain;
 mod event_steps;
 mod event_types;
@@ -82,6 +84,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .merge(blobs::routes())
         .merge(shared_images::routes())
         .merge(scheduled_backups::routes())
+        .merge(certificates::routes())
         .routes(routes!(attention::list))
         .routes(routes!(findings::list))
         .routes(routes!(archives::download, archives::upload))
@@ -163,6 +166,7 @@ fn all_records() -> OpenApiRouter<Arc<Shared>> {
         .merge(records::routes::<Subscription>())
         .merge(records::routes::<EventTypeRecord>())
         .merge(records::routes::<CorsRecord>())
+        .merge(records::routes::<Domain>())
         .merge(records::routes::<ScheduleRecord>())
         .routes(routes!(secrets::list))
         .routes(routes!(secrets::set, secrets::delete))

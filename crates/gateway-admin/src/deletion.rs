@@ -8,8 +8,8 @@ use accounts::{Accounts, UserId};
 use catalog::{Catalog, Rules};
 use gateway_core::{Error, Node, Shared};
 use protocol::{
-    CorsRecord, EventSourceMapping, EventTypeRecord, Function, ScheduleRecord, SecretRecord,
-    Subscription,
+    CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, ScheduleRecord,
+    SecretRecord, Subscription,
 };
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
@@ -100,9 +100,11 @@ async fn empty(node: &dyn Node, space: &str) -> Result<(), catalog::Error> {
     delete_all::<EventSourceMapping>(catalog, space).await?;
     delete_all::<EventTypeRecord>(catalog, space).await?;
     delete_all::<CorsRecord>(catalog, space).await?;
+    delete_all::<Domain>(catalog, space).await?;
     delete_all::<Function>(catalog, space).await?;
     catalog.delete_layers(space).await?;
     catalog.delete_image_names(space).await?;
+    catalog.delete_certificates(space).await?;
     delete_all::<SecretRecord>(catalog, space).await
 }
 

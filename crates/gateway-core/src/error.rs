@@ -16,8 +16,10 @@ mod aws;
 mod lambda_proxy;
 mod other_service;
 mod records;
+mod streams;
 #[cfg(test)]
 mod tests;
+mod visitor;
 
 pub use aws::Kind as AwsKind;
 pub use other_service::OtherService;
@@ -364,7 +366,7 @@ impl Error {
     }
 
     /// The failure, without how it is answered.
-    pub(crate) fn into_failure(self) -> Failure {
+    pub fn into_failure(self) -> Failure {
         self.failure
     }
 

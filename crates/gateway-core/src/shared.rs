@@ -14,6 +14,7 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, header};
 use http1::server::FieldLines;
 use monitor::Monitor;
+use protocol::DomainName;
 use protocol::invocation::TraceContext;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
@@ -39,6 +40,10 @@ pub struct Shared {
     pub node: Arc<dyn Node>,
     /// Schemes and ports of the functions, events and config API.
     pub places: [(&'static str, u16); 3],
+    /// The port of `listen.http`.
+    pub http_port: Option<u16>,
+    /// The port of `listen.https`.
+    pub https_port: Option<u16>,
     /// The node's name as a header's value.
     pub node_name: HeaderValue,
     /// Whether callers need a token. If so, the `Authorization` header is for the node only, and is forwarded to no function.
@@ -68,6 +73,8 @@ pub struct Shared {
     pub sqs: OnceLock<Arc<dyn events::sources::SqsApi>>,
     /// Schedules backups, if the store is etcd.
     pub backups: OnceLock<Backups>,
+    /// The certificates of domains.
+    pub certificates: certificates::Certificates,
     /// How long work may wait in the queue, unless its function says otherwise.
     pub queued_age_max: Duration,
     /// How long an instance may take to become ready.
@@ -133,6 +140,24 @@ impl Shared {
         let host = host.as_ref().map_or("127.0.0.1", Authority::host);
         self.places
             .map(|(scheme, port)| format!("{scheme}://{host}:{port}"))
+    }
+
+    /// The URLs of a domain at `listen.https` and `listen.http`; without these, at the events listener.
+    pub fn domain_urls(&self, name: &DomainName) -> Vec<String> {
+        let https = self.https_port.map(|port| ("https", port));
+        let http = self.http_port.map(|port| ("http", port));
+        let mut places: Vec<_> = https.into_iter().chain(http).collect();
+        if places.is_empty() {
+            places.push(self.places[1]);
+        }
+        let (host, prefix) = (name.host(), name.prefix());
+        let urls = places
+            .into_iter()
+            .map(|(scheme, port)| match (scheme, port) {
+                ("http", 80) | ("https", 443) => format!("{scheme}://{host}{prefix}"),
+                _ => format!("{scheme}://{host}:{port}{prefix}"),
+            });
+        urls.collect()
     }
 
     /// Adds the headers that say where and how an invocation ran.

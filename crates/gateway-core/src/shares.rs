@@ -7,6 +7,7 @@ use accounts::Caller;
 use config::settings::LimitsSettings;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use protocol::{ErrorCode, Space};
 
 use crate::answer_body::AnswerBody;
 use crate::error::Error;
@@ -20,6 +21,8 @@ pub struct Shares {
     pub live: Arc<SharedLimit>,
     /// Calls that began while over half of `limits.in_flight_max` was in use. Others cost no count.
     pub(crate) calls: Arc<SharedLimit>,
+    /// Open WebSockets, by the space of their function.
+    websockets: Arc<SharedLimit>,
 }
 
 /// A limit for each holder, and one for all of them.
@@ -68,7 +71,26 @@ impl Shares {
                 calls / 4,
                 calls / 8 * 3,
             ),
+            websockets: SharedLimit::new(
+                "WebSockets (limits.websockets_per_space_max)",
+                limits.websockets_per_space_max,
+                limits.websockets_max.min(limits.connections_max / 4 * 3),
+            ),
         }
+    }
+
+    /// Counts a WebSocket to a function of a space.
+    ///
+    /// # Errors
+    /// When the space or the node has as many as it may.
+    pub fn enter_websocket(&self, space: &Space) -> Result<SharePermit, Error> {
+        let entered = self
+            .websockets
+            .enter(Some(Holder::Space(space.to_string())));
+        entered.map_err(|error| match error.code() {
+            ErrorCode::Overloaded => Error::too_many_websockets(self.websockets.total_max),
+            _ => error,
+        })
     }
 }
 
@@ -167,9 +189,22 @@ impl Drop for SharePermit {
 
 #[cfg(test)]
 mod tests {
-    use protocol::ErrorCode;
-
     use super::*;
+
+    #[test]
+    fn websockets_are_limited_for_each_space_and_leave_connections() {
+        let shares = Shares::new(&LimitsSettings {
+            websockets_per_space_max: 2,
+            connections_max: 4,
+            ..LimitsSettings::default()
+        });
+        let enter = |space: &str| shares.enter_websocket(&space.parse().unwrap());
+        let held = ["one", "one", "two"].map(|space| enter(space).unwrap());
+        assert_eq!(enter("one").unwrap_err().code(), ErrorCode::RateLimited);
+        assert_eq!(enter("two").unwrap_err().code(), ErrorCode::Overloaded);
+        drop(held);
+        assert!(enter("one").is_ok());
+    }
 
     #[test]
     fn users_leave_live_streams_for_others_and_for_admins() {

@@ -67,7 +67,8 @@ pub(crate) fn passed_headers(fields: &HeaderMap, host: &str) -> Vec<(String, Byt
             && !name.as_str().starts_with("lambda-runtime-")
             && !dropped.iter().any(|option| option == name.as_str())
     };
-    let mut headers = vec![("host".to_owned(), Bytes::copy_from_slice(host.as_bytes()))];
+    let mut headers = Vec::with_capacity(fields.len() + 2);
+    headers.push(("host".to_owned(), Bytes::copy_from_slice(host.as_bytes())));
     if !fields.contains_key("x-forwarded-host") {
         headers.push(("x-forwarded-host".to_owned(), headers[0].1.clone()));
     }

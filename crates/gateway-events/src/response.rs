@@ -227,7 +227,7 @@ fn complete(response: &mut Response<AnswerBody>) {
 }
 
 /// Whether a function may set a header. The others belong to the connection or to the node.
-fn may_set(name: &HeaderName, is_of_head: bool) -> bool {
+pub(crate) fn may_set(name: &HeaderName, is_of_head: bool) -> bool {
     let is_length = *name == CONTENT_LENGTH && !is_of_head;
     let is_own = name.as_str().starts_with("x-hearth-") || *name == headers::SERVER_TIMING;
     !is_length && !is_own && !is_hop_by_hop(name.as_str())

@@ -19,7 +19,7 @@ use protocol::{
 use serde_json::Value;
 use tokio::time::Instant;
 
-mod authorizer;
+pub(crate) mod authorizer;
 mod function;
 
 use self::authorizer::{Admitted, Authorizers, Question, Verdict};

@@ -7,6 +7,7 @@
 //! | instance | its token and address | token, address, space, share |
 //! | Lambda's API | signature or bearer token | Origin, in flight, Host, key, body, signature, access, share, quota |
 //! | function URL | none, signature or bearer token | URL, share, path, in flight, Host, key, body, signature, access, quota |
+//! | domain | none | challenge, redirect, path, share |
 //!
 //! The Host is checked only without auth. Handlers check a space that the body names, and the token of a download.
 
@@ -19,12 +20,13 @@ use catalog::quotas::Admitted;
 use config::settings::Secret;
 use gateway_core::invoke::{self, CallerIdentity};
 use gateway_core::shares::{Holder, SharePermit};
-use gateway_core::{Error, InFlight, Shared, body, headers};
-use gateway_events::{Target, UrlCall, UrlLookup};
+use gateway_core::{AnswerBody, Error, InFlight, Shared, body, headers};
+use gateway_events::{DomainLookup, Target, UrlCall, UrlLookup};
 use gateway_lambda::{self, LambdaCaller};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, header};
+use http::{HeaderMap, HeaderValue, Method, Response, header};
 use http1::server::Incoming;
+use protocol::Domain;
 use protocol::function_url::AuthType;
 
 use crate::listener::Listener;
@@ -61,6 +63,8 @@ pub(crate) enum Entrance<'a> {
     /// A download of Lambda's API, whose path has its only credential.
     Download,
     FunctionUrl(Box<UrlLookup>),
+    /// The host of a domain, or any host on a listener for domains only.
+    Domain(Listener, Option<DomainLookup>),
 }
 
 /// The handler of an admitted request, and what it must know of the caller.
@@ -78,6 +82,9 @@ pub(crate) enum Destination<'a> {
     Lambda(Box<(LambdaCaller, Bytes)>),
     UrlPreflight,
     FunctionUrl(Box<UrlCall<'a>>),
+    Domain(Arc<Domain>),
+    /// The node's own answer for the host of a domain.
+    Answered(Box<Response<AnswerBody>>),
 }
 
 /// What the response must keep or show of the checks, also if a later check has failed.
@@ -110,8 +117,15 @@ impl<'a> Entrance<'a> {
             }
             (Listener::Functions, _) if gateway_lambda::is_download(path) => Self::Download,
             (Listener::Functions, _) if gateway_lambda::is_path(path) => Self::Lambda,
-            (Listener::Events, _) => {
-                UrlLookup::of(shared, parts).map_or(Self::Client(listener), Self::FunctionUrl)
+            (Listener::Events, _) => match UrlLookup::of(shared, parts) {
+                Some(lookup) => Self::FunctionUrl(lookup),
+                None => match DomainLookup::of(shared, parts) {
+                    None => Self::Client(listener),
+                    lookup => Self::Domain(listener, lookup),
+                },
+            },
+            (Listener::Http | Listener::Https, _) => {
+                Self::Domain(listener, DomainLookup::of(shared, parts))
             }
             _ => Self::Client(listener),
         }
@@ -147,6 +161,13 @@ impl Guard {
             Entrance::FunctionUrl(lookup) => {
                 Box::pin(self.admit_url(lookup, parts, body, admission)).await
             }
+            Entrance::Domain(listener, Some(lookup)) => {
+                self.admit_domain(*listener, lookup, parts, admission).await
+            }
+            Entrance::Domain(_, None) if self.shared.node.registry().is_loaded => {
+                Err(Error::plain_not_found())
+            }
+            Entrance::Domain(_, None) => Err(Error::not_loaded()),
         }
     }
 
@@ -301,6 +322,30 @@ impl Guard {
             permit,
         };
         Ok(Destination::FunctionUrl(Box::new(call)))
+    }
+
+    /// A domain is public: no header of the request is checked or removed.
+    async fn admit_domain(
+        &self,
+        listener: Listener,
+        lookup: &DomainLookup,
+        parts: &Parts,
+        admission: &mut Admission,
+    ) -> Result<Destination<'_>, Error> {
+        let shared = &self.shared;
+        if let Some(token) = DomainLookup::challenge_token(parts)
+            && let Some(proof) = Box::pin(lookup.answer_challenge(shared, token)).await
+        {
+            return Ok(Destination::Answered(Box::new(proof)));
+        }
+        if listener == Listener::Http
+            && let Some(redirect) = lookup.redirect(shared, parts)
+        {
+            return Ok(Destination::Answered(Box::new(redirect)));
+        }
+        let domain = lookup.domain(parts)?;
+        admission.share = shared.enter_call(|| Some(Holder::Space(domain.space.to_string())))?;
+        Ok(Destination::Domain(domain))
     }
 
     /// Counts a request against the limits of its user.

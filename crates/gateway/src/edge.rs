@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use config::Settings;
-use config::settings::{AuthMode, CertificateFiles, TlsSettings};
+use config::settings::{AuthMode, CertificateFiles};
 use events::Emitter;
 use gateway_admin::deletion;
 use gateway_core::body::EdgeLimits;
@@ -27,7 +27,7 @@ use crate::listener::Listener;
 use crate::open_files::OpenFiles;
 use crate::routers;
 use crate::surface::Surface;
-use crate::tls::{Certificate, CertificateError};
+use crate::tls::{Acceptor, Certificate, CertificateError, DomainCertificates};
 
 mod accept;
 mod connection;
@@ -40,12 +40,14 @@ pub use inner::InnerListener;
 /// Connections that the kernel queues while a listener does not accept.
 const BACKLOG: u32 = 1024;
 
-/// The three client listeners, bound. Clients can connect from then on, and wait until the edge is served.
+/// The client listeners, bound. Clients can connect from then on, and wait until the edge is served.
 #[derive(Debug)]
 pub struct Listeners {
     functions: TcpListener,
     events: TcpListener,
     config: TcpListener,
+    http: Option<TcpListener>,
+    https: Option<TcpListener>,
     addresses: Addresses,
     certificates: Certificates,
     files_max: usize,
@@ -54,9 +56,11 @@ pub struct Listeners {
 /// The certificates of those listeners that speak TLS.
 #[derive(Debug, Clone, Default)]
 struct Certificates {
-    functions: Option<Arc<Certificate>>,
-    events: Option<Arc<Certificate>>,
-    config: Option<Arc<Certificate>>,
+    functions: Option<Acceptor>,
+    events: Option<Acceptor>,
+    config: Option<Acceptor>,
+    https: Option<Acceptor>,
+    domains: DomainCertificates,
 }
 
 /// Why the listeners cannot be bound.
@@ -68,11 +72,14 @@ pub enum ListenError {
     /// A certificate cannot be used.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
+    /// TLS cannot be set up.
+    #[error("listen.https: {0}")]
+    Tls(String),
 }
 
 /// The HTTP edge, ready to be served.
 pub struct Edge {
-    listeners: [(TcpListener, Surface); 3],
+    listeners: Vec<(TcpListener, Surface)>,
     inner: Option<(InnerListener, Surface)>,
     addresses: Addresses,
     shared: Arc<Shared>,
@@ -89,6 +96,10 @@ pub struct Addresses {
     pub events: SocketAddr,
     /// The config API.
     pub config: SocketAddr,
+    /// Domains without TLS.
+    pub http: Option<SocketAddr>,
+    /// Domains with TLS.
+    pub https: Option<SocketAddr>,
 }
 
 /// A listener that could not be bound.
@@ -120,7 +131,7 @@ struct Connections {
 }
 
 impl Listeners {
-    /// Binds all three, and reads their certificates.
+    /// Binds them, and reads their certificates.
     ///
     /// # Errors
     /// [`ListenError`] for the first certificate that cannot be used, or address that cannot be bound.
@@ -128,20 +139,30 @@ impl Listeners {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn bind(settings: &Settings) -> Result<Self, ListenError> {
-        let certificates = Certificates::load(&settings.tls)?;
+        let certificates = Certificates::load(settings)?;
         let (functions, functions_address) =
             listen(Listener::Functions, settings.listen.functions)?;
         let (events, events_address) = listen(Listener::Events, settings.listen.events)?;
         let (config, config_address) = listen(Listener::Config, settings.listen.config)?;
+        let optional = |listener, address: Option<SocketAddr>| {
+            let bound = address.map(|address| listen(listener, address));
+            bound.transpose().map(Option::unzip)
+        };
+        let (http, http_address) = optional(Listener::Http, settings.listen.http)?;
+        let (https, https_address) = optional(Listener::Https, settings.listen.https)?;
         let addresses = Addresses {
             functions: functions_address,
             events: events_address,
             config: config_address,
+            http: http_address,
+            https: https_address,
         };
         Ok(Self {
             functions,
             events,
             config,
+            http,
+            https,
             addresses,
             certificates,
             files_max: usize::MAX,
@@ -161,15 +182,36 @@ impl Listeners {
 }
 
 impl Certificates {
-    fn load(settings: &TlsSettings) -> Result<Self, CertificateError> {
+    fn load(settings: &Settings) -> Result<Self, ListenError> {
+        let (tls, domains) = (&settings.tls, DomainCertificates::default());
         let load = |listener, files: Option<CertificateFiles<'_>>| {
-            let load = |files| Certificate::load(listener, files, settings.handshake_timeout);
-            files.map(load).transpose()
+            let domains = match listener {
+                Listener::Events => Arc::clone(&domains),
+                _ => DomainCertificates::default(),
+            };
+            let load = |files| Certificate::load(listener, files, tls.handshake_timeout, domains);
+            files
+                .map(load)
+                .transpose()
+                .map(|own| own.map(Acceptor::Own))
+        };
+        let functions = load(Listener::Functions, tls.functions())?;
+        let events = load(Listener::Events, tls.events())?;
+        let config = load(Listener::Config, tls.config())?;
+        let https = match (settings.listen.https, &events) {
+            (None, _) => None,
+            (Some(_), Some(events)) => Some(events.clone()),
+            (Some(_), None) => {
+                let acceptor = Acceptor::domains_only(Arc::clone(&domains), tls.handshake_timeout);
+                Some(acceptor.map_err(|error| ListenError::Tls(error.to_string()))?)
+            }
         };
         Ok(Self {
-            functions: load(Listener::Functions, settings.functions())?,
-            events: load(Listener::Events, settings.events())?,
-            config: load(Listener::Config, settings.config())?,
+            functions,
+            events,
+            config,
+            https,
+            domains,
         })
     }
 }
@@ -191,6 +233,8 @@ impl Edge {
             functions,
             events,
             config,
+            http,
+            https,
             addresses,
             certificates,
             files_max,
@@ -206,6 +250,8 @@ impl Edge {
                 (events_scheme, addresses.events.port()),
                 (config_scheme, addresses.config.port()),
             ],
+            http_port: addresses.http.map(|address| address.port()),
+            https_port: addresses.https.map(|address| address.port()),
             node_name: headers::text(node.name()),
             node: Arc::new(node),
             requires_token: settings.auth.mode != AuthMode::Off,
@@ -224,19 +270,21 @@ impl Edge {
             machines: OnceLock::new(),
             sqs: OnceLock::new(),
             backups: OnceLock::new(),
+            certificates: certificates::Certificates::default(),
             queued_age_max: settings.queue.max_age,
             start_timeout: settings.node.start_timeout,
             tasks: TaskTracker::new(),
             closing: CancellationToken::new(),
         });
+        certificates.domains.get_or_init(|| Arc::clone(&shared));
         let guard = Guard::new(&shared, &settings.auth, access.admin_token, page_addresses);
         let (guard, open_files) = (Arc::new(guard), OpenFiles::new(files_max));
-        let surface = |listener, router, certificate| {
+        let surface = |listener, router, tls| {
             let surface = Surface::new(listener, &shared, &guard, &open_files, settings, router);
-            surface.with_certificate(certificate, settings.tls.hsts())
+            surface.with_tls(tls, settings.tls.hsts())
         };
         let config_router = routers::config(settings.node.debug_kill);
-        let listeners = [
+        let mut listeners = vec![
             (
                 functions,
                 surface(
@@ -254,6 +302,15 @@ impl Edge {
                 surface(Listener::Config, config_router, certificates.config),
             ),
         ];
+        if let Some(http) = http {
+            listeners.push((http, surface(Listener::Http, Router::new(), None)));
+        }
+        if let Some(https) = https {
+            listeners.push((
+                https,
+                surface(Listener::Https, Router::new(), certificates.https),
+            ));
+        }
         Self {
             listeners,
             inner: None,
@@ -296,10 +353,17 @@ impl Edge {
         self
     }
 
+    /// Adds the certificates of domains.
+    #[must_use]
+    pub fn with_certificates(self, service: certificates::Service) -> Self {
+        self.shared.certificates.connect(service);
+        self
+    }
+
     /// Adds a separate listener for instances of the node's functions.
     #[must_use]
     pub fn with_inner(mut self, listener: InnerListener, callers: Arc<dyn Callers>) -> Self {
-        let [(_, functions), ..] = &self.listeners;
+        let (_, functions) = &self.listeners[0];
         self.inner = Some((listener, functions.inner(callers)));
         self
     }
@@ -319,7 +383,10 @@ impl Edge {
         };
         let instances = Connections::default();
         for (listener, surface) in self.listeners {
-            if let Some(certificate) = &surface.certificate {
+            // `listen.https` shares the certificate of the events listener.
+            if let Some(Acceptor::Own(certificate)) = &surface.tls
+                && surface.listener != Listener::Https
+            {
                 let (certificate, shutdown) = (Arc::clone(certificate), shutdown.clone());
                 let reload = certificate.reload_periodically(self.reload_interval, shutdown);
                 tracker.spawn(clients.tasks.track_future(reload));

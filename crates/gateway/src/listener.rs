@@ -6,6 +6,10 @@ pub(crate) enum Listener {
     Functions,
     Events,
     Config,
+    /// For domains only, without TLS.
+    Http,
+    /// For domains only, with TLS.
+    Https,
     /// For instances of the node's functions.
     Inner,
 }
@@ -17,6 +21,8 @@ impl Listener {
             Self::Functions => "listen.functions",
             Self::Events => "listen.events",
             Self::Config => "listen.config",
+            Self::Http => "listen.http",
+            Self::Https => "listen.https",
             Self::Inner => "listen.inner_port",
         }
     }
@@ -27,6 +33,8 @@ impl Listener {
             Self::Functions => "functions",
             Self::Events => "events",
             Self::Config => "config",
+            Self::Http => "http",
+            Self::Https => "https",
             Self::Inner => "inner",
         }
     }

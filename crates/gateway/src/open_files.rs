@@ -153,7 +153,7 @@ impl OpenFiles {
         let files_max = self.shared.files_max;
         let reserve = reserve(files_max);
         let more = match listener {
-            Listener::Functions | Listener::Events => 0,
+            Listener::Functions | Listener::Events | Listener::Http | Listener::Https => 0,
             Listener::Config | Listener::Inner => reserve / 4,
         };
         files_max - reserve + more

@@ -9,8 +9,9 @@ use axum::body::Body;
 use config::Settings;
 use config::settings::Network;
 use gateway_core::{AnswerBody, Error, OtherService, Shape, Shared, body, headers, invoke};
+use gateway_events::DomainLookup;
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http1::server::{FieldLines, Incoming};
 use protocol::{ErrorCode, InvocationId};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,7 @@ use crate::auth::{Admission, Callers, Destination, Entrance, Guard};
 use crate::listener::Listener;
 use crate::open_files::OpenFiles;
 use crate::sender::Sender;
-use crate::tls::Certificate;
+use crate::tls::Acceptor;
 
 mod cors;
 mod meters;
@@ -45,8 +46,8 @@ pub(crate) struct Surface {
     pub(crate) trusted_proxies: Arc<[Network]>,
     /// Cancelled when the listener stops accepting.
     pub(crate) closing: CancellationToken,
-    /// The certificate for TLS, if connections use it.
-    pub(crate) certificate: Option<Arc<Certificate>>,
+    /// Performs the handshakes, if connections use TLS.
+    pub(crate) tls: Option<Acceptor>,
     /// The header that tells browsers how long to connect by TLS only.
     hsts: Option<HeaderValue>,
     /// Identifies the callers of the inner listener; `None` on the others.
@@ -72,7 +73,7 @@ impl Surface {
             open_files: open_files.clone(),
             trusted_proxies: settings.listen.trusted_networks().into(),
             closing: shared.closing.clone(),
-            certificate: None,
+            tls: None,
             hsts: None,
             callers: None,
             guard: Arc::clone(guard),
@@ -80,15 +81,11 @@ impl Surface {
         }
     }
 
-    /// With a certificate, accepts TLS only, and tells browsers to use nothing else for the time `hsts`.
-    pub(crate) fn with_certificate(
-        self,
-        certificate: Option<Arc<Certificate>>,
-        hsts: Option<Duration>,
-    ) -> Self {
-        let hsts = hsts.filter(|_| certificate.is_some());
+    /// With an acceptor, accepts TLS only, and tells browsers to use nothing else for the time `hsts`.
+    pub(crate) fn with_tls(self, tls: Option<Acceptor>, hsts: Option<Duration>) -> Self {
+        let hsts = hsts.filter(|_| tls.is_some());
         Self {
-            certificate,
+            tls,
             hsts: hsts.map(|age| headers::text(&format!("max-age={}", age.as_secs()))),
             ..self
         }
@@ -100,7 +97,7 @@ impl Surface {
             listener: Listener::Inner,
             meters: ListenerMeters::new(Listener::Inner.label()),
             closing: CancellationToken::new(),
-            certificate: None,
+            tls: None,
             hsts: None,
             callers: Some(callers),
             ..self.clone()
@@ -118,13 +115,14 @@ impl Surface {
         let (mut parts, mut body) = request.into_parts();
         let callers = self.callers.as_deref();
         let entrance = Entrance::of(shared, self.listener, callers, sender.address(), &parts);
-        if let Entrance::FunctionUrl(_) = entrance {
+        let is_domain = matches!(entrance, Entrance::Domain(..));
+        if is_domain || matches!(entrance, Entrance::FunctionUrl(_)) {
             sender.forward_client(&mut parts);
         } else if !matches!(entrance, Entrance::Invoke)
             && let Some(response) = self.answer_head(&parts, &id)
         {
             Box::pin(body::discard(&parts.headers, &mut body)).await;
-            return self.complete(response, &id, None);
+            return self.complete(response, &id, None, false);
         }
         let mut admission = Admission::default();
         let admitted = self
@@ -162,10 +160,23 @@ impl Surface {
                     error.answer(Shape::Aws, &id, shared.node.name())
                 })
             }
+            Ok(Destination::Domain(domain)) => {
+                let answered =
+                    gateway_events::answer_domain(shared, &id, &domain, parts, body).await;
+                answered.unwrap_or_else(|error| error.answer_visitor(&id))
+            }
+            Ok(Destination::Answered(response)) => {
+                Box::pin(body::discard(&parts.headers, &mut body)).await;
+                *response
+            }
             Ok(Destination::Preflight) => cors::preflight(),
             Ok(Destination::UrlPreflight) => {
                 Box::pin(body::discard(&parts.headers, &mut body)).await;
                 Response::new(AnswerBody::full(""))
+            }
+            Err(error) if is_domain => {
+                Box::pin(body::discard(&parts.headers, &mut body)).await;
+                error.answer_visitor(&id)
             }
             Err(error) => {
                 if !admission.is_body_read {
@@ -193,7 +204,7 @@ impl Surface {
             Entrance::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
             _ => {}
         }
-        self.complete(response, &id, admission.origin)
+        self.complete(response, &id, admission.origin, is_domain)
     }
 
     /// Answers requests that need neither a credential nor a body: calls for other services of AWS, upgrades, and webhook
@@ -239,11 +250,18 @@ impl Surface {
         let id = InvocationId::random();
         let (parts, mut body) = request.into_parts();
         body::discard(&parts.headers, &mut body).await;
-        let shape = self.shape(parts.uri.path());
-        let mut response = self.render(&error, &id, shape);
+        let is_domain = match self.listener {
+            Listener::Events => DomainLookup::of(&self.shared, &parts).is_some(),
+            listener => matches!(listener, Listener::Http | Listener::Https),
+        };
+        let mut response = if is_domain {
+            error.answer_visitor(&id)
+        } else {
+            self.render(&error, &id, self.shape(parts.uri.path()))
+        };
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
-        self.complete(response, &id, None)
+        self.complete(response, &id, None, is_domain)
     }
 
     /// Adds the headers that every response has, and counts the response.
@@ -252,10 +270,11 @@ impl Surface {
         mut response: Response<AnswerBody>,
         id: &InvocationId,
         origin: Option<HeaderValue>,
+        is_domain: bool,
     ) -> Response<AnswerBody> {
         let shared = &*self.shared;
-        // On the events API a function serves a site of its own, and chooses the headers itself.
-        let needs_nosniff = self.listener != Listener::Events;
+        // On the events API and on a domain, a function serves a site of its own, and chooses the headers itself.
+        let needs_nosniff = self.listener != Listener::Events && !is_domain;
         if needs_nosniff && !response.headers().is_empty() {
             response
                 .headers_mut()
@@ -289,7 +308,7 @@ impl Surface {
                 HeaderValue::from_static(self.listener.label()),
             );
         }
-        if let Some(hsts) = &self.hsts {
+        if let Some(hsts) = self.hsts.as_ref().filter(|_| !is_domain) {
             fields.insert(header::STRICT_TRANSPORT_SECURITY, hsts.clone());
         }
         if let Some(origin) = origin {
@@ -297,13 +316,14 @@ impl Surface {
         }
         // A draining node still answers, but asks its clients to send the next request elsewhere, so that no connection is in
         // use when it closes them.
-        let is_ending = self.closing.is_cancelled();
-        if is_ending
+        let is_ending = self.closing.is_cancelled()
             || matches!(
                 shared.node.readiness(),
                 Readiness::Draining | Readiness::Drained
-            )
-        {
+            );
+        // An accepted upgrade needs its own value of the header.
+        if is_ending && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let fields = response.headers_mut();
             fields.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         self.meters.count(response.status());
@@ -341,7 +361,9 @@ impl Surface {
         match self.listener {
             Listener::Functions if gateway_lambda::is_path(path) => Shape::Aws,
             Listener::Functions | Listener::Inner => Shape::Functions,
-            Listener::Events | Listener::Config => Shape::EventGateway,
+            Listener::Events | Listener::Config | Listener::Http | Listener::Https => {
+                Shape::EventGateway
+            }
         }
     }
 

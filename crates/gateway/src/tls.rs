@@ -1,17 +1,21 @@
-//! TLS on a client listener: the handshake, and a certificate that can be replaced while connections stay open.
+//! TLS on a client listener: the handshake, and a certificate that can be replaced while connections stay open. Listeners that
+//! serve domains prefer the certificate of the host that the client names (SNI).
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use config::settings::CertificateFiles;
+use gateway_core::Shared;
 use metrics::{Gauge, gauge};
 use rustls::ServerConfig;
 use rustls::crypto::ring::{Ticketer, default_provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time;
@@ -43,6 +47,25 @@ pub struct CertificateError {
     pub why: String,
 }
 
+/// The TLS of a listener.
+#[derive(Debug, Clone)]
+pub(crate) enum Acceptor {
+    /// With the node's own certificate.
+    Own(Arc<Certificate>),
+    /// Without one, and with this time limit: the handshake fails unless the host has a certificate.
+    DomainsOnly(Arc<ServerConfig>, Duration),
+}
+
+/// Finds the certificates of domains. It is set once the edge is built, which is after the listeners' certificates are read.
+pub(crate) type DomainCertificates = Arc<OnceLock<Arc<Shared>>>;
+
+/// Chooses the certificate of a handshake.
+#[derive(Debug)]
+struct Resolver {
+    own: Option<Arc<CertifiedKey>>,
+    domains: DomainCertificates,
+}
+
 /// A listener's certificate, and the time limit of its handshakes.
 #[derive(Debug)]
 pub(crate) struct Certificate {
@@ -50,6 +73,7 @@ pub(crate) struct Certificate {
     certificate: NamedFile,
     key: NamedFile,
     handshake_timeout: Duration,
+    domains: DomainCertificates,
     current: ArcSwap<Loaded>,
 }
 
@@ -93,6 +117,7 @@ impl Certificate {
         listener: Listener,
         files: CertificateFiles<'_>,
         handshake_timeout: Duration,
+        domains: DomainCertificates,
     ) -> Result<Arc<Self>, CertificateError> {
         let named = |setting, file: &std::path::Path| NamedFile {
             setting,
@@ -101,12 +126,13 @@ impl Certificate {
         let certificate = named(files.certificate_setting, files.certificate);
         let key = named(files.key_setting, files.key);
         let contents = Contents::read(&certificate, &key)?;
-        let loaded = Loaded::new(contents, &certificate, &key)?;
+        let loaded = Loaded::new(contents, &certificate, &key, &domains)?;
         Ok(Arc::new(Self {
             listener,
             certificate,
             key,
             handshake_timeout,
+            domains,
             current: ArcSwap::from_pointee(loaded),
         }))
     }
@@ -169,7 +195,7 @@ impl Certificate {
         if contents == self.current.load().contents {
             return Ok(None);
         }
-        Loaded::new(contents, &self.certificate, &self.key).map(Some)
+        Loaded::new(contents, &self.certificate, &self.key, &self.domains).map(Some)
     }
 
     #[expect(
@@ -181,6 +207,20 @@ impl Certificate {
         ends_at.set(ends as f64);
         let file = self.certificate.file.display();
         tracing::info!(listener = self.listener.key(), certificate = %file, ends_at_seconds = ends, "TLS certificate loaded");
+    }
+}
+
+impl Acceptor {
+    /// An acceptor that has only the certificates of domains.
+    ///
+    /// # Errors
+    /// When the system has no random numbers.
+    pub(crate) fn domains_only(
+        domains: DomainCertificates,
+        handshake_timeout: Duration,
+    ) -> Result<Self, rustls::Error> {
+        let config = Resolver { own: None, domains }.into_config()?;
+        Ok(Self::DomainsOnly(config, handshake_timeout))
     }
 
     /// Performs the handshake of a connection. The connection is plain if its first byte does not begin a handshake.
@@ -195,6 +235,10 @@ impl Certificate {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
+        let timeout = match self {
+            Self::Own(certificate) => certificate.handshake_timeout,
+            Self::DomainsOnly(_, timeout) => *timeout,
+        };
         let handshake = async {
             let mut first = [0];
             stream.peek(&mut first).await?;
@@ -202,7 +246,10 @@ impl Certificate {
             if first[0] != HANDSHAKE {
                 return Ok(HandshakeOutcome::Plain(stream));
             }
-            let config = Arc::clone(&self.current.load().config);
+            let config = match self {
+                Self::Own(certificate) => Arc::clone(&certificate.current.load().config),
+                Self::DomainsOnly(config, _) => Arc::clone(config),
+            };
             let stream = TlsAcceptor::from(config).accept(stream).await?;
             Ok(HandshakeOutcome::Secure(Box::new(stream)))
         };
@@ -210,9 +257,28 @@ impl Certificate {
             let message = "handshake timed out (tls.handshake_timeout)";
             io::Error::new(io::ErrorKind::TimedOut, message)
         };
-        time::timeout(self.handshake_timeout, handshake)
-            .await
-            .map_err(timed_out)?
+        time::timeout(timeout, handshake).await.map_err(timed_out)?
+    }
+}
+
+impl Resolver {
+    fn into_config(self) -> Result<Arc<ServerConfig>, rustls::Error> {
+        let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(self));
+        config.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1.to_vec()];
+        // A returning client saves a round trip, whichever worker serves it.
+        config.ticketer = Ticketer::new()?;
+        Ok(Arc::new(config))
+    }
+}
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let named = self.domains.get().zip(hello.server_name());
+        let of_domain = named.and_then(|(shared, host)| shared.certificates.find(host));
+        of_domain.or_else(|| self.own.clone())
     }
 }
 
@@ -248,6 +314,7 @@ impl Loaded {
         contents: Contents,
         certificate: &NamedFile,
         key: &NamedFile,
+        domains: &DomainCertificates,
     ) -> Result<Self, CertificateError> {
         let chain: Result<Vec<_>, _> =
             CertificateDer::pem_slice_iter(&contents.certificate).collect();
@@ -263,20 +330,18 @@ impl Loaded {
         let private = PrivateKeyDer::from_pem_slice(&contents.key).map_err(|_| {
             key.invalid("a private key as PEM (-----BEGIN PRIVATE KEY-----), without a password")
         })?;
-        let provider = Arc::new(default_provider());
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| certificate.invalid(error.to_string()))?
-            .with_no_client_auth()
-            .with_single_cert(chain, private)
+        let own = CertifiedKey::from_der(chain, private, &default_provider())
             .map_err(|error| key.invalid(format!("the key of the certificate, but {error}")))?;
-        config.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1.to_vec()];
-        // A returning client saves a round trip, whichever worker serves it.
-        config.ticketer = Ticketer::new()
+        let resolver = Resolver {
+            own: Some(Arc::new(own)),
+            domains: Arc::clone(domains),
+        };
+        let config = resolver
+            .into_config()
             .map_err(|error| certificate.invalid(format!("random numbers, but {error}")))?;
         Ok(Self {
             contents,
-            config: Arc::new(config),
+            config,
             ends_at,
         })
     }

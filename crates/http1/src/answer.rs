@@ -80,6 +80,7 @@ pub struct Parser {
     state: State,
     /// Whether the interim answers before it leave the connection reusable.
     is_kept: bool,
+    allows_upgrade: bool,
 }
 
 #[derive(Debug)]
@@ -114,17 +115,23 @@ impl Parser {
             options,
             state: State::Head { seen: 0 },
             is_kept: true,
+            allows_upgrade: false,
         }
+    }
+
+    /// Accepts status 101 as a final answer, whose body is all that follows.
+    pub fn allow_upgrade(&mut self) {
+        self.allows_upgrade = true;
     }
 
     /// Takes the bytes of the answer from the buffer. Returns the answer once it is whole, or once its head is there and its body
     /// is to be streamed. Bytes that are left behind a whole answer do not belong to it.
     pub fn take(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, Error> {
         while let State::Head { seen } = &mut self.state {
-            match take_head(buffer, seen, self.options)? {
+            match parse_head(buffer, seen, self.options, self.allows_upgrade)? {
                 None => return Ok(None),
                 // An interim answer like `100 Continue`, which the final one follows.
-                Some((head, _)) if (100..200).contains(&head.status) => {
+                Some((head, _)) if matches!(head.status, 100 | 102..200) => {
                     self.is_kept &= head.is_kept;
                     *seen = 0;
                 }
@@ -202,6 +209,15 @@ pub fn take_head(
     seen: &mut usize,
     options: AnswerOptions,
 ) -> Result<Option<(Head, Framing)>, Error> {
+    parse_head(buffer, seen, options, false)
+}
+
+fn parse_head(
+    buffer: &mut BytesMut,
+    seen: &mut usize,
+    options: AnswerOptions,
+    allows_upgrade: bool,
+) -> Result<Option<(Head, Framing)>, Error> {
     // Parsed at the first bytes, to detect invalid HTTP early, and then only once its end is there, so that a head that arrives
     // byte by byte is not parsed for each byte.
     let from = seen.saturating_sub(3);
@@ -223,7 +239,7 @@ pub fn take_head(
         Err(error) => return Err(Error::Malformed(error.to_string())),
     };
     check_head_size(length)?;
-    let read = read_head(&response, options)?;
+    let read = read_head(&response, options, allows_upgrade)?;
     buffer.advance(length);
     Ok(Some(read))
 }
@@ -245,6 +261,7 @@ fn check_head_size(len: usize) -> Result<(), Error> {
 fn read_head(
     response: &httparse::Response<'_, '_>,
     options: AnswerOptions,
+    allows_upgrade: bool,
 ) -> Result<(Head, Framing), Error> {
     let is_http_11 = response.version == Some(1);
     let mut head = Head {
@@ -289,6 +306,10 @@ fn read_head(
         head.headers = forwarded_headers(response.headers, options);
     }
     head.is_kept &= !is_closed;
+    if allows_upgrade && head.status == 101 {
+        head.is_kept = false;
+        return Ok((head, Framing::UntilClose));
+    }
     let framing = framing(&mut head, is_chunked, length, options)?;
     Ok((head, framing))
 }

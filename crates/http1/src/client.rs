@@ -1,7 +1,9 @@
 //! The client for instances, and for webhooks without TLS. Dropping a request closes its connection.
 
 mod connection;
+mod duplex;
 mod pool;
 
 pub use self::connection::{Connection, Error, peek};
+pub use self::duplex::{Duplex, DuplexError, SendProgress, SendState};
 pub use self::pool::{Bounds, Content, Exchanged, Pool};

@@ -1,7 +1,7 @@
 //! HTTP/1 on the warm path: the server for clients, peers and Lambda runtimes, and the client for instances and webhooks.
 //!
 //! A connection is driven by the one future that uses it. There is no task or channel between them, and no timer is created for a
-//! request (docs/adr/0053).
+//! request (docs/adr/0053). Only [`Duplex`] has a task, which sends a streamed request (docs/adr/0070).
 
 pub mod answer;
 mod client;
@@ -11,7 +11,10 @@ mod timer;
 mod when_woken;
 
 pub use self::answer::{Answer, AnswerOptions, Rest, RetryHints};
-pub use self::client::{Bounds, Connection, Content, Error, Exchanged, Pool, peek};
+pub use self::client::{
+    Bounds, Connection, Content, Duplex, DuplexError, Error, Exchanged, Pool, SendProgress,
+    SendState, peek,
+};
 pub use self::output::{Output, write_content_length, write_field};
 pub use self::timer::Timer;
 pub use self::when_woken::WhenWoken;

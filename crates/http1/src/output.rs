@@ -36,6 +36,14 @@ impl Output {
         }
     }
 
+    /// Appends a piece that is not empty as a chunk.
+    pub(crate) fn push_chunk(&mut self, piece: Bytes) {
+        let size = format!("{:X}\r\n", piece.len());
+        self.buffer.extend_from_slice(size.as_bytes());
+        self.push(piece);
+        self.buffer.extend_from_slice(b"\r\n");
+    }
+
     /// Whether a piece of this length can be appended before the rest is sent.
     pub(crate) fn has_room(&self, length: usize) -> bool {
         self.buffer.len() <= COPY_BYTES_MAX && (length <= COPY_BYTES_MAX || self.large.is_none())

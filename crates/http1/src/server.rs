@@ -23,7 +23,7 @@ mod runtime;
 pub use self::activity::Activity;
 use self::connection::Connection;
 pub use self::field_lines::FieldLines;
-pub use self::incoming::Incoming;
+pub use self::incoming::{Incoming, KeepReading, Tunnel};
 use self::request::Caller;
 pub use self::request::HeadError;
 use self::response::Sending;
@@ -66,7 +66,7 @@ where
             poll_fn(|context| {
                 let response = connection.poll_handler(context, answering.as_mut());
                 response.map_ok(|response| {
-                    connection.end_request_body(context);
+                    connection.begin_response(context, &response);
                     connection.exchange.is_kept &= !activity.is_closing();
                     Sending::begin(&mut connection, response)
                 })

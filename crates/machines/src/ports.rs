@@ -36,6 +36,7 @@ impl Bound {
             ("listen.peer", listen.peer),
             ("machine.port", at(machine.port)),
         ];
+        addresses.extend(listen.domain_listeners());
         if runs_etcd {
             addresses.extend([
                 ("machine.etcd_client_port", at(machine.etcd_client_port)),

@@ -56,6 +56,8 @@ pub struct DoctorArgs {
     pub machines: Option<Arc<dyn MachineList>>,
     /// The bridges of containers whose firewall rules could not be set, each with the error.
     pub firewall_failures: watch::Receiver<BTreeMap<String, String>>,
+    /// The certificates of domains.
+    pub certificates: certificates::Service,
 }
 
 /// The state of the checks.

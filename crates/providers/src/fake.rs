@@ -276,7 +276,12 @@ impl FakeProvider {
                     Some((piece, pieces))
                 });
                 let stream = BodyStream::new(None, invocation.deadline, pieces);
-                Ok(reply(Body::Stream(stream)))
+                let is_websocket =
+                    (invocation.request_stream()).is_some_and(|it| it.is_websocket());
+                Ok(Reply {
+                    status: if is_websocket { 101 } else { 200 },
+                    ..reply(Body::Stream(stream))
+                })
             }
         }
     }

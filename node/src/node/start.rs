@@ -131,10 +131,11 @@ impl Startup<'_> {
         let membership = self.join(ports.peer.gossip, peer_address, keyring).await?;
         let queues = Queues::open(self.settings, self.identity, &membership).await?;
         let callers = Callers::new(inner_address, ports.inner.more());
-        let actors = self.start_actors(vault, &membership, &queues, &callers);
+        let actors = self.start_actors(vault.clone(), &membership, &queues, &callers);
         let (running, accounts, destinations) = actors.await?;
         let peer_server = self.serve_peers(ports.peer.calls, &membership, &running)?;
         let control = &running.control;
+        let certificates = self.start_certificates(control, vault);
         let queue = Arc::clone(queues.custom());
         self.spawn(report_delivery_problems(queue, Arc::clone(&membership)));
         self.spawn(report_processors(control.view.clone()));
@@ -155,7 +156,7 @@ impl Startup<'_> {
         };
         drainer.restore();
         self.spawn(Box::pin(drainer.run()));
-        let monitor = self.start_monitor(control, &membership, &events);
+        let monitor = self.start_monitor(control, &membership, &events, certificates.clone());
         self.spawn(self.metrics.clone().run_upkeep());
         let edge = self
             .edge(ports.clients, control, &events, admin_token, accounts)
@@ -166,6 +167,7 @@ impl Startup<'_> {
                     .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
             )
             .with_sqs(sqs)
+            .with_certificates(certificates)
             .with_backups(self.start_backups(control))
             .with_inner(ports.inner, Arc::new(wire::Instances(callers)));
         let edge_shutdown = CancellationToken::new();
@@ -394,11 +396,19 @@ impl Startup<'_> {
         Some(backups)
     }
 
+    fn start_certificates(&self, control: &Control, vault: Vault) -> certificates::Service {
+        let registry = control.registry.clone();
+        let service = wire::certificates::open(self.settings, &self.store, vault, registry);
+        self.spawn(service.clone().run());
+        service
+    }
+
     fn start_monitor(
         &self,
         control: &Control,
         membership: &Membership,
         events: &Events,
+        certificates: certificates::Service,
     ) -> Arc<Monitor> {
         let backend = self.settings.queue.backend_for(&self.settings.store);
         let shares_dead_letters = matches!(backend, QueueBackend::Etcd | QueueBackend::JetStream);
@@ -415,6 +425,7 @@ impl Startup<'_> {
                 .clone()
                 .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
             firewall_failures: self.firewall_failures.subscribe(),
+            certificates,
         };
         let monitor = Monitor::new(control.clone(), emitter, shares_dead_letters, doctor);
         self.spawn(Arc::clone(&monitor).run_checks());
@@ -449,6 +460,7 @@ impl Startup<'_> {
         tracing::info!(
             node = %node.name, id = %identity.node_id(), generation = %identity.generation(),
             functions = %addresses.functions, events = %addresses.events, config = %addresses.config, %peer, %inner,
+            http = addresses.http.map(tracing::field::display), https = addresses.https.map(tracing::field::display),
             data_dir = %node.data_dir.display(),
             "node started"
         );

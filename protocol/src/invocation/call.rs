@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::RequestStream;
+
 /// How a function is called. An invocation without one, such as that of `POST /invoke`, is a `POST /` with the headers of a
 /// CloudEvent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +27,9 @@ pub struct Call {
     /// Which redirects of a webhook are followed; when absent, [`Call::redirect_rule`] derives it from `answer`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirects: Option<RedirectRule>,
+    /// What the client sends instead of a payload. Only instances with the `http` contract take it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<RequestStream>,
 }
 
 /// Which redirects of a webhook are followed.
@@ -74,6 +79,7 @@ impl Default for Call {
             answer: AnswerRule::default(),
             may_stream: false,
             redirects: None,
+            stream: None,
         }
     }
 }

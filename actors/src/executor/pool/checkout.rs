@@ -7,8 +7,8 @@ use protocol::{Deadline, InstanceId, Phases};
 use providers::Invoke;
 use tokio::time::Instant;
 
-use super::Pool;
 use super::freeze::Thaw;
+use super::{Pool, PooledInstanceState};
 use crate::executor::journal::Entry;
 
 /// A slot in use. If it is dropped without [`Checkout::finish`] after the payload was handed over, its instance is recycled, which
@@ -68,6 +68,16 @@ impl Checkout {
     /// Keeps the instance if the slot is dropped during the call, unless the deadline of the calling function has passed by then.
     pub fn keep_instance_on_drop(&mut self, caller_deadline: Option<Deadline>) {
         self.on_drop = OnDrop::Keep(caller_deadline);
+    }
+
+    /// Returns a check whether the instance drains or is gone.
+    pub(crate) fn retirement_check(&self) -> impl Fn() -> bool + Send + use<> {
+        let (pool, id) = (Arc::clone(&self.pool), self.id.clone());
+        move || {
+            let slots = pool.slots.lock();
+            let instance = slots.instances.iter().find(|instance| instance.id == id);
+            instance.is_none_or(|instance| instance.state == PooledInstanceState::Draining)
+        }
     }
 
     /// Notes how long the call took, and whether it failed.

@@ -1,5 +1,6 @@
 //! The kinds of records that a configuration has, how each is checked, and the guards that come with it.
 
+use protocol::certificate::AcmeSettings;
 use protocol::json::read_exported;
 use protocol::{Feature, Record, SecretRecord};
 use serde::Deserialize;
@@ -26,6 +27,15 @@ pub(crate) struct Kind {
 }
 
 impl Kind {
+    /// The one record with the settings of ACME.
+    pub(crate) const ACME: Self = Self {
+        prefix: AcmeSettings::KEY,
+        is_account: false,
+        check: |_, value| read_exported::<AcmeSettings>(value).map(drop),
+        guards: |_| Vec::new(),
+        features: |_| vec![Feature::Certificates],
+    };
+
     pub(crate) const fn record<R: Guarded>() -> Self {
         Self {
             prefix: R::PREFIX,

@@ -1,11 +1,18 @@
-//! Opens the secrets of another cluster with its data key, and seals them with this cluster's.
+//! Opens the secrets and uploaded private keys of another cluster with its data key, and seals them with this cluster's.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use protocol::certificate::UploadedCertificate;
 use protocol::{Record, SecretRecord};
-use serde::Deserialize;
 use serde_json::Value;
 use vault::Plaintext;
 
 use super::{Backup, Error, Records};
+
+/// Whether the record of a key has the fields `sealed` and `version`.
+pub(super) fn is_sealed(key: &str) -> bool {
+    key.starts_with(SecretRecord::PREFIX) || key.starts_with(UploadedCertificate::PREFIX)
+}
 
 impl Backup {
     /// Seals the secrets of another cluster's document for this cluster. Secrets that exist here in the same version stay as they
@@ -18,10 +25,7 @@ impl Backup {
         existing: &Records,
     ) -> Result<(), Error> {
         let mut exported_key = None;
-        for (key, value) in records
-            .iter_mut()
-            .filter(|(key, _)| key.starts_with(SecretRecord::PREFIX))
-        {
+        for (key, value) in records.iter_mut().filter(|(key, _)| is_sealed(key)) {
             if let Some(stored) = existing
                 .get(key)
                 .filter(|stored| stored["version"] == value["version"])
@@ -51,15 +55,15 @@ impl Backup {
                     record: key.clone(),
                 })
             };
-            let mut secret = SecretRecord::deserialize(&*value).map_err(|_| altered())?;
-            let sealed = secret.sealed().ok_or_else(altered)?;
+            let sealed = value["sealed"].as_str();
+            let sealed = sealed.and_then(|text| STANDARD.decode(text).ok());
+            let sealed = sealed.ok_or_else(altered)?;
             let opened = exported_key
                 .as_ref()
                 .and_then(|exported_key| exported_key.open(key, &sealed));
             let opened = Plaintext::from(opened.ok_or_else(altered)?);
             let data_key = self.vault.key().await.map_err(refused)?;
-            secret.set_sealed(&data_key.seal(key, opened.expose()));
-            *value = serde_json::to_value(&secret).expect("a record has string keys only");
+            value["sealed"] = STANDARD.encode(data_key.seal(key, opened.expose())).into();
         }
         Ok(())
     }

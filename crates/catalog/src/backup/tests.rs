@@ -113,6 +113,35 @@ async fn opened(backup: &Backup) -> Plaintext {
     backup.vault.open_record(key, &sealed).await.unwrap()
 }
 
+#[tokio::test]
+async fn import_reseals_uploaded_keys_and_leaves_out_issued_ones() {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+
+    const UPLOADED: &str = "certificates/uploaded/default/shop.dev";
+    const SETTINGS: &str = "certificates/settings";
+    let (from, into) = (backup(), backup());
+    let sealed = STANDARD.encode(from.vault.key().await.unwrap().seal(UPLOADED, b"key"));
+    let uploaded = json!({"space": "default", "host": "shop.dev", "version": "1", "chain": "", "sealed": sealed});
+    for (key, record) in [
+        (UPLOADED, uploaded),
+        (SETTINGS, json!({"email": "ops@shop.dev"})),
+        ("certificates/issued/shop.dev", json!({})),
+    ] {
+        let value = record.to_string().into();
+        from.store.put(key, value, None).await.unwrap();
+    }
+    let exported = from.export().await.unwrap();
+    into.import(&exported, "test", None).await.unwrap();
+    let imported = into.export().await.unwrap();
+    let keys: Vec<_> = imported.keys().map(String::as_str).collect();
+    assert_eq!(keys, [SETTINGS, UPLOADED, vault::RECORD]);
+    let sealed = imported[UPLOADED]["sealed"].as_str().unwrap();
+    let sealed = STANDARD.decode(sealed).unwrap();
+    let opened = into.vault.open_record(UPLOADED, &sealed).await.unwrap();
+    assert_eq!(opened.expose(), b"key");
+}
+
 #[test]
 fn import_transactions_stay_within_etcd_limits() {
     let keys: Vec<String> = (0..120).map(|number| format!("{number:03}")).collect();

@@ -25,6 +25,8 @@ fn line(command: &str) -> String {
             "01a2b3c4-d5e6-7f80-8182-838485868788"
         }
         "schedule create" => "s --every 1m --function f",
+        "domain add" => "a.example f",
+        "domain remove" => "a.example",
         "secret set" => "s --file -",
         "key create" => "k --scope read",
         "space set" => "--rate 1",

@@ -31,6 +31,7 @@ use crate::identity::Identity;
 use crate::membership::Members;
 
 mod connection;
+mod duplex;
 mod pool;
 mod stream;
 
@@ -153,6 +154,11 @@ impl PeerClient for HttpPeerClient {
     ) -> Result<(ReplyHead, Body), Error> {
         let bytes_max = self.body_bytes_max.saturating_add(FRAME_BYTES_MAX);
         let deadline = Instant::from_std(deadline.instant());
+        if let Some(stream) = head.call.as_ref().and_then(|call| call.stream.clone()) {
+            let connections = self.pool.connections_to(peer)?;
+            let call = duplex::invoke(connections, head, stream, deadline, bytes_max);
+            return Box::pin(call).await;
+        }
         let request = || {
             let remaining = deadline.saturating_duration_since(Instant::now());
             head.remaining_ms = duration_ms(remaining);

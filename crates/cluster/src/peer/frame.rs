@@ -5,6 +5,9 @@
 //!
 //! A streamed body has no length; a trailer at its end tells how the run ended. If the trailer is missing, the peer was lost.
 //! Only a caller that accepts trailers gets a streamed response; earlier versions do not accept them.
+//!
+//! `POST /peer/v1/stream` carries an invocation with a streamed request, in chunks both ways. The caller sends the head, and the
+//! client's bytes only after [`CONTINUE`] or the head of a streamed reply, so that it can try another node after a refusal.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -43,6 +46,11 @@ const FINISHED: &str = "finished";
 /// The most characters of a failure's message in a trailer: in hex they are 8 KiB, and all trailers together may have 16 KiB.
 const END_MESSAGE_CHARS_MAX: usize = 1024;
 
+/// Precedes the head of a reply when the function begins to read a streamed request. It is the length of an empty head.
+pub(super) const CONTINUE: &[u8] = &[0; 4];
+/// The trailer that says that a streamed request was read to its end, so that the connection takes another one.
+pub(super) const KEPT: &str = "hearth-kept";
+
 /// The operations that peers call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -52,6 +60,7 @@ pub(super) enum Operation {
     Logs,
     Scaling,
     Query,
+    Stream,
 }
 
 /// Why a peer did not call its handler.
@@ -67,6 +76,8 @@ pub(super) enum Refusal {
     NotMember,
     /// The path names another version of the protocol.
     OtherVersion,
+    /// WebSockets have their whole share of its connections.
+    TooManyWebSockets,
     /// The path or method is unknown.
     Unknown,
 }
@@ -101,13 +112,14 @@ pub(super) struct Scaling {
 }
 
 impl Operation {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Invoke,
         Self::Probe,
         Self::ResolveImage,
         Self::Logs,
         Self::Scaling,
         Self::Query,
+        Self::Stream,
     ];
 
     fn name(self) -> &'static str {
@@ -118,6 +130,7 @@ impl Operation {
             Self::Logs => "logs",
             Self::Scaling => "scaling",
             Self::Query => "query",
+            Self::Stream => "stream",
         }
     }
 
@@ -159,6 +172,24 @@ pub(super) fn invoke_request(head: &InvokeHead, payload: Bytes) -> PeerRequest {
         may_stream: head.call.as_ref().is_some_and(|call| call.may_stream),
         ..request(Operation::Invoke, message)
     }
+}
+
+/// Builds the beginning of a streamed request: its HTTP head, and the chunk with the head of the invocation.
+pub(super) fn stream_request(head: &InvokeHead) -> Vec<u8> {
+    let (line, message) = (Operation::Stream.line(), protocol::peer::encode(head, &[]));
+    let start = format!(
+        "{line} HTTP/1.1\r\nhost: {TLS_NAME}\r\nte: trailers\r\ntransfer-encoding: chunked\r\n\r\n{:X}\r\n",
+        message.len()
+    );
+    [start.as_bytes(), &message[..], b"\r\n".as_slice()].concat()
+}
+
+/// Whether the beginning of a message is enough for the decoder: it has the whole head, or announces one that is too long.
+pub(super) fn has_head(start: &[u8]) -> bool {
+    let length = start
+        .first_chunk()
+        .map(|length| u32::from_be_bytes(*length) as usize);
+    length.is_some_and(|length| length > HEAD_BYTES_MAX || start.len() >= 4 + length)
 }
 
 /// Builds a request without a payload.
@@ -290,6 +321,10 @@ impl Refusal {
             Self::OtherVersion => (
                 StatusCode::UPGRADE_REQUIRED,
                 format!("this node uses peer protocol version {PROTOCOL_VERSION}"),
+            ),
+            Self::TooManyWebSockets => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "WebSockets use three quarters of cluster.peer_connections_max".to_owned(),
             ),
             Self::Unknown => (StatusCode::NOT_FOUND, "no such peer operation".to_owned()),
         };

@@ -74,6 +74,8 @@ struct Shared {
     handler: Arc<dyn PeerHandler>,
     callers: Callers,
     connections: Arc<Semaphore>,
+    /// The share of the connections that WebSockets may have. The rest is kept for short calls and probes.
+    websockets: Arc<Semaphore>,
     body_bytes_max: usize,
     is_draining: AtomicBool,
     /// Cancelled when no more connections are accepted.
@@ -116,6 +118,7 @@ impl PeerServer {
             handler,
             callers: Callers::new(members, stop.clone()),
             connections: Arc::new(Semaphore::new(settings.peer_connections_max)),
+            websockets: Arc::new(Semaphore::new(settings.peer_connections_max / 4 * 3)),
             body_bytes_max,
             is_draining: AtomicBool::new(false),
             closed: stop.child_token(),

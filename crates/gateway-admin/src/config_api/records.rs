@@ -49,6 +49,9 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
         catalog: &Catalog,
         stored: Vec<Versioned<Self>>,
     ) -> impl Future<Output = Result<Vec<Self::Shown>, Error>> + Send;
+
+    /// Adds the addresses at which this node serves a record.
+    fn add_urls(_shown: &mut Self::Shown, _shared: &Shared) {}
 }
 
 /// How paths and descriptions name a kind of record.
@@ -100,7 +103,7 @@ async fn list<R: ApiRecord>(
 ) -> Result<JsonLine<R::List>, Error> {
     let mut stored = shared.catalog().list::<R>(&space).await?;
     stored.retain(|stored| filter.accepts(stored.record.metadata()));
-    let shown = R::show(shared.catalog(), stored).await?;
+    let shown = show(&shared, stored).await?;
     Ok(JsonLine(shown.into()))
 }
 
@@ -151,8 +154,19 @@ async fn delete<R: ApiRecord>(
 
 async fn answer<R: ApiRecord>(shared: &Shared, stored: Versioned<R>) -> Result<Response, Error> {
     let revision = stored.revision;
-    let shown = R::show(shared.catalog(), vec![stored]).await?;
+    let shown = show(shared, vec![stored]).await?;
     Ok(tags::tagged(shown.first(), revision))
+}
+
+async fn show<R: ApiRecord>(
+    shared: &Shared,
+    stored: Vec<Versioned<R>>,
+) -> Result<Vec<R::Shown>, Error> {
+    let mut shown = R::show(shared.catalog(), stored).await?;
+    for record in &mut shown {
+        R::add_urls(record, shared);
+    }
+    Ok(shown)
 }
 
 /// One path with its operations, and the schemas that they name.

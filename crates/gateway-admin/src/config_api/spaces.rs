@@ -1,10 +1,11 @@
-//! The settings of a space: who may emit its events, and its limits.
+//! The settings of a space: who may emit its events, its limits, and the domains that it may take.
 
 use std::sync::Arc;
 
 use accounts::{Events, SpaceSettings};
 use axum::extract::{Request, State};
 use gateway_core::{Error, Segments, Shared};
+use protocol::domain::pattern;
 use protocol::{Space, SpaceLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -20,6 +21,8 @@ struct Change {
     events: Option<Events>,
     /// The new limits, which replace all earlier ones. A limit that is omitted has its default from the node's settings.
     limits: Option<SpaceLimits>,
+    /// The host names that its members may take as domains, which replace all earlier ones. `*.example.com` means all names below that one.
+    domains: Option<Vec<String>>,
 }
 
 /// The settings of a space.
@@ -64,9 +67,9 @@ pub(super) async fn change(
     Segments(space): Segments<Space>,
     request: Request,
 ) -> Result<JsonLine<Shown>, Error> {
-    let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?}}"#;
+    let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?}, "domains"?: [HOST]}"#;
     let change: Change = read_json(&shared, request, expected).await?;
-    if change.events.is_none() && change.limits.is_none() {
+    if change.events.is_none() && change.limits.is_none() && change.domains.is_none() {
         return Err(Error::invalid(format!(
             "nothing changes, expected {expected}"
         )));
@@ -74,10 +77,16 @@ pub(super) async fn change(
     if let Some(limits) = &change.limits {
         limits.check().map_err(Error::invalid)?;
     }
+    for host in change.domains.iter().flatten() {
+        pattern::check(host).map_err(|why| Error::invalid(format!("domains has {why}")))?;
+    }
     let accounts = shared.accounts()?;
     let changed = accounts.change_space(&space, |settings| {
         settings.events = change.events.unwrap_or(settings.events);
         settings.limits = change.limits.unwrap_or(settings.limits);
+        if let Some(domains) = &change.domains {
+            settings.domains.clone_from(domains);
+        }
     });
     let settings = changed.await?;
     Ok(JsonLine(Shown { space, settings }))

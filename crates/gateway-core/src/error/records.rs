@@ -63,6 +63,15 @@ impl From<backups::Error> for Error {
     }
 }
 
+impl From<certificates::Error> for Error {
+    fn from(error: certificates::Error) -> Self {
+        match &error {
+            certificates::Error::Store(error) => store_error(error),
+            _ => Failure::from(&error).into(),
+        }
+    }
+}
+
 fn store_error(error: &config::store::Error) -> Error {
     let mut failure = Failure::from(error);
     if failure.effect == Effect::Interrupted {

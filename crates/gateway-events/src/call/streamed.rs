@@ -138,6 +138,7 @@ impl Drop for Ending {
     }
 }
 
-fn count(outcome: &'static str) {
+/// Counts how a streamed response ended.
+pub(crate) fn count(outcome: &'static str) {
     metrics::counter!("hearth_streams_total", "outcome" => outcome).increment(1);
 }

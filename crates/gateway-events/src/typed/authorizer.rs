@@ -40,23 +40,23 @@ pub(super) enum Verdict {
 }
 
 /// The request and its event, on which authorizers decide.
-pub(super) struct Question<'a> {
-    pub(super) shared: &'a Shared,
-    pub(super) id: &'a InvocationId,
-    pub(super) arrival: &'a Arrival,
-    pub(super) registry: &'a Registry,
-    pub(super) event: &'a Event,
+pub(crate) struct Question<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) id: &'a InvocationId,
+    pub(crate) arrival: &'a Arrival,
+    pub(crate) registry: &'a Registry,
+    pub(crate) event: &'a Event,
     /// The deadline of the authorizers, if a client waits.
-    pub(super) until: Option<Instant>,
+    pub(crate) until: Option<Instant>,
 }
 
 /// The permission to call a subscription's function.
 #[derive(Default)]
-pub(super) struct Admitted {
+pub(crate) struct Admitted {
     /// The result of the authorizer, if there is one.
-    pub(super) said: Option<Arc<Value>>,
+    pub(crate) said: Option<Arc<Value>>,
     /// When the request began, if there is an authorizer.
-    pub(super) begun: Option<Instant>,
+    pub(crate) begun: Option<Instant>,
 }
 
 /// The results of the authorizers for a request's event, by space. Each is called once.
@@ -103,7 +103,7 @@ impl Authorizers {
 
 impl Admitted {
     /// The header with the result of the authorizer. Clients cannot send it, since the node drops their headers with this prefix.
-    pub(super) fn header(&self) -> Option<(String, Bytes)> {
+    pub(crate) fn header(&self) -> Option<(String, Bytes)> {
         let authorization = self.said.as_ref()?;
         let value = escape_non_ascii(&authorization.to_string());
         Some((AUTHORIZATION.to_owned(), value.into()))
@@ -134,7 +134,7 @@ impl Question<'_> {
 
     /// Calls an authorizer and returns its result; `None` if it refuses or cannot be called. The reason is logged, and not sent
     /// to the client.
-    pub(super) async fn put(&self, space: &Space, authorizer: &FunctionId) -> Option<Arc<Value>> {
+    pub(crate) async fn put(&self, space: &Space, authorizer: &FunctionId) -> Option<Arc<Value>> {
         let result = self.call(space, authorizer).await.inspect_err(|why| {
             let (invocation, event_type) = (self.id, &self.event.event_type);
             tracing::info!(%space, function = %authorizer, %invocation, event_type, why, "event not authorized, and not delivered");

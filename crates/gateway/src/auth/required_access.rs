@@ -38,8 +38,8 @@ impl RequiredAccess {
         match listener {
             Listener::Functions => functions_api_access(method, path),
             Listener::Config => config_api_access(method, path),
-            // Both have rules of their own.
-            Listener::Events | Listener::Inner => Self::Admin,
+            // These have rules of their own.
+            Listener::Events | Listener::Http | Listener::Https | Listener::Inner => Self::Admin,
         }
     }
 }
@@ -291,6 +291,11 @@ mod tests {
         requires("DELETE /v1/functions/f", space("default", Scope::Write));
         requires("GET /v1/subscriptions", space("default", Scope::Read));
         requires("GET /v1/functionsx", RequiredAccess::Admin);
+        requires("PUT /v1/cluster/acme", RequiredAccess::Admin);
+        requires(
+            "PUT /v1/spaces/team/certificates/shop.dev",
+            space("team", Scope::Write),
+        );
     }
 
     /// The router decodes `%74eam` to `team`, so only admins may use such a path.

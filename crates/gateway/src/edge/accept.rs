@@ -172,21 +172,15 @@ impl Accepting {
             },
         };
         let cut = self.cut.clone();
-        match surface.certificate.clone() {
+        match surface.tls.clone() {
             None => {
                 let serving = serve_plain(stream, client, surface, cut);
                 let serving = self.connections.track_future(Box::pin(serving));
                 self.tracker.spawn(serving);
             }
-            Some(certificate) => {
-                let serving = serve_secure(
-                    stream,
-                    client,
-                    certificate,
-                    surface,
-                    cut,
-                    self.connections.clone(),
-                );
+            Some(tls) => {
+                let serving =
+                    serve_secure(stream, client, tls, surface, cut, self.connections.clone());
                 let serving = self.connections.track_future(Box::pin(serving));
                 self.tracker.spawn(serving);
             }

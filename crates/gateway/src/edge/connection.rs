@@ -21,7 +21,7 @@ use crate::addresses::AddressPermit;
 use crate::open_files::Idle;
 use crate::sender::Sender;
 use crate::surface::Surface;
-use crate::tls::{Certificate, HTTP_2, HandshakeOutcome};
+use crate::tls::{Acceptor, HTTP_2, HandshakeOutcome};
 
 /// How long an idle connection stays open after its listener closed, so that a request already on its way is answered.
 pub(super) const CLOSE_DELAY: Duration = Duration::from_millis(100);
@@ -66,7 +66,7 @@ pub(super) async fn serve_plain(
 pub(super) async fn serve_secure(
     stream: TcpStream,
     mut client: Connected,
-    certificate: Arc<Certificate>,
+    tls: Acceptor,
     surface: Arc<Surface>,
     cut: CancellationToken,
     tasks: TaskTracker,
@@ -76,7 +76,7 @@ pub(super) async fn serve_secure(
     let write_timeout = surface.shared.limits.write_timeout;
     let wrap = |stream| Progress::new(stream, write_timeout, streaming.clone());
     let handshake = tokio::select! {
-        handshake = certificate.accept(wrap, stream) => handshake,
+        handshake = tls.accept(wrap, stream) => handshake,
         () = surface.closing.cancelled() => return,
     };
     match handshake {

@@ -46,6 +46,7 @@ impl Secure {
         let sandbox = Sandbox::with(|settings| {
             settings.tls.cert_file = Some(certificate);
             settings.tls.key_file = Some(key);
+            settings.listen.https = Some(([127, 0, 0, 1], 0).into());
         });
         Self {
             sandbox,
@@ -250,4 +251,28 @@ async fn draining_node_finishes_http_2_streams_and_closes_connection() {
         secure.sandbox.finish(PATIENCE).await,
         "all ended by themselves"
     );
+}
+
+#[tokio::test]
+async fn domain_is_found_by_its_authority_and_gets_no_hsts() {
+    let secure = Secure::start();
+    let (sandbox, addresses) = (&secure.sandbox, secure.sandbox.addresses);
+    let catalog = &sandbox.node.records().catalog;
+    let function = br#"{"type":"http","provider":{"url":"http://a.example/b"}}"#;
+    let function = protocol::Function::parse("shop", Some("web"), function).unwrap();
+    catalog.create(function).await.unwrap();
+    let domain = protocol::Domain::parse("shop", Some("shop.example"), br#"{"functionId":"web"}"#);
+    catalog.create(domain.unwrap()).await.unwrap();
+    crate::domains::serve_records(sandbox).await;
+    for address in [addresses.events, addresses.https.unwrap()] {
+        let (mut client, _) = secure.client(address).await;
+        let visit = Request::get("https://shop.example/").body(Full::default());
+        let answer = send(&mut client, visit.unwrap()).await;
+        assert_eq!(answer.headers()["x-function"], "web");
+        assert!(!answer.headers().contains_key("strict-transport-security"));
+        let event: serde_json::Value = serde_json::from_slice(answer.body()).unwrap();
+        assert_eq!(event["data"]["headers"]["X-Forwarded-Proto"], "https");
+        let other = send(&mut client, request("GET", "/", "")).await;
+        assert_eq!(other.status(), StatusCode::NOT_FOUND);
+    }
 }

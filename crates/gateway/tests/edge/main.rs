@@ -16,6 +16,7 @@ mod aws_records;
 mod client;
 mod cors;
 mod destinations;
+mod domains;
 mod drain;
 mod emit;
 mod event_types;

@@ -156,7 +156,8 @@ impl Rest {
             }
             Framing::Chunked(chunks) => {
                 self.is_ended = chunks.decode(buffer, self.bytes_max)?;
-                chunks.body.split().freeze()
+                // A split would keep the piece's memory while the stream is idle.
+                std::mem::take(&mut chunks.body).freeze()
             }
             Framing::UntilClose => take_body(buffer, buffer.len()),
         };

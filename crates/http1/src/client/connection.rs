@@ -82,6 +82,10 @@ impl Connection {
         }
     }
 
+    pub(super) fn into_stream(self) -> TcpStream {
+        self.stream
+    }
+
     /// Bounds how long it may be idle from now on.
     pub(super) fn set_idle_timeout(&mut self, timeout: Duration) {
         self.idle_until = Some(Instant::now() + timeout);

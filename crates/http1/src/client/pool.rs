@@ -121,7 +121,7 @@ impl Pool {
         loop {
             let idle = if broken.is_none() { self.take() } else { None };
             let (mut connection, is_reused) = match idle {
-                Some(connection) if self.is_usable(&connection, content, bounds) => {
+                Some(connection) if self.is_usable(&connection, content.is_idempotent, bounds) => {
                     (connection, true)
                 }
                 Some(_) => continue,
@@ -160,6 +160,25 @@ impl Pool {
         }
     }
 
+    /// Takes a connection for a request that cannot be repeated, and that keeps it. An idle one comes first, since a server with one
+    /// thread accepts no other while that is open.
+    pub async fn take_stream(
+        &self,
+        connect: impl Future<Output = io::Result<TcpStream>>,
+        bounds: Bounds,
+    ) -> Result<TcpStream, Error> {
+        while let Some(connection) = self.take() {
+            if self.is_usable(&connection, false, bounds) {
+                return Ok(connection.into_stream());
+            }
+        }
+        match timeout_at(bounds.until, connect).await {
+            Ok(Ok(stream)) => Ok(self.open(stream).into_stream()),
+            Ok(Err(error)) => Err(Error::NotSent(error)),
+            Err(_) => Err(Error::TimedOut),
+        }
+    }
+
     /// Returns a connection to the pool after its answer was read to the end.
     pub fn put(&self, mut connection: Box<Connection>) {
         if let Some(timeout) = self.idle_timeout {
@@ -193,8 +212,8 @@ impl Pool {
         self.idle.lock().pop()
     }
 
-    fn is_usable(&self, connection: &Connection, content: Content<'_>, bounds: Bounds) -> bool {
-        let may_cross_close = !content.is_idempotent
+    fn is_usable(&self, connection: &Connection, is_idempotent: bool, bounds: Bounds) -> bool {
+        let may_cross_close = !is_idempotent
             && self.idle_timeout.is_none()
             && connection.is_unused_for(UNUSED_MAX, bounds.began);
         !may_cross_close && connection.is_open(bounds.began)

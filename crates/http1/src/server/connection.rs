@@ -7,13 +7,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::Request;
+use http::{Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::half_close::{Probes, Stage};
 use super::incoming::{Sender, broken};
 use super::request::{Caller, Exchange, HeadError, take_head};
-use super::{Incoming, Options, response};
+use super::{Incoming, KeepReading, Options, Tunnel, response};
 use crate::Output;
 use crate::answer::{Framing, Rest};
 
@@ -43,6 +43,8 @@ pub(super) struct Connection<S> {
     body: Option<Box<(Rest, Sender)>>,
     /// Whether a request was not read to its end.
     must_linger: bool,
+    /// Whether the response switches to another protocol.
+    pub(super) is_tunnel: bool,
     /// Set once the client has closed its writing side.
     probes: Option<Box<Probes>>,
 }
@@ -60,6 +62,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             seen: 0,
             body: None,
             must_linger: false,
+            is_tunnel: false,
             probes: None,
         }
     }
@@ -139,19 +142,55 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let Some(mut body) = self.body.take_if(|body| body.1.is_wanted()) else {
                 return self.poll_disconnect(context, Stage::Unanswered).map(Err);
             };
-            let (rest, sender) = &mut *body;
             self.write_continue();
-            let Poll::Ready(piece) = self.poll_piece(context, rest) else {
-                self.body = Some(body);
+            let piece = self.poll_piece(context, &mut body.0);
+            if !self.hand_over(body, piece) {
                 return Poll::Pending;
-            };
-            let is_last = piece.is_err() || rest.is_ended();
-            if piece.is_err() {
-                self.abandon_request();
             }
-            sender.send(piece, is_last);
-            self.body = (!is_last).then_some(body);
         }
+    }
+
+    /// Decides what becomes of the client's further bytes.
+    pub(super) fn begin_response<B>(&mut self, context: &mut Context<'_>, response: &Response<B>) {
+        let extensions = response.extensions();
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS
+            && let Some(tunnel) = extensions.get::<Tunnel>()
+        {
+            let rest = Rest::new(Framing::UntilClose, usize::MAX);
+            self.body = Some(Box::new((rest, tunnel.attach(context.waker()))));
+            self.is_tunnel = true;
+        } else if self.body.is_some() && extensions.get::<KeepReading>().is_some() {
+            // No interim response may follow the head.
+            self.write_continue();
+        } else {
+            self.end_request_body(context);
+        }
+    }
+
+    /// Reads a wanted piece of the request's body during the response, also while the client takes no bytes. Returns whether there
+    /// was one.
+    #[inline]
+    pub(super) fn feed_body(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(mut body) = self.body.take_if(|body| body.1.is_wanted()) else {
+            return false;
+        };
+        let piece = self.poll_take(context, &mut body.0);
+        self.hand_over(body, piece)
+    }
+
+    /// Passes a piece to the body's reader; false if there is none yet.
+    fn hand_over(&mut self, body: Box<(Rest, Sender)>, piece: Poll<io::Result<Bytes>>) -> bool {
+        let Poll::Ready(piece) = piece else {
+            self.body = Some(body);
+            return false;
+        };
+        let is_last = piece.is_err() || body.0.is_ended();
+        if piece.is_err() {
+            self.abandon_request();
+        }
+        body.1.send(piece, is_last);
+        self.body = (!is_last).then_some(body);
+        true
     }
 
     /// Buffers `100 Continue`, if the client waits for it.
@@ -169,6 +208,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         rest: &mut Rest,
     ) -> Poll<io::Result<Bytes>> {
         ready!(self.poll_send(context))?;
+        self.poll_take(context, rest)
+    }
+
+    fn poll_take(&mut self, context: &mut Context<'_>, rest: &mut Rest) -> Poll<io::Result<Bytes>> {
         loop {
             let piece = rest.take(&mut self.input).map_err(broken)?;
             if !piece.is_empty() || rest.is_ended() {
@@ -184,7 +227,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     .min(BODY_READ_BYTES_MAX)
                     + 1,
             );
-            if ready!(self.poll_read(context))? == 0 {
+            let read = self.poll_read(context);
+            if read.is_pending() && length.is_none() && self.input.is_empty() {
+                // A tunnel may be idle for hours.
+                self.input = BytesMut::new();
+            }
+            if ready!(read)? == 0 && rest.end().is_err() {
                 return Poll::Ready(Err(broken("the connection closed before its end")));
             }
         }

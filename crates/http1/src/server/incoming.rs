@@ -1,6 +1,7 @@
 //! The body of a request.
 
 use std::error::Error;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -10,12 +11,34 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
-/// The body of a request. What has not arrived with the head is read only on demand, and only until the response begins.
+/// The body of a request. What has not arrived with the head is read only on demand, and only until the response begins,
+/// unless that has the extension [`KeepReading`].
 pub struct Incoming(Source);
 
 enum Source {
     Whole(Bytes),
     Streamed(Pin<Box<dyn Body<Data = Bytes, Error = io::Error> + Send + Sync>>),
+}
+
+/// As an extension of a response: the request's body can be read until the response ends.
+#[derive(Debug, Clone, Copy)]
+pub struct KeepReading;
+
+/// As an extension of a response with status 101: its body is sent as it is, and all that the client sends goes to an [`Incoming`].
+#[derive(Debug, Clone)]
+pub struct Tunnel(Arc<Mutex<Handover>>);
+
+impl Tunnel {
+    /// Makes a tunnel, and the body that gets the client's bytes once the response begins.
+    pub fn new() -> (Self, Incoming) {
+        let (handover, body) = streamed(None, Waker::noop());
+        (Self(handover), body)
+    }
+
+    pub(super) fn attach(&self, connection: &Waker) -> Sender {
+        self.0.lock().connection.clone_from(connection);
+        Sender(Arc::clone(&self.0))
+    }
 }
 
 impl Incoming {
@@ -30,6 +53,24 @@ impl Incoming {
             Source::Whole(body) if body.len() as u64 <= bytes_max => Some(std::mem::take(body)),
             Source::Whole(_) | Source::Streamed(_) => None,
         }
+    }
+
+    /// How many bytes are left, if the client announced that.
+    pub fn length(&self) -> Option<u64> {
+        self.size_hint().exact()
+    }
+
+    /// Reads the next piece; `None` at the end. Trailers are skipped. The caller limits size and time.
+    ///
+    /// # Errors
+    /// When the body is malformed or incomplete.
+    pub async fn next_piece(&mut self) -> io::Result<Option<Bytes>> {
+        while let Some(frame) = poll_fn(|context| Pin::new(&mut *self).poll_frame(context)).await {
+            if let Ok(piece) = frame?.into_data() {
+                return Ok(Some(piece));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -100,17 +141,8 @@ struct Handover {
 impl Sender {
     /// Makes a streamed body. The connection's task must check [`Sender::is_wanted`] after each poll of the handler.
     pub(super) fn new(length: Option<u64>, connection: &Waker) -> (Self, Incoming) {
-        let handover = Arc::new(Mutex::new(Handover {
-            piece: None,
-            is_ended: false,
-            reader: None,
-            connection: connection.clone(),
-        }));
-        let receiver = Receiver {
-            handover: Arc::clone(&handover),
-            remaining: length,
-        };
-        (Self(handover), Incoming::new(receiver))
+        let (handover, body) = streamed(length, connection);
+        (Self(handover), body)
     }
 
     pub(super) fn is_wanted(&self) -> bool {
@@ -174,6 +206,20 @@ impl Body for Receiver {
         self.remaining
             .map_or_else(SizeHint::default, SizeHint::with_exact)
     }
+}
+
+fn streamed(length: Option<u64>, connection: &Waker) -> (Arc<Mutex<Handover>>, Incoming) {
+    let handover = Arc::new(Mutex::new(Handover {
+        piece: None,
+        is_ended: false,
+        reader: None,
+        connection: connection.clone(),
+    }));
+    let receiver = Receiver {
+        handover: Arc::clone(&handover),
+        remaining: length,
+    };
+    (handover, Incoming::new(receiver))
 }
 
 /// The error of a body that cannot be read to its end.

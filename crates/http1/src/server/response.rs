@@ -49,6 +49,7 @@ where
         response: Response<B>,
     ) -> Self {
         let (mut exchange, sends_date) = (connection.exchange, connection.options.sends_date);
+        let is_tunnel = connection.is_tunnel;
         let head = connection.begin_head();
         write_status(head, response.status(), exchange.is_http_10);
         let declared = write_fields(head, response.headers(), &mut exchange, sends_date);
@@ -61,7 +62,13 @@ where
             true => declared.or_else(|| known.filter(|length| *length > 0)),
             false => known.or(declared),
         };
-        let framing = write_framing(head, response.status(), length, &mut exchange);
+        let framing = if is_tunnel {
+            head.extend_from_slice(b"connection: upgrade\r\n\r\n");
+            exchange.is_kept = false;
+            Framing::UntilClose
+        } else {
+            write_framing(head, response.status(), length, &mut exchange)
+        };
         connection.exchange = exchange;
         Self {
             body: (framing != Framing::NoBody).then(|| response.into_body()),
@@ -70,8 +77,25 @@ where
         }
     }
 
-    /// Sends head and body. Pieces that are ready together leave in one write.
+    /// Sends head and body, and meanwhile reads as much of the request's body as is asked for.
     pub(super) fn poll<S: AsyncRead + AsyncWrite + Unpin>(
+        &mut self,
+        connection: &mut Connection<S>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        // First, since the watch for a disconnect reads into a small buffer, which would split a piece.
+        connection.feed_body(context);
+        while self.poll_response(connection, context)?.is_pending() {
+            if !connection.feed_body(context) {
+                return Poll::Pending;
+            }
+        }
+        connection.end_request_body(context);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Pieces that are ready together leave in one write.
+    fn poll_response<S: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         connection: &mut Connection<S>,
         context: &mut Context<'_>,

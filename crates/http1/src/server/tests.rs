@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 
+mod duplex;
 mod runtime;
 
 const OPTIONS: Options = Options {
@@ -46,6 +47,25 @@ async fn handle(request: Request<Incoming>) -> Response<UnsyncBoxBody<Bytes, io:
         Ok(Frame::data(Bytes::from(piece)))
     });
     let body = match parts.uri.path() {
+        "/duplex" => {
+            response = response.extension(KeepReading);
+            body.boxed_unsync()
+        }
+        "/tunnel" => {
+            let (tunnel, sent) = Tunnel::new();
+            response = response.status(101).extension(tunnel);
+            sent.boxed_unsync()
+        }
+        "/flood" => {
+            response = response.extension(KeepReading);
+            let mut reading = JoinSet::from_iter([read_body(body)]);
+            let flood = stream::iter([Ok(Frame::data(Bytes::from(vec![b'x'; 100_000])))]);
+            let length = stream::once(async move {
+                let body = reading.join_next().await.unwrap().unwrap().unwrap();
+                Ok(Frame::data(Bytes::from(body.len().to_string())))
+            });
+            StreamBody::new(flood.chain(length)).boxed_unsync()
+        }
         "/ignore" => full(Vec::new()),
         "/stream" => StreamBody::new(pieces).boxed_unsync(),
         "/stall" => StreamBody::new(pieces.chain(stream::pending())).boxed_unsync(),

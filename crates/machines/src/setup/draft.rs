@@ -1,6 +1,6 @@
 //! The settings that a command is about to write, and the places of its files.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use config::Settings;
@@ -205,7 +205,32 @@ impl Draft {
                 self.set(key, SocketAddr::new(host, before.port()).to_string());
             }
         }
+        for (key, before) in listen.domain_listeners() {
+            if target.listen.is_some() && !self.given.iter().any(|given| given == key) {
+                self.set(key, SocketAddr::new(clients, before.port()).to_string());
+            }
+        }
+        if !self.before.machine.managed {
+            self.use_if_free("listen.http", 80);
+            self.use_if_free("listen.https", 443);
+        }
         Ok(())
+    }
+
+    /// Sets a listener for domains to a port at the host of the events API, if visitors can reach that and the port can be bound.
+    fn use_if_free(&mut self, key: &str, port: u16) {
+        let address_of = |key: &str| self.text(key)?.parse::<SocketAddr>().ok();
+        let Some(events) = address_of("listen.events") else {
+            return;
+        };
+        let keys = self.values.keys().filter(|key| key.starts_with("listen."));
+        let is_used = keys
+            .filter_map(|key| address_of(key.as_str()))
+            .any(|other| other.port() == port);
+        let address = SocketAddr::new(events.ip(), port);
+        if !is_used && !address.ip().is_loopback() && TcpListener::bind(address).is_ok() {
+            self.set_default(key, address.to_string());
+        }
     }
 
     /// Points the node to the etcd that the cluster runs.

@@ -101,6 +101,18 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
     let is_etcd_shared = shared.values.contains_key("store.etcd.endpoints");
     let (secret, admin_token) = (existing_secret(&draft)?, admin_token(&draft)?);
     draft.describe_machine(target).await?;
+    // A domain with a name of the APIs would get the requests for the events API, with their credentials.
+    let mut api_hosts = options.tls_names.clone();
+    api_hosts.retain(|name| {
+        name.parse::<protocol::DomainName>()
+            .is_ok_and(|host| host.host().eq_ignore_ascii_case(name))
+    });
+    if !api_hosts.is_empty() && !draft.is_chosen("domains.reserved") {
+        draft.set("domains.reserved", api_hosts.clone());
+        shared
+            .values
+            .insert("domains.reserved".to_owned(), api_hosts.into());
+    }
     shared.values.extend(
         draft
             .text("auth.sign_up")

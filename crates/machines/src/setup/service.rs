@@ -112,7 +112,9 @@ pub(super) async fn enable(
             &UNIT.replace("/usr/bin/hearth", &format!("{binary:?}")),
         )?;
     }
-    let drop_in = drop_in(&draft.layout.data_dir, user.is_none());
+    let listeners = settings.listen.domain_listeners();
+    let has_low_port = listeners.iter().any(|(_, address)| address.port() < 1024);
+    let drop_in = drop_in(&draft.layout.data_dir, user.is_none(), has_low_port);
     if are_settings_changed || fs::read_to_string(DROP_IN_FILE).ok().as_ref() != Some(&drop_in) {
         stop().await?;
     }
@@ -137,7 +139,7 @@ fn install_binary() -> std::io::Result<PathBuf> {
     fs::copy(running, BINARY_FILE).map(|_| BINARY_FILE.into())
 }
 
-fn drop_in(data_dir: &Path, is_root: bool) -> String {
+fn drop_in(data_dir: &Path, is_root: bool, has_low_port: bool) -> String {
     // Without the variable, the node uses an engine where the native runtime is not possible.
     let is_kept = |line: &&str| {
         is_root
@@ -150,8 +152,13 @@ fn drop_in(data_dir: &Path, is_root: bool) -> String {
         .filter(is_kept)
         .flat_map(|line| [line, "\n"])
         .collect();
+    let ports = if has_low_port && !is_root {
+        "CapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n"
+    } else {
+        ""
+    };
     format!(
-        "# Written by `hearth cluster`. The node replaces ca.pem with the authority.\n\n[Service]\nReadWritePaths={SETTINGS_DIR} {data_dir:?}\n{native}"
+        "# Written by `hearth cluster`. The node replaces ca.pem with the authority.\n\n[Service]\nReadWritePaths={SETTINGS_DIR} {data_dir:?}\n{native}{ports}"
     )
 }
 
@@ -209,7 +216,7 @@ mod tests {
     #[test]
     fn only_a_node_without_local_commands_runs_as_root() {
         let [native, sandboxed] =
-            [true, false].map(|is_root| drop_in(Path::new("/srv/my data"), is_root));
+            [true, false].map(|is_root| drop_in(Path::new("/srv/my data"), is_root, false));
         assert!(
             native.contains("\nUser=root\n") && !native.contains("RUNTIME"),
             "{native}"
@@ -218,5 +225,14 @@ mod tests {
             sandboxed.ends_with("[Service]\nReadWritePaths=/etc/hearth \"/srv/my data\"\n"),
             "{sandboxed}"
         );
+    }
+
+    #[test]
+    fn service_without_root_may_bind_the_ports_of_domains() {
+        let may_bind = |is_root| {
+            drop_in(Path::new("/srv"), is_root, true)
+                .contains("\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n")
+        };
+        assert!(may_bind(false) && !may_bind(true));
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use config::Settings;
 use config::etcd::MemberHealth;
+use protocol::certificate::CertificateStatus;
 use serde::Deserialize;
 
 #[derive(Debug)]
@@ -30,6 +31,7 @@ pub(super) struct Facts<'a> {
     pub(super) firewall_failure: Option<String>,
     pub(super) disk: Result<Disk, String>,
     pub(super) certificates: Vec<Certificate>,
+    pub(super) domain_certificates: Vec<CertificateStatus>,
     pub(super) etcd: Etcd,
     pub(super) backup: Backup,
 }

@@ -118,6 +118,7 @@ impl Doctor {
             firewall_failure,
             disk,
             certificates,
+            domain_certificates: args.certificates.statuses(None),
             etcd,
             backup,
         }

@@ -7,6 +7,7 @@ use protocol::api::{Finding, Findings, Severity};
 use super::facts::Facts;
 use crate::api::MissingNode;
 
+mod domains;
 mod machine;
 mod peers;
 mod store;
@@ -20,6 +21,7 @@ pub const CHECKS: &[&str] = &[
     "client_tls",
     "clock",
     "disk",
+    "domain_certificates",
     "drains",
     "etcd_members",
     "etcd_quota",
@@ -42,6 +44,7 @@ const RULES: [Rule; CHECKS.len()] = [
     machine::client_tls,
     peers::clock,
     machine::disk,
+    domains::certificates,
     peers::drains,
     store::etcd_members,
     store::etcd_quota,

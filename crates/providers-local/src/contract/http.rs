@@ -1,5 +1,6 @@
 //! The `http` contract: an invocation is a `POST /` to the instance's address.
 
+mod duplex;
 mod stream;
 
 use std::net::SocketAddr;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http1::{AnswerOptions, Bounds, Content, Exchanged, Pool, write_content_length};
-use protocol::invocation::{AnswerRule, Body};
+use protocol::invocation::{AnswerRule, Body, StreamKind};
 use protocol::{Function, Invocation, Reply};
 use tokio::net::TcpStream;
 use tokio::time::timeout_at;
@@ -97,8 +98,17 @@ impl Shared {
             }
         }
         self.events.write(invocation, request);
-        // Sent for an empty payload too, since some servers would wait for one otherwise.
-        write_content_length(request, invocation.payload.len() as u64);
+        match invocation.request_stream().map(|stream| stream.kind) {
+            // Sent for an empty payload too, since some servers would wait for one otherwise.
+            None => write_content_length(request, invocation.payload.len() as u64),
+            Some(StreamKind::Length(length)) => write_content_length(request, length),
+            Some(StreamKind::Chunked) => {
+                request.extend_from_slice(b"transfer-encoding: chunked\r\n")
+            }
+            Some(StreamKind::WebSocket { .. }) => {
+                request.extend_from_slice(b"connection: Upgrade\r\nupgrade: websocket\r\n");
+            }
+        }
         request.extend_from_slice(b"\r\n");
     }
 
@@ -158,6 +168,9 @@ impl Invoke for HttpInstance {
 
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         let shared = &self.shared;
+        if let Some(stream) = invocation.request_stream() {
+            return Box::pin(duplex::invoke(shared, function, invocation, stream)).await;
+        }
         let bounds = Bounds::new(function.limits().timeout, invocation.deadline);
         let mut run = shared
             .running

@@ -153,6 +153,11 @@ impl Run<'_> {
 }
 
 impl OwnedRun {
+    /// Lets the calls that the function made go on, however the run ends.
+    pub fn mark_answered(&mut self) {
+        self.is_answered = true;
+    }
+
     /// Ends a run whose answer is complete.
     pub fn finish(mut self) {
         self.is_answered = true;

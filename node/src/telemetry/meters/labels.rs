@@ -1,7 +1,7 @@
 //! The values of labels that are known at the start.
 
 /// `inner` is the listener for the instances of the node's functions.
-pub(super) const LISTENERS: &[&str] = &["functions", "events", "config", "inner"];
+pub(super) const LISTENERS: &[&str] = &["functions", "events", "config", "http", "https", "inner"];
 pub(super) const CLIENT_LISTENERS: &[&str] = &["functions", "events", "config"];
 /// Statuses that alerts use; the series of others appear with their first response.
 pub(super) const STATUSES: &[&str] = &["200", "429", "500", "502", "503", "504"];

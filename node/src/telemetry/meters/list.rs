@@ -124,6 +124,11 @@ pub const METERS: &[Meter] = &[
         &[("outcome", &["finished", "cut", "left"])],
         "streamed responses, by how they ended: `finished`, `cut` (by the function, its node or its time limit; the client's connection is closed too), `left` (the client disconnected)",
     ),
+    gauge(
+        "hearth_websockets",
+        &[],
+        "open WebSockets of this node's clients",
+    ),
     counter(
         "hearth_instances_lost_total",
         &[],
@@ -152,6 +157,19 @@ pub const METERS: &[Meter] = &[
             ("severity", &["error", "warning"]),
         ],
         "problems that this node found in its last run of the checks of `hearth doctor`, which it repeats each minute",
+    ),
+    gauge(
+        "hearth_domain_certificates",
+        &[(
+            "state",
+            &["valid", "ordering", "failed", "expired", "missing"],
+        )],
+        "hosts of domains, by the state of their certificate",
+    ),
+    counter(
+        "hearth_certificate_orders_total",
+        &[("outcome", &["ok", "failed"])],
+        "orders of certificates that this node has finished",
     ),
     gauge("hearth_processors", &[], "processors of this node"),
     gauge(

@@ -14,7 +14,6 @@ use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use http1::answer::{self, Framing, take_head};
 use http1::{AnswerOptions, Output, Rest, Timer};
-use protocol::peer::HEAD_BYTES_MAX;
 use rustls::ClientConfig;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -67,14 +66,23 @@ impl Connection {
         let stream = TlsConnector::from(tls)
             .connect(tls::server_name(), stream)
             .await?;
-        Ok(Box::new(Self {
+        Ok(Self::new(stream))
+    }
+
+    /// Wraps a connection without a request.
+    pub(super) fn new(stream: TlsStream<TcpStream>) -> Box<Self> {
+        Box::new(Self {
             stream,
             input: BytesMut::new(),
             output: Output::default(),
             is_kept: true,
             timer: Timer::default(),
             idle_since: Instant::now(),
-        }))
+        })
+    }
+
+    pub(super) fn into_stream(self) -> TlsStream<TcpStream> {
+        self.stream
     }
 
     /// Whether an idle connection is still open. It has nothing to read but its end.
@@ -143,10 +151,7 @@ impl Connection {
         // The decoder reports a message that is incomplete, or whose head is too long.
         while let Some(piece) = self.next(rest).await? {
             start.extend_from_slice(&piece);
-            let length = start
-                .first_chunk()
-                .map(|length| u32::from_be_bytes(*length) as usize);
-            if length.is_some_and(|length| length > HEAD_BYTES_MAX || start.len() >= 4 + length) {
+            if frame::has_head(&start) {
                 break;
             }
         }

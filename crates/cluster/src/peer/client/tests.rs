@@ -21,6 +21,7 @@ use crate::peer::PeerHandler;
 use crate::peer::server::{self, PeerServer};
 
 mod drain;
+mod duplex;
 mod faults;
 mod stream;
 
@@ -50,6 +51,9 @@ impl Drop for Running<'_> {
 #[async_trait]
 impl PeerHandler for Scenario {
     async fn invoke(&self, head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
+        if let Some(call) = head.call.as_deref().filter(|call| call.stream.is_some()) {
+            return duplex::answer(call).await;
+        }
         let running = Running(self);
         self.started.fetch_add(1, Ordering::SeqCst);
         self.remaining_ms.store(

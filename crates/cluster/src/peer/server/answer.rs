@@ -20,6 +20,8 @@ use crate::peer::frame::{
     ResolvedImage, SMALL_BYTES_MAX, Scaling, discard_body, read_body, read_small,
 };
 
+mod duplex;
+
 /// Answers one request. Dropped together with the handler's future when the caller disconnects.
 pub(super) async fn answer(
     shared: &Shared,
@@ -49,6 +51,7 @@ async fn perform(
         Operation::Logs => logs(shared, request).await,
         Operation::Scaling => scaling(shared, request).await,
         Operation::Query => query(shared, request).await,
+        Operation::Stream => Box::pin(duplex::invoke(shared, request)).await,
     }
 }
 
@@ -136,6 +139,7 @@ pub(super) enum AnswerBody {
     Message(Message),
     Pieces(BoxStream<'static, io::Result<Bytes>>),
     Stream(Streaming),
+    Duplex(Box<duplex::Answer>),
 }
 
 /// The streamed response to an invocation.
@@ -187,20 +191,21 @@ impl Body for AnswerBody {
                 .poll_next(cx)
                 .map(|piece| piece.map(|piece| piece.map(Frame::data))),
             Self::Stream(streaming) => streaming.poll_frame(cx).map(|frame| frame.map(Ok)),
+            Self::Duplex(answer) => answer.poll_frame(cx).map(|frame| frame.map(Ok)),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Message(message) => message.is_end_stream(),
-            Self::Pieces(_) | Self::Stream(_) => false,
+            Self::Pieces(_) | Self::Stream(_) | Self::Duplex(_) => false,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Message(message) => message.size_hint(),
-            Self::Pieces(_) | Self::Stream(_) => SizeHint::default(),
+            Self::Pieces(_) | Self::Stream(_) | Self::Duplex(_) => SizeHint::default(),
         }
     }
 }

@@ -5,6 +5,7 @@ use bytesize::ByteSize;
 use config::Settings;
 use config::etcd::{MemberHealth, MemberStatus};
 use config::settings::{AuthMode, SignUp};
+use protocol::certificate::{CertificateSource, CertificateState, CertificateStatus};
 
 use super::*;
 use crate::doctor::facts::Reach::{Open, Refused, Silent};
@@ -90,6 +91,15 @@ fn healthy(settings: &Settings) -> Facts<'_> {
             path: "/data/cluster/node.pem".into(),
             validity: Ok((NOW_MS - DAY_MS, NOW_MS + 89 * DAY_MS)),
         }],
+        domain_certificates: vec![CertificateStatus {
+            host: "shop.dev".to_owned(),
+            source: CertificateSource::Acme,
+            state: CertificateState::Valid,
+            expires_at_ms: Some(NOW_MS + 6 * DAY_MS),
+            renews_at_ms: Some(NOW_MS + 4 * DAY_MS),
+            error: None,
+            next_attempt_at_ms: None,
+        }],
         etcd: Etcd::Members(vec![member(1, "a"), member(2, "b"), member(3, "c")]),
         backup: backup_status(&NOW_MS.to_string(), "null"),
     }
@@ -138,12 +148,22 @@ fn checks_without_facts_do_not_count_as_passed() {
     let facts = Facts {
         peers: Vec::new(),
         certificates: Vec::new(),
+        domain_certificates: Vec::new(),
         etcd: Etcd::Unused,
         backup: Backup::Unscheduled,
         ..healthy(&settings)
     };
     let expected = "client_tls disk drains firewall nodes sign_up versions";
     assert_eq!(apply(&facts).checks.join(" "), expected);
+}
+
+#[test]
+#[rustfmt::skip]
+fn failed_and_expiring_certificates_of_domains_are_reported() {
+    let (hand, warning) = (&by_hand(), "warning domain_certificates -");
+    check(hand, |f| f.domain_certificates[0].error = Some("no A record".into()), warning, "no A record");
+    check(hand, |f| f.domain_certificates[0].renews_at_ms = None, warning, "shop.dev expires at");
+    check(hand, |f| f.domain_certificates[0].state = CertificateState::Expired, "error domain_certificates -", "shop.dev expired at");
 }
 
 #[test]

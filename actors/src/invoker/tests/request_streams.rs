@@ -1,0 +1,92 @@
+//! Uploads and WebSockets.
+
+use futures_util::{StreamExt, stream};
+use protocol::Feature;
+use protocol::invocation::{BodyStream, StreamKind};
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::*;
+
+const GRACE: Duration = Duration::from_secs(10);
+const WEBSOCKET: StreamKind = StreamKind::WebSocket { grace_ms: 10_000 };
+
+fn streamed(node: &TestNode, kind: StreamKind) -> (Request, RequestStream) {
+    let sent = RequestStream::new(kind, stream::pending().boxed());
+    let call = Call {
+        may_stream: true,
+        stream: Some(sent.clone()),
+        ..Call::default()
+    };
+    let request = Request {
+        call: Some(Arc::new(call)),
+        ..node.request("echo", "")
+    };
+    (request, sent)
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_is_retried_only_while_its_stream_is_untouched() {
+    for (is_taken, calls) in [(false, 2), (true, 1)] {
+        let node = node_without_provider().await;
+        let idempotent = json!({"delivery": {"idempotent": true}});
+        let key = node.register("echo", idempotent).await;
+        node.set_members(["n2", "n3"].map(|name| full(name, &[(key, 1, 1)])))
+            .await;
+        for name in ["n2", "n3"] {
+            node.peers.script(&node_id(name), [PeerStep::Interrupt]);
+        }
+        let (request, sent) = streamed(&node, StreamKind::Chunked);
+        if is_taken {
+            drop(sent.take());
+        }
+        let outcome = node.running.control.invoker.invoke(request).await;
+        assert_eq!(failure(outcome).effect, Effect::Interrupted);
+        assert_eq!(called_peers(&node).len(), calls);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_without_the_feature_gets_no_stream() {
+    let node = TestNode::start().await;
+    let key = node.register("echo", json!({})).await;
+    let mut earlier = member("n2", &[(key, 1, 1)]);
+    (earlier.state.features).retain(|name| name != Feature::StreamedRequests.name());
+    node.set_members([earlier]).await;
+    let (request, _) = streamed(&node, StreamKind::Chunked);
+    let completed = node.running.control.invoker.invoke(request).await.unwrap();
+    assert!(!completed.is_forwarded && called_peers(&node).is_empty());
+}
+
+/// Opens a WebSocket, and checks that it stays open.
+async fn open_websocket(node: &TestNode) -> (BodyStream, UnboundedSender<Result<Bytes, Failure>>) {
+    let pieces = node.provider.stream_next_run();
+    let (request, _) = streamed(node, WEBSOCKET);
+    let completed = node.running.control.invoker.invoke(request).await.unwrap();
+    let Body::Stream(mut body) = completed.reply.body else {
+        panic!("the answer is not streamed");
+    };
+    let next = tokio::time::timeout(GRACE * 10, body.next()).await;
+    assert!(next.is_err(), "{next:?}");
+    assert_eq!(node.provider.counts().stops, 0);
+    (body, pieces)
+}
+
+#[tokio::test(start_paused = true)]
+async fn websocket_ends_a_grace_period_after_a_replacement_or_a_drain() {
+    for is_drain in [false, true] {
+        let node = TestNode::start().await;
+        node.register("echo", json!({})).await;
+        let (mut body, _pieces) = open_websocket(&node).await;
+        let begun = Instant::now();
+        if is_drain {
+            node.running.handle.begin_drain();
+        } else {
+            let larger = json!({"limits": {"memoryMb": 77}});
+            node.register("echo", larger).await;
+        }
+        let next = tokio::time::timeout(GRACE * 2, body.next()).await;
+        assert!(matches!(next, Ok(None)), "{next:?}");
+        assert!(begun.elapsed() >= GRACE);
+        assert_eq!(node.running.control.invoker.parts.in_flight.count(), 0);
+    }
+}

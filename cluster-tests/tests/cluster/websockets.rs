@@ -1,0 +1,194 @@
+//! Uploads and WebSockets through a domain, from a client of one node to a function that only runs on another.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "the lint exempts only test functions, not helpers"
+)]
+
+use std::time::Duration;
+
+use cluster_tests::process::{peak_bytes, resident_bytes};
+use cluster_tests::{Node, NodeOptions, Record, Sandbox, until};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use reqwest::Method;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// The timeout of every wait.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+const HOST: &str = "shop.example.com";
+const KIB: u64 = 1024;
+const MIB: u64 = 1024 * KIB;
+
+struct Scene {
+    sandbox: Sandbox,
+    entry: Node,
+    record: Record,
+}
+
+impl Scene {
+    async fn start(settings: &[(&str, &str)]) -> Self {
+        let home = NodeOptions {
+            env: vec![("HEARTH_NODE__LABELS__PLACE".into(), "home".into())],
+            ..NodeOptions::default()
+        };
+        let mut builder = Sandbox::builder().nodes(1).node(home);
+        for (name, value) in settings {
+            builder = builder.env(name, value);
+        }
+        let sandbox = builder.start().await;
+        let record = Record::command("web", [env!("CARGO_BIN_EXE_web")])
+            .event_format("raw")
+            .on_nodes_with("place", "home")
+            .concurrency(10_000)
+            .max(1);
+        sandbox.register(&record).await;
+        let entry = sandbox.node(0);
+        let domain = json!({"name": HOST, "functionId": "web"});
+        let path = "/v1/spaces/default/domains";
+        let answer = entry.config(Method::POST, path, Some(&domain)).await;
+        assert_eq!(answer.status, 201, "{answer:?}");
+        Self {
+            sandbox,
+            entry,
+            record,
+        }
+    }
+
+    /// Sends the head of a request, and reads the first head of its response.
+    async fn send(&self, method: &str, fields: &str) -> (TcpStream, String) {
+        let address = self.entry.events_address();
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let head = format!("{method} / HTTP/1.1\r\nhost: {HOST}\r\n{fields}\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let head = read_until(&mut stream, "\r\n\r\n").await;
+        (stream, head)
+    }
+
+    async fn upload(&self, mebibytes: u64) {
+        let bytes = mebibytes * MIB;
+        let fields = format!("expect: 100-continue\r\ncontent-length: {bytes}\r\n");
+        let (mut stream, head) = self.send("PUT", &fields).await;
+        assert!(head.starts_with("HTTP/1.1 100 "), "{head}");
+        let piece = vec![7; 1024 * 1024];
+        for _ in 0..mebibytes {
+            within(stream.write_all(&piece)).await.unwrap();
+        }
+        let head = read_until(&mut stream, "\r\n\r\n").await;
+        assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
+        assert!(head.contains("x-hearth-route: forwarded"), "{head}");
+        read_until(&mut stream, &bytes.to_string()).await;
+    }
+
+    async fn websocket(&self) -> TcpStream {
+        let fields = "connection: Upgrade\r\nupgrade: websocket\r\n";
+        let (mut stream, head) = self.send("GET", fields).await;
+        for line in [
+            "HTTP/1.1 101 ",
+            "connection: upgrade",
+            "upgrade: websocket",
+            "sec-websocket-accept: a",
+            "x-hearth-route: forwarded",
+        ] {
+            assert!(head.contains(line), "{head}");
+        }
+        echo(&mut stream).await;
+        stream
+    }
+
+    /// A figure of each node's memory; the entry node is the first.
+    fn memory(&self, measure: fn(i32) -> Option<u64>) -> [u64; 2] {
+        [0, 1].map(|place| measure(self.sandbox.node(place).process_id()).unwrap())
+    }
+}
+
+async fn within<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(WAIT_MAX, future)
+        .await
+        .expect("no timeout")
+}
+
+async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let mut read = String::new();
+    while !read.ends_with(end) {
+        let byte = within(stream.read_u8()).await;
+        assert!(byte.is_ok(), "{byte:?} after {read:?}");
+        read.push(char::from(byte.unwrap()));
+    }
+    read
+}
+
+async fn echo(stream: &mut TcpStream) {
+    stream.write_all(b"ping").await.unwrap();
+    assert_eq!(read_until(stream, "ping").await, "ping");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upload_and_websocket_pass_through_a_peer() {
+    let scene = Scene::start(&[
+        ("HEARTH_LIMITS__IN_FLIGHT_MAX", "1"),
+        ("HEARTH_LIMITS__UPLOAD_MAX", "8MiB"),
+        ("HEARTH_LIMITS__WEBSOCKET_GRACE", "100ms"),
+    ])
+    .await;
+    // It stays open, and leaves the only permit to the other calls.
+    let mut socket = scene.websocket().await;
+    scene.upload(8).await;
+    let (_, head) = scene.send("GET", "").await;
+    assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
+    let fields = "expect: 100-continue\r\ncontent-length: 9000000\r\n";
+    let (_, head) = scene.send("PUT", fields).await;
+    assert!(head.starts_with("HTTP/1.1 413 "), "{head}");
+    echo(&mut socket).await;
+    assert_eq!(scene.entry.metric("hearth_websockets", "").await, 1.0);
+
+    let changed = scene.record.clone().env("RELEASE", "2");
+    scene.entry.update(&scene.sandbox.record(&changed)).await;
+    assert_eq!(within(socket.read(&mut [0])).await.unwrap(), 0);
+    for node in scene.sandbox.nodes() {
+        let what = format!("nothing is in flight on {}", node.name());
+        until(&what, WAIT_MAX, || async { node.in_flight().await == 0 }).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_upload_of_one_gib_adds_under_20_mib_to_each_node() {
+    let scene = Scene::start(&[]).await;
+    scene.upload(1).await;
+    // The peak afterwards, less the memory before, is at least what the upload added.
+    let before = scene.memory(resident_bytes);
+    scene.upload(1024).await;
+    let peaks = scene.memory(peak_bytes);
+    let added = [0, 1].map(|place| peaks[place].saturating_sub(before[place]) / KIB);
+    println!("KiB that the upload added to the entry node and to its peer: {added:?}");
+    assert!(added.iter().all(|kib| *kib < 20 * KIB), "{added:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_5000_idle_websockets_cost_under_30_kib_each() {
+    const COUNT: u64 = 5_000;
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    assert!(hard >= 5 * COUNT, "`ulimit -Hn` is only {hard}");
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
+    let scene = Scene::start(&[
+        ("HEARTH_LIMITS__WEBSOCKETS_MAX", "6000"),
+        ("HEARTH_LIMITS__WEBSOCKETS_PER_SPACE_MAX", "6000"),
+        ("HEARTH_LIMITS__CONNECTIONS_MAX", "8000"),
+        ("HEARTH_LIMITS__CONNECTIONS_PER_ADDRESS_MAX", "8000"),
+        ("HEARTH_CLUSTER__PEER_CONNECTIONS_MAX", "8000"),
+    ])
+    .await;
+    let mut sockets = vec![scene.websocket().await];
+    let before = scene.memory(resident_bytes);
+    for _ in 0..COUNT {
+        sockets.push(scene.websocket().await);
+    }
+    let after = scene.memory(resident_bytes);
+    let each = [0, 1].map(|place| after[place].saturating_sub(before[place]) / COUNT);
+    println!("bytes for each WebSocket on the entry node and on its peer: {each:?}");
+    assert!(each.iter().all(|bytes| *bytes < 30 * KIB), "{each:?}");
+    for socket in &mut sockets {
+        echo(socket).await;
+    }
+}

@@ -1,0 +1,76 @@
+//! Answers HTTP-01 challenges from the store, since the authority may ask before a watch has reported the challenge.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use config::Store;
+use config::store::retry::STORE_TIMEOUT;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::records::{CHALLENGES_PREFIX, challenge_key};
+
+/// The shortest time between two reads of the store. Anybody can send requests, so all that wait share one read.
+const READ_INTERVAL: Duration = Duration::from_millis(250);
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The record of a challenge.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Challenge {
+    pub(crate) token: String,
+    pub(crate) response: String,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Challenges(Mutex<Cache>);
+
+#[derive(Debug, Default)]
+struct Cache {
+    by_key: BTreeMap<String, Challenge>,
+    next_read_at: Option<Instant>,
+    /// When the last read that has ended began.
+    read_at: Option<Instant>,
+}
+
+impl Challenges {
+    pub(crate) async fn response(
+        &self,
+        store: &dyn Store,
+        host: &str,
+        token: &str,
+    ) -> Option<String> {
+        let (key, asked_at) = (challenge_key(host), Instant::now());
+        let find = async {
+            let mut cache = self.0.lock().await;
+            let is_stale = cache.read_at.is_none_or(|read_at| read_at <= asked_at);
+            if is_stale && cache.response(&key, token).is_none() {
+                cache.read(store).await;
+            }
+            cache.response(&key, token)
+        };
+        timeout(WAIT_MAX, find).await.ok()?
+    }
+}
+
+impl Cache {
+    fn response(&self, key: &str, token: &str) -> Option<String> {
+        let challenge = self.by_key.get(key)?;
+        (challenge.token == token).then(|| challenge.response.clone())
+    }
+
+    async fn read(&mut self, store: &dyn Store) {
+        if let Some(next_read_at) = self.next_read_at {
+            sleep_until(next_read_at).await;
+        }
+        let begun = Instant::now();
+        self.next_read_at = Some(begun + READ_INTERVAL);
+        if let Ok(listing) = store.list_within(CHALLENGES_PREFIX, STORE_TIMEOUT).await {
+            let entries = listing.entries.into_iter();
+            self.by_key = entries
+                .filter_map(|entry| Some((entry.key, serde_json::from_slice(&entry.value).ok()?)))
+                .collect();
+        }
+        self.read_at = Some(begun);
+    }
+}

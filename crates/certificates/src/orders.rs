@@ -1,0 +1,348 @@
+//! Claims hosts that need a certificate, orders it, and stores the result.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use config::Revision;
+use config::store::retry::OUTAGE_BACKOFF;
+use config::store::{self, Precondition, Transaction, Write};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use protocol::certificate::AcmeSettings;
+use protocol::time::duration_ms;
+use serde::{Deserialize, Serialize};
+use support::{Backoff, with_jitter};
+use tokio::time::{Instant, sleep, timeout};
+use vault::Plaintext;
+
+use crate::authority::{Issued, OrderRequest, Responder};
+use crate::certificate::Certificate;
+use crate::challenges::Challenge;
+use crate::error::Error;
+use crate::records::{
+    ACCOUNT_KEY, CertificateRecord, ORDERS_PREFIX, Order, OrderFailure, challenge_key, encode,
+    issued_key, order_key,
+};
+use crate::service::Inner;
+
+/// How often a node looks for hosts that need an order.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A node claims no host while it knows of this many orders in the cluster.
+pub(crate) const ORDERS_MAX: usize = 4;
+const CLAIM_RENEWAL_INTERVAL: Duration = Duration::from_secs(4);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+/// How long a node tries to store the result of an order.
+const STORING_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// At most five attempts in an hour, which is what Let's Encrypt allows to fail for a host.
+const FAILURE_BACKOFF: Backoff = Backoff::capped(
+    Duration::from_secs(2 * 60),
+    Duration::from_secs(6 * 60 * 60),
+);
+const ERROR_CHARS_MAX: usize = 1000;
+
+/// Orders certificates until the future is dropped.
+pub(crate) async fn run(inner: &Inner) {
+    let mut attempts = FuturesUnordered::new();
+    let mut running = BTreeSet::new();
+    loop {
+        for attempt in plan(inner, &running) {
+            running.insert(attempt.host.clone());
+            attempts.push(Box::pin(attempt.run()));
+        }
+        let mut pause = pin!(sleep(with_jitter(INTERVAL)));
+        loop {
+            tokio::select! {
+                Some(host) = attempts.next() => {
+                    running.remove(&host);
+                }
+                () = &mut pause => break,
+            }
+        }
+    }
+}
+
+/// The orders to begin now, while those for the hosts `running` go on.
+fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
+    if inner.records.read().settings.is_none() || !inner.is_current() {
+        return Vec::new();
+    }
+    let hosts = inner.args.hosts.all().unwrap_or_default();
+    let (records, now_ms) = (inner.records.read(), inner.now_ms());
+    let claimed = records.orders.iter().filter(|(_, it)| it.is_claimed());
+    let claimed = claimed.filter_map(|(key, _)| key.strip_prefix(ORDERS_PREFIX));
+    let busy: BTreeSet<&str> = claimed.chain(running.iter().map(String::as_str)).collect();
+    let mut due: Vec<_> = hosts
+        .iter()
+        .map(|(space, host)| (host, records.of(space, host)))
+        .filter(|(host, of)| !running.contains(*host) && of.is_claimable(now_ms))
+        .collect();
+    // Renewals go first, and hosts that keep failing last.
+    due.sort_by_key(|(host, of)| {
+        let failures = of.failure(now_ms).map_or(0, |failure| failure.count);
+        (of.issued.is_none(), failures, *host)
+    });
+    due.truncate(ORDERS_MAX.saturating_sub(busy.len()));
+    let mut attempts = Vec::new();
+    for (host, of) in due {
+        let Some((settings, revision)) = of.settings else {
+            continue;
+        };
+        attempts.push(Attempt {
+            inner,
+            host: host.clone(),
+            claim: format!("{}/{:016x}", inner.args.node, rand::random::<u64>()),
+            settings: settings.clone(),
+            settings_revision: *revision,
+            issued_revision: of.issued.map(|stored| stored.revision),
+            order_revision: of.order.map(|stored| stored.revision),
+            failure: of.failure(now_ms).cloned(),
+        });
+    }
+    attempts
+}
+
+/// One order of this node, with the records that it was planned from.
+#[derive(Debug)]
+struct Attempt<'a> {
+    inner: &'a Inner,
+    host: String,
+    claim: String,
+    settings: AcmeSettings,
+    settings_revision: Revision,
+    issued_revision: Option<Revision>,
+    order_revision: Option<Revision>,
+    failure: Option<OrderFailure>,
+}
+
+/// The record of the cluster's account.
+#[derive(Serialize, Deserialize)]
+struct AccountRecord {
+    /// The sealed private key, in base64.
+    sealed: String,
+}
+
+impl Attempt<'_> {
+    /// Returns the host.
+    async fn run(self) -> String {
+        match self.take_claim().await {
+            Ok(()) => self.order().await,
+            Err(error) => {
+                tracing::debug!(host = %self.host, %error, "certificate order not claimed")
+            }
+        }
+        self.host
+    }
+
+    async fn take_claim(&self) -> Result<(), Error> {
+        // A node that could not seal the result must not order.
+        self.inner.args.vault.cached_key().await?;
+        let transaction = Transaction {
+            preconditions: vec![
+                unchanged(AcmeSettings::KEY.to_owned(), Some(self.settings_revision)),
+                unchanged(issued_key(&self.host), self.issued_revision),
+                unchanged(order_key(&self.host), self.order_revision),
+            ],
+            writes: vec![self.claim_write()],
+        };
+        self.inner.args.store.commit(transaction).await?;
+        Ok(())
+    }
+
+    fn claim_write(&self) -> Write {
+        let order = Order {
+            claim: Some(self.claim.clone()),
+            failure: self.failure.clone(),
+        };
+        Write::Put(order_key(&self.host), encode(&order))
+    }
+
+    async fn order(&self) {
+        let host = self.host.as_str();
+        tracing::info!(host, "ordering certificate");
+        let result = tokio::select! {
+            result = timeout(ORDER_TIMEOUT, self.obtain()) => {
+                result.unwrap_or_else(|_| Err("the authority has not finished in time".to_owned()))
+            }
+            () = self.renew_claim() => {
+                tracing::info!(host, "certificate order taken over by another node");
+                return;
+            }
+        };
+        match &result {
+            Ok(_) => {
+                metrics::counter!("hearth_certificate_orders_total", "outcome" => "ok")
+                    .increment(1);
+                tracing::info!(host, "certificate issued");
+            }
+            Err(error) => {
+                metrics::counter!("hearth_certificate_orders_total", "outcome" => "failed")
+                    .increment(1);
+                tracing::warn!(host, %error, "certificate order failed");
+            }
+        }
+        let (deadline, mut backoff) = (Instant::now() + STORING_TIMEOUT, OUTAGE_BACKOFF);
+        loop {
+            let stored = match &result {
+                Ok(issued) => self.store_certificate(issued).await,
+                Err(error) => self.store_failure(error).await,
+            };
+            let Err(error) = stored else { return };
+            if Instant::now() >= deadline {
+                tracing::warn!(host, %error, "result of a certificate order not stored");
+                return;
+            }
+            backoff.sleep().await;
+        }
+    }
+
+    async fn obtain(&self) -> Result<Issued, String> {
+        let account_key = self.account_key().await;
+        let account_key = account_key.map_err(|error| error.to_string())?;
+        let request = OrderRequest {
+            host: &self.host,
+            settings: &self.settings,
+            account_key: &account_key,
+            responder: self,
+        };
+        let issued = self.inner.args.authority.order(&request).await?;
+        let (certificate, now_ms) = (
+            Certificate::parse(&issued.chain, &issued.key)?,
+            self.inner.now_ms(),
+        );
+        certificate.check(&self.host, now_ms)?;
+        // Otherwise this node would order without a pause.
+        if certificate.renews_at_ms() <= now_ms {
+            let node = &self.inner.args.node;
+            return Err(format!(
+                "the new certificate is due for renewal already: check the clock of node {node}"
+            ));
+        }
+        Ok(issued)
+    }
+
+    /// Reads the key of the cluster's account. The first order makes it, as does one that finds it damaged.
+    async fn account_key(&self) -> Result<Plaintext, Error> {
+        let (store, vault) = (&self.inner.args.store, &self.inner.args.vault);
+        let data_key = vault.key().await?;
+        let open = |value: &[u8]| {
+            let record: AccountRecord = serde_json::from_slice(value).ok()?;
+            let sealed = STANDARD.decode(record.sealed).ok()?;
+            data_key.open(ACCOUNT_KEY, &sealed).map(Plaintext::from)
+        };
+        let entry = store.get(ACCOUNT_KEY).await?;
+        if let Some(key) = entry.as_ref().and_then(|entry| open(&entry.value)) {
+            return Ok(key);
+        }
+        let key = rcgen::KeyPair::generate()
+            .map(|key| Plaintext::from(key.serialize_der()))
+            .map_err(|error| Error::Invalid(format!("cannot make a key: {error}")))?;
+        let sealed = STANDARD.encode(data_key.seal(ACCOUNT_KEY, key.expose()));
+        let value = encode(&AccountRecord { sealed });
+        let precondition = entry.map_or(Precondition::Absent, |it| Precondition::At(it.revision));
+        let Err(error) = store.put(ACCOUNT_KEY, value, Some(precondition)).await else {
+            return Ok(key);
+        };
+        // Another order may have been first.
+        let entry = store.get(ACCOUNT_KEY).await?;
+        let key = entry.and_then(|entry| open(&entry.value));
+        key.ok_or(Error::Store(error))
+    }
+
+    /// Returns when the claim is lost. While the store does not answer, no other node can take it.
+    async fn renew_claim(&self) {
+        loop {
+            sleep(CLAIM_RENEWAL_INTERVAL).await;
+            let renewed = self.commit_if_claimed(vec![self.claim_write()]).await;
+            if matches!(renewed, Ok(false)) {
+                return;
+            }
+        }
+    }
+
+    /// Writes unless the claim is lost, and returns whether it did.
+    async fn commit_if_claimed(&self, writes: Vec<Write>) -> Result<bool, store::Error> {
+        let (store, key) = (&self.inner.args.store, order_key(&self.host));
+        let Some(entry) = store.get(&key).await? else {
+            return Ok(false);
+        };
+        let order: Order = serde_json::from_slice(&entry.value).unwrap_or_default();
+        if order.claim.as_ref() != Some(&self.claim) {
+            return Ok(false);
+        }
+        let transaction = Transaction {
+            preconditions: vec![(key, Precondition::At(entry.revision))],
+            writes,
+        };
+        store.commit(transaction).await?;
+        Ok(true)
+    }
+
+    /// Stores it also if the claim is lost, which ends the other node's order.
+    async fn store_certificate(&self, issued: &Issued) -> Result<(), Error> {
+        let (key, data_key) = (issued_key(&self.host), self.inner.args.vault.key().await?);
+        let record = CertificateRecord {
+            chain: issued.chain.clone(),
+            sealed: STANDARD.encode(data_key.seal(&key, issued.key.expose())),
+            directory: Some(self.settings.directory.clone()),
+        };
+        let transaction = Transaction {
+            preconditions: Vec::new(),
+            writes: vec![
+                Write::Put(key, encode(&record)),
+                Write::Delete(order_key(&self.host)),
+                Write::Delete(challenge_key(&self.host)),
+            ],
+        };
+        self.inner.args.store.commit(transaction).await?;
+        Ok(())
+    }
+
+    async fn store_failure(&self, error: &str) -> Result<(), Error> {
+        let earlier = self.failure.as_ref().map_or(0, |failure| failure.count);
+        let at_ms = self.inner.now_ms();
+        let order = Order {
+            claim: None,
+            failure: Some(OrderFailure {
+                count: earlier.saturating_add(1),
+                error: error.chars().take(ERROR_CHARS_MAX).collect(),
+                at_ms,
+                next_attempt_at_ms: at_ms + duration_ms(FAILURE_BACKOFF.pause_at(earlier)),
+                settings: self.settings_revision,
+            }),
+        };
+        let writes = vec![
+            Write::Put(order_key(&self.host), encode(&order)),
+            Write::Delete(challenge_key(&self.host)),
+        ];
+        self.commit_if_claimed(writes).await?;
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Responder for Attempt<'_> {
+    async fn publish(&self, token: &str, response: &str) -> Result<(), String> {
+        let challenge = Challenge {
+            token: token.to_owned(),
+            response: response.to_owned(),
+        };
+        let writes = vec![Write::Put(challenge_key(&self.host), encode(&challenge))];
+        let mut result = self.commit_if_claimed(writes.clone()).await;
+        // A renewal of the claim may have come in between.
+        if result.is_err() {
+            result = self.commit_if_claimed(writes).await;
+        }
+        match result {
+            Ok(true) => Ok(()),
+            Ok(false) => Err("another node has taken over the order".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+fn unchanged(key: String, revision: Option<Revision>) -> (String, Precondition) {
+    (key, revision.map_or(Precondition::Absent, Precondition::At))
+}

@@ -1,0 +1,204 @@
+//! The records below `certificates/`, and what follows from them for a host. No I/O.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::Revision;
+use protocol::certificate::{
+    AcmeSettings, CertificateSource, CertificateState, CertificateStatus, UploadedCertificate,
+};
+use protocol::{Record, Space};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::certificate::Certificate;
+use crate::settings;
+
+pub(crate) const PREFIX: &str = "certificates/";
+pub(crate) const ACCOUNT_KEY: &str = "certificates/account";
+pub(crate) const ISSUED_PREFIX: &str = "certificates/issued/";
+pub(crate) const ORDERS_PREFIX: &str = "certificates/orders/";
+pub(crate) const CHALLENGES_PREFIX: &str = "certificates/challenges/";
+
+/// A claim has expired when a node has seen no change of it for this long. No clocks are compared.
+pub(crate) const CLAIM_TTL: Duration = Duration::from_secs(15);
+
+/// The record of an issued certificate. That of an uploaded one has the same `chain` and `sealed`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CertificateRecord {
+    pub(crate) chain: String,
+    /// The sealed PEM of the private key, in base64.
+    pub(crate) sealed: String,
+    /// The directory of the authority that issued it.
+    #[serde(default)]
+    pub(crate) directory: Option<String>,
+}
+
+/// The record of an order that runs or has failed.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Order {
+    /// The name of the node that orders, a slash, and a random number.
+    pub(crate) claim: Option<String>,
+    pub(crate) failure: Option<OrderFailure>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct OrderFailure {
+    /// How many orders have failed in a row.
+    pub(crate) count: u32,
+    pub(crate) error: String,
+    pub(crate) at_ms: u64,
+    pub(crate) next_attempt_at_ms: u64,
+    /// The revision of the settings. With other settings, the failure no longer counts.
+    pub(crate) settings: Revision,
+}
+
+/// A node's copy of the records.
+#[derive(Debug, Default)]
+pub(crate) struct Records {
+    pub(crate) settings: Option<(AcmeSettings, Revision)>,
+    /// The issued and the uploaded certificates, by their keys.
+    pub(crate) certificates: BTreeMap<String, StoredCertificate>,
+    /// The orders, by their keys.
+    pub(crate) orders: BTreeMap<String, StoredOrder>,
+}
+
+#[derive(Debug)]
+pub(crate) struct StoredCertificate {
+    /// `None` if the record is damaged.
+    pub(crate) certificate: Option<Certificate>,
+    pub(crate) directory: Option<String>,
+    pub(crate) value: Bytes,
+    pub(crate) revision: Revision,
+}
+
+#[derive(Debug)]
+pub(crate) struct StoredOrder {
+    pub(crate) order: Order,
+    pub(crate) revision: Revision,
+    pub(crate) seen_at: Instant,
+}
+
+impl StoredOrder {
+    pub(crate) fn is_claimed(&self) -> bool {
+        self.order.claim.is_some() && self.seen_at.elapsed() < CLAIM_TTL
+    }
+}
+
+impl Records {
+    /// The records that apply to a host while it belongs to a space.
+    pub(crate) fn of<'a>(&'a self, space: &Space, host: &'a str) -> HostRecords<'a> {
+        let uploaded_key = UploadedCertificate::key_of(space.as_str(), host);
+        let uploaded = self.certificates.get(&uploaded_key);
+        let settings = self.settings.as_ref();
+        HostRecords {
+            host,
+            settings: settings.filter(|(acme, _)| settings::covers(acme, host)),
+            uploaded: uploaded.and_then(|stored| stored.certificate.as_ref()),
+            issued: self.certificates.get(&issued_key(host)),
+            order: self.orders.get(&order_key(host)),
+        }
+    }
+}
+
+/// The records of one host.
+#[derive(Debug)]
+pub(crate) struct HostRecords<'a> {
+    host: &'a str,
+    /// `None` if ACME does not apply to the host.
+    pub(crate) settings: Option<&'a (AcmeSettings, Revision)>,
+    uploaded: Option<&'a Certificate>,
+    pub(crate) issued: Option<&'a StoredCertificate>,
+    pub(crate) order: Option<&'a StoredOrder>,
+}
+
+impl<'a> HostRecords<'a> {
+    /// The certificate to serve: a valid one before an expired one, and then an uploaded one before an issued one.
+    pub(crate) fn served(&self, now_ms: u64) -> Option<(CertificateSource, &'a Certificate)> {
+        let issued = self.issued.and_then(|stored| stored.certificate.as_ref());
+        let candidates = [
+            self.uploaded.map(|it| (CertificateSource::Uploaded, it)),
+            issued.map(|it| (CertificateSource::Acme, it)),
+        ];
+        let candidates = candidates.into_iter().flatten();
+        candidates.min_by_key(|(_, certificate)| certificate.is_expired(now_ms))
+    }
+
+    /// From when on the host needs an order; `None` if ACME does not apply.
+    fn due_at_ms(&self) -> Option<u64> {
+        let (settings, _) = self.settings?;
+        let issued = self
+            .issued
+            .filter(|stored| stored.directory.as_ref() == Some(&settings.directory))
+            .and_then(|stored| stored.certificate.as_ref());
+        let renews_at_ms = issued.map_or(0, Certificate::renews_at_ms);
+        Some(renews_at_ms.max(self.uploaded.map_or(0, Certificate::falls_back_at_ms)))
+    }
+
+    fn needs_order(&self, now_ms: u64) -> bool {
+        self.due_at_ms()
+            .is_some_and(|due_at_ms| due_at_ms <= now_ms)
+    }
+
+    /// The failure of the last order, if the host still needs one and the settings are the same.
+    pub(crate) fn failure(&self, now_ms: u64) -> Option<&'a OrderFailure> {
+        let (_, revision) = self.settings?;
+        let failure = self.order?.order.failure.as_ref()?;
+        (failure.settings == *revision && self.needs_order(now_ms)).then_some(failure)
+    }
+
+    /// Whether a node should claim the host now.
+    pub(crate) fn is_claimable(&self, now_ms: u64) -> bool {
+        let failure = self.failure(now_ms);
+        self.needs_order(now_ms)
+            && !self.order.is_some_and(StoredOrder::is_claimed)
+            && failure.is_none_or(|failure| failure.next_attempt_at_ms <= now_ms)
+    }
+
+    pub(crate) fn status(&self, now_ms: u64) -> CertificateStatus {
+        let (served, failure) = (self.served(now_ms), self.failure(now_ms));
+        let is_claimed = self.order.is_some_and(StoredOrder::is_claimed);
+        let state = match served {
+            Some((_, certificate)) if !certificate.is_expired(now_ms) => CertificateState::Valid,
+            _ if failure.is_some() && !is_claimed => CertificateState::Failed,
+            _ if self.needs_order(now_ms) => CertificateState::Ordering,
+            Some(_) => CertificateState::Expired,
+            None => CertificateState::Missing,
+        };
+        let source = match served {
+            Some((source, _)) => source,
+            None if self.settings.is_some() => CertificateSource::Acme,
+            None => CertificateSource::None,
+        };
+        let is_issued = served.is_some() && source == CertificateSource::Acme;
+        CertificateStatus {
+            host: self.host.to_owned(),
+            source,
+            state,
+            expires_at_ms: served.map(|(_, certificate)| certificate.expires_at_ms),
+            renews_at_ms: self.due_at_ms().filter(|&at_ms| is_issued && at_ms > 0),
+            error: failure.map(|failure| failure.error.clone()),
+            next_attempt_at_ms: failure.map(|failure| failure.next_attempt_at_ms),
+        }
+    }
+}
+
+pub(crate) fn issued_key(host: &str) -> String {
+    format!("{ISSUED_PREFIX}{host}")
+}
+
+pub(crate) fn order_key(host: &str) -> String {
+    format!("{ORDERS_PREFIX}{host}")
+}
+
+pub(crate) fn challenge_key(host: &str) -> String {
+    format!("{CHALLENGES_PREFIX}{host}")
+}
+
+pub(crate) fn encode(record: &impl Serialize) -> Bytes {
+    let value = serde_json::to_vec(record);
+    value.expect("a record has string keys only").into()
+}

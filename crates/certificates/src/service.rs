@@ -1,0 +1,307 @@
+//! The certificates of a node, and the changes that users make.
+
+use std::fmt::{self, Debug};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::store::{self, Precondition};
+use config::{Revision, Store};
+use parking_lot::RwLock;
+use protocol::certificate::{AcmeSettings, CertificateStatus, UploadedCertificate};
+use protocol::domain::DomainName;
+use protocol::{Record, Space};
+use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use vault::{Plaintext, Vault};
+
+use crate::authority::Authority;
+use crate::certificate::Certificate;
+use crate::challenges::Challenges;
+use crate::error::Error;
+use crate::records::{Order, Records, encode, order_key};
+use crate::{orders, replica, settings, sweep};
+
+/// How long a change waits until this node's copy has it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node whose watch has been silent for longer neither orders nor removes.
+const STALENESS_MAX: Duration = Duration::from_secs(15);
+/// The shortest pause after a failure, also on request: all spaces share the rate limits of one account.
+const RETRY_PAUSE_MIN_MS: u64 = 60_000;
+/// The most uploads of a space that wait for their removal.
+const UNUSED_UPLOADS_MAX: usize = 100;
+
+/// The hosts that have a domain.
+pub trait Hosts: Debug + Send + Sync + 'static {
+    /// Each host once, with its space; `None` until the node has read the domains.
+    fn all(&self) -> Option<Vec<(Space, String)>>;
+
+    /// The space of a host.
+    fn space_of(&self, host: &str) -> Option<Space>;
+}
+
+/// What the service needs.
+#[derive(Debug)]
+pub struct Args {
+    /// The config store.
+    pub store: Arc<dyn Store>,
+    /// Seals the keys.
+    pub vault: Vault,
+    /// The hosts that need a certificate.
+    pub hosts: Arc<dyn Hosts>,
+    /// Issues certificates.
+    pub authority: Arc<dyn Authority>,
+    /// The node's name.
+    pub node: String,
+    /// The node's data directory.
+    pub data_dir: PathBuf,
+    /// The time, in milliseconds since 1970.
+    pub clock: fn() -> u64,
+}
+
+/// The certificates of a node; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Service(Arc<Inner>);
+
+pub(crate) struct Inner {
+    pub(crate) args: Args,
+    pub(crate) records: RwLock<Records>,
+    /// The revision of `records`.
+    pub(crate) applied: watch::Sender<Revision>,
+    challenges: Challenges,
+}
+
+impl Service {
+    /// Creates the service. It has no certificates until [`Service::run`] is polled.
+    pub fn new(args: Args) -> Self {
+        Self(Arc::new(Inner {
+            args,
+            records: RwLock::default(),
+            applied: watch::Sender::default(),
+            challenges: Challenges::default(),
+        }))
+    }
+
+    /// Follows the store, and orders and removes certificates, until the future is dropped.
+    pub async fn run(self) {
+        let inner = &*self.0;
+        tokio::join!(
+            Box::pin(replica::follow(inner)),
+            Box::pin(orders::run(inner)),
+            Box::pin(sweep::run(inner)),
+        );
+    }
+
+    /// The certificate of each host of a space, or of all spaces, by this node's copy.
+    pub fn statuses(&self, space: Option<&Space>) -> Vec<CertificateStatus> {
+        self.0.statuses(space)
+    }
+
+    /// Stores a certificate for a host of a space, in place of an earlier upload. `chain` and `key` are PEM.
+    ///
+    /// # Errors
+    /// When the space has no such host, the certificate does not fit, or the store does not answer.
+    pub async fn upload(
+        &self,
+        space: &Space,
+        host: &str,
+        chain: String,
+        key: &Plaintext,
+    ) -> Result<CertificateStatus, Error> {
+        let host = self.own_host(space, host)?;
+        Certificate::parse(&chain, key)
+            .and_then(|certificate| certificate.check(host.as_str(), self.0.now_ms()))
+            .map_err(Error::Invalid)?;
+        self.require_room(space)?;
+        let mut record = UploadedCertificate {
+            space: space.clone(),
+            host,
+            version: format!("{:032x}", rand::random::<u128>()),
+            chain,
+            sealed: String::new(),
+        };
+        let (record_key, data_key) = (record.key(), self.0.args.vault.key().await?);
+        record.set_sealed(&data_key.seal(&record_key, key.expose()));
+        let (store, value) = (&self.0.args.store, encode(&record));
+        let revision = store.put(&record_key, value, None).await?;
+        self.applied(revision).await;
+        Ok(self.status(space, record.host.as_str()))
+    }
+
+    /// Removes an uploaded certificate, also if its host has no domain.
+    ///
+    /// # Errors
+    /// When the space has none for the host, or the store does not answer.
+    pub async fn remove(&self, space: &Space, host: &str) -> Result<(), Error> {
+        let host = parse_host(host)?;
+        let key = UploadedCertificate::key_of(space.as_str(), host.as_str());
+        if self.delete(&key).await? {
+            return Ok(());
+        }
+        Err(Error::NotFound(format!(
+            "space {space} has no uploaded certificate for {host}"
+        )))
+    }
+
+    /// Repeats a failed order now, or a minute after the failure.
+    ///
+    /// # Errors
+    /// When the space has no such host, no order for it has failed, or the store does not answer.
+    pub async fn retry(&self, space: &Space, host: &str) -> Result<CertificateStatus, Error> {
+        let host = self.own_host(space, host)?;
+        let (store, key) = (&self.0.args.store, order_key(host.as_str()));
+        let has_failed = self.status(space, host.as_str()).error.is_some();
+        let Some(entry) = store.get(&key).await?.filter(|_| has_failed) else {
+            return Err(Error::Conflict(format!(
+                "no order for {host} has failed, so there is none to repeat"
+            )));
+        };
+        let mut order: Order = serde_json::from_slice(&entry.value).unwrap_or_default();
+        // A write would extend a claim.
+        if order.claim.is_none()
+            && let Some(failure) = &mut order.failure
+        {
+            let earliest_ms = failure.at_ms.saturating_add(RETRY_PAUSE_MIN_MS);
+            failure.next_attempt_at_ms = earliest_ms.max(self.0.now_ms());
+            let (value, unchanged) = (encode(&order), Precondition::At(entry.revision));
+            let revision = store.put(&key, value, Some(unchanged)).await?;
+            self.applied(revision).await;
+        }
+        Ok(self.status(space, host.as_str()))
+    }
+
+    /// The settings of ACME, if it is enabled.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn acme(&self) -> Result<Option<AcmeSettings>, Error> {
+        let entry = self.0.args.store.get(AcmeSettings::KEY).await?;
+        Ok(entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()))
+    }
+
+    /// Enables ACME, or changes its settings. All failed orders are repeated at once.
+    ///
+    /// # Errors
+    /// When a field is invalid, or the store does not answer.
+    pub async fn enable_acme(&self, acme: &AcmeSettings) -> Result<(), Error> {
+        settings::check(acme).map_err(Error::Invalid)?;
+        let store = &self.0.args.store;
+        let revision = store.put(AcmeSettings::KEY, encode(acme), None).await?;
+        self.applied(revision).await;
+        Ok(())
+    }
+
+    /// Ends ordering and renewing. The issued certificates stay.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn disable_acme(&self) -> Result<(), Error> {
+        self.delete(AcmeSettings::KEY).await.map(drop)
+    }
+
+    pub(crate) fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+        let space = self.0.args.hosts.space_of(host)?;
+        let records = self.0.records.read();
+        let (_, certificate) = records.of(&space, host).served(self.0.now_ms())?;
+        Some(Arc::clone(&certificate.key))
+    }
+
+    pub(crate) async fn challenge_response(&self, host: &str, token: &str) -> Option<String> {
+        let store = &*self.0.args.store;
+        self.0.challenges.response(store, host, token).await
+    }
+
+    fn status(&self, space: &Space, host: &str) -> CertificateStatus {
+        let records = self.0.records.read();
+        records.of(space, host).status(self.0.now_ms())
+    }
+
+    /// The error is the same whether another space has the host or none.
+    fn own_host(&self, space: &Space, host: &str) -> Result<DomainName, Error> {
+        let host = parse_host(host)?;
+        if self.0.args.hosts.space_of(host.as_str()).as_ref() == Some(space) {
+            return Ok(host);
+        }
+        Err(Error::NotFound(format!(
+            "space {space} has no domain with the host {host}: create the domain first"
+        )))
+    }
+
+    fn require_room(&self, space: &Space) -> Result<(), Error> {
+        let prefix = UploadedCertificate::prefix_of(space.as_str());
+        let records = self.0.records.read();
+        let keys = records.certificates.keys();
+        let mut unused = keys
+            .filter_map(|key| key.strip_prefix(prefix.as_str()))
+            .filter(|host| self.0.args.hosts.space_of(host).as_ref() != Some(space));
+        match unused.nth(UNUSED_UPLOADS_MAX - 1) {
+            Some(host) => Err(Error::Conflict(format!(
+                "space {space} has {UNUSED_UPLOADS_MAX} certificates for hosts without a domain: remove some, such as that of {host}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether the record existed.
+    async fn delete(&self, key: &str) -> Result<bool, Error> {
+        let store = &self.0.args.store;
+        let revision = match store.delete(key, Some(Precondition::Present)).await {
+            Err(store::Error::Precondition { .. }) => return Ok(false),
+            result => result?,
+        };
+        self.applied(revision).await;
+        Ok(true)
+    }
+
+    /// Waits for this node's copy, so that the caller can read its own write.
+    async fn applied(&self, revision: Revision) {
+        let mut applied = self.0.applied.subscribe();
+        let reached = async { applied.wait_for(|it| *it >= revision).await.is_ok() };
+        if timeout(APPLY_TIMEOUT, reached).await.is_err() {
+            tracing::warn!(
+                revision = revision.0,
+                "certificate record stored, but not in this node's copy yet"
+            );
+        }
+    }
+}
+
+impl Inner {
+    pub(crate) fn now_ms(&self) -> u64 {
+        (self.args.clock)()
+    }
+
+    /// Whether the records came from the store, not from the file, and the store still answers.
+    pub(crate) fn is_current(&self) -> bool {
+        *self.applied.borrow() > Revision::default() && self.args.store.staleness() < STALENESS_MAX
+    }
+
+    pub(crate) fn statuses(&self, space: Option<&Space>) -> Vec<CertificateStatus> {
+        let mut hosts = self.args.hosts.all().unwrap_or_default();
+        hosts.retain(|(owner, _)| space.is_none_or(|space| space == owner));
+        hosts.sort_by(|left, right| left.1.cmp(&right.1));
+        let (records, now_ms) = (self.records.read(), self.now_ms());
+        let all = hosts.iter();
+        all.map(|(space, host)| records.of(space, host).status(now_ms))
+            .collect()
+    }
+}
+
+impl Debug for Inner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certificates").finish_non_exhaustive()
+    }
+}
+
+fn parse_host(text: &str) -> Result<DomainName, Error> {
+    let name = text.parse::<DomainName>();
+    let name = name.map_err(|error| Error::Invalid(error.to_string()))?;
+    if name.prefix().is_empty() {
+        return Ok(name);
+    }
+    Err(Error::Invalid(format!(
+        "host: {text:?} has a path, expected only {}",
+        name.host()
+    )))
+}

@@ -1,0 +1,256 @@
+//! `hearth certificate …`: the certificates of domains, and ACME.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use protocol::certificate::{AcmeReport, AcmeSettings, LETS_ENCRYPT};
+use protocol::event::rfc3339;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::api::{Api, Call};
+use crate::console::{Console, shown};
+use crate::failure::Failure;
+use crate::options::Options;
+use crate::records::{self, List, text};
+
+const ACME_PATH: &[&str] = &["v1", "cluster", "acme"];
+
+/// Subcommands of `hearth certificate`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum CertificateCommand {
+    /// List the certificate of each host of the space
+    List,
+    /// Upload a certificate for a host; it goes before one from ACME
+    Upload(UploadArgs),
+    /// Remove an uploaded certificate
+    Remove(HostArgs),
+    /// Repeat a failed order now, or a minute after its failure
+    Retry(HostArgs),
+    /// Manage how the cluster orders certificates; for admins
+    #[command(subcommand)]
+    Acme(AcmeCommand),
+}
+
+/// Subcommands of `hearth certificate acme`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum AcmeCommand {
+    /// Order and renew certificates for all domains; this agrees to the authority's terms of service
+    Enable(EnableArgs),
+    /// Show whether and where the cluster orders certificates
+    Show,
+    /// Stop ordering and renewing certificates
+    Disable,
+}
+
+/// Arguments of the commands that name a host.
+#[derive(Debug, Clone, Args)]
+pub struct HostArgs {
+    /// Host of a domain, such as shop.example.com
+    #[arg(value_name = "HOST")]
+    host: String,
+}
+
+/// Arguments of `hearth certificate upload`.
+#[derive(Debug, Clone, Args)]
+pub struct UploadArgs {
+    /// Host of a domain, such as shop.example.com
+    #[arg(value_name = "HOST")]
+    host: String,
+
+    /// PEM file with the host's certificate, followed by the intermediate ones
+    #[arg(long, value_name = "FILE")]
+    chain: PathBuf,
+
+    /// PEM file with the private key, `-` for standard input
+    #[arg(long, value_name = "FILE")]
+    key: PathBuf,
+}
+
+/// Arguments of `hearth certificate acme enable`.
+#[derive(Debug, Clone, Args)]
+pub struct EnableArgs {
+    /// Contact address of the cluster's account
+    #[arg(long, value_name = "ADDRESS")]
+    email: String,
+
+    /// ACME directory of the certificate authority
+    #[arg(long, value_name = "URL", default_value = LETS_ENCRYPT)]
+    directory: String,
+
+    /// PEM file with the certificates to trust for the directory [default: those of each node's machine]
+    #[arg(long, value_name = "FILE")]
+    directory_ca: Option<PathBuf>,
+}
+
+/// Runs one of the subcommands.
+///
+/// # Errors
+/// When a file cannot be read, the request fails, or the node refuses it.
+pub(crate) async fn run(
+    options: &Options,
+    command: &CertificateCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let space = options.space.as_str();
+    match command {
+        CertificateCommand::List => list(options, console).await,
+        CertificateCommand::Upload(UploadArgs { host, chain, key }) => {
+            let (chain, key) = (read_pem(chain, console)?, read_pem(key, console)?);
+            let body = json!({"chain": chain, "key": key}).to_string();
+            let path = ["v1", "spaces", space, "certificates", host.as_str()];
+            let call = Call::new(Method::PUT, &path, Some(body.into_bytes()));
+            let describe = |status: &Value| {
+                let end = time(&status["expiresAtMs"]);
+                format!("uploaded the certificate of {host}; it expires at {end}")
+            };
+            send(options, call, describe, console).await
+        }
+        CertificateCommand::Remove(HostArgs { host }) => {
+            let path = ["v1", "spaces", space, "certificates", host.as_str()];
+            let what = format!("the certificate of {host}");
+            records::delete(options, Call::delete(&path), &what, console).await
+        }
+        CertificateCommand::Retry(HostArgs { host }) => {
+            let path = [
+                "v1",
+                "spaces",
+                space,
+                "certificates",
+                host.as_str(),
+                "retry",
+            ];
+            let describe = |status: &Value| match time(&status["nextAttemptAtMs"]).as_str() {
+                "" => format!("the order for {host} is repeated"),
+                next => format!("the order for {host} is repeated at {next}"),
+            };
+            let call = Call::new(Method::POST, &path, None);
+            send(options, call, describe, console).await
+        }
+        CertificateCommand::Acme(command) => acme(options, command, console).await,
+    }
+}
+
+async fn acme(
+    options: &Options,
+    command: &AcmeCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let call = match command {
+        AcmeCommand::Show => Call::get(ACME_PATH),
+        AcmeCommand::Disable => Call::delete(ACME_PATH),
+        AcmeCommand::Enable(args) => {
+            let directory_ca = args.directory_ca.as_ref();
+            let settings = AcmeSettings {
+                email: args.email.clone(),
+                directory: args.directory.clone(),
+                directory_ca: directory_ca
+                    .map(|file| read_pem(file, console))
+                    .transpose()?,
+            };
+            let body = json!(settings).to_string().into_bytes();
+            Call::new(Method::PUT, ACME_PATH, Some(body))
+        }
+    };
+    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let report = match command {
+        AcmeCommand::Disable => AcmeReport { acme: None },
+        _ => answer.json::<AcmeReport>()?,
+    };
+    if options.json {
+        return Ok(console.json(&json!(report).to_string())?);
+    }
+    let state = match report.acme {
+        Some(acme) => format!(
+            "certificates are ordered from {} for {}",
+            acme.directory, acme.email
+        ),
+        None => {
+            "no certificates are ordered; `hearth certificate acme enable` starts that".to_owned()
+        }
+    };
+    Ok(console.text(&state)?)
+}
+
+/// Sends a request, and prints the status of the certificate as JSON or as a sentence.
+async fn send(
+    options: &Options,
+    call: Call<'_>,
+    describe: impl FnOnce(&Value) -> String,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let answer = Api::config(options)?.call(call).await?.accept()?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    Ok(console.text(&describe(&answer.json::<Value>()?))?)
+}
+
+async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    let list = List {
+        path: &["v1", "spaces", options.space.as_str(), "certificates"],
+        member: "certificates",
+        none: format!("space {} has no domains", options.space),
+        heading: ["HOST", "SOURCE", "STATE", "EXPIRES", "NEXT ORDER", "ERROR"],
+        row,
+    };
+    list.print(options, console).await
+}
+
+fn row(status: &Value) -> [String; 6] {
+    let next = status.get("nextAttemptAtMs");
+    [
+        text(&status["host"]),
+        text(&status["source"]),
+        text(&status["state"]),
+        time(&status["expiresAtMs"]),
+        next.or_else(|| status.get("renewsAtMs"))
+            .map(time)
+            .unwrap_or_default(),
+        text(&status["error"]),
+    ]
+}
+
+fn time(ms: &Value) -> String {
+    ms.as_u64().map(rfc3339).unwrap_or_default()
+}
+
+fn read_pem(file: &Path, console: &mut Console<'_>) -> Result<String, Failure> {
+    String::from_utf8(console.read_bytes(file)?)
+        .map_err(|_| Failure::usage(format!("{} is not text, expected PEM", shown(file))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Server, check_ok, run_against};
+
+    #[test]
+    fn upload_sends_chain_and_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let chain = dir.path().join("chain.pem");
+        std::fs::write(&chain, "CHAIN").unwrap();
+        let server = Server::new(&[("200 OK", &[], r#"{"expiresAtMs":1000}"#)]);
+        let line = format!(
+            "certificate upload shop.dev --chain {} --key -",
+            chain.display()
+        );
+        check_ok(
+            &run_against(&server.url, &line, "KEY", false),
+            "uploaded the certificate of shop.dev; it expires at 1970-01-01T00:00:01.000Z\n",
+        );
+        let request = server.request();
+        assert_eq!(request.line, "PUT /v1/spaces/default/certificates/shop.dev");
+        let sent: Value = serde_json::from_str(&request.body).unwrap();
+        assert_eq!(sent, json!({"chain": "CHAIN", "key": "KEY"}));
+    }
+
+    #[test]
+    fn row_shows_the_next_attempt_before_the_renewal() {
+        let status = json!({"host": "shop.dev", "renewsAtMs": 1000, "nextAttemptAtMs": 2000, "error": "no A record"});
+        assert_eq!(
+            row(&status)[4..],
+            ["1970-01-01T00:00:02.000Z", "no A record"]
+        );
+    }
+}

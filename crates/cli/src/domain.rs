@@ -1,0 +1,159 @@
+//! `hearth domain …`: manages domains, which send all requests for a host name to a function.
+
+use clap::{Args, Subcommand};
+use protocol::domain::DomainView;
+use protocol::{AliasName, DomainName, FunctionId};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::Options;
+use crate::records::{self, List, text};
+
+/// Subcommands of `hearth domain`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum DomainCommand {
+    /// Send all requests for a host name, or for a path below it, to a function; anyone can call it there
+    Add(AddArgs),
+
+    /// List the domains of the space
+    List,
+
+    /// Remove a domain
+    Remove(DomainArgs),
+}
+
+/// Arguments of `hearth domain add`.
+#[derive(Debug, Clone, Args)]
+pub struct AddArgs {
+    #[command(flatten)]
+    domain: DomainArgs,
+
+    /// Function that gets the requests, or one of its aliases, such as `web:live`
+    #[arg(value_name = "FUNCTION[:ALIAS]", value_parser = target)]
+    target: (FunctionId, Option<AliasName>),
+
+    /// Function that authorises each request by its method, path and headers
+    #[arg(long, value_name = "FUNCTION")]
+    authorizer: Option<FunctionId>,
+}
+
+/// Arguments that name one domain.
+#[derive(Debug, Clone, Args)]
+pub struct DomainArgs {
+    /// Host name with an optional path prefix, such as `shop.example.com` or `shop.example.com/api`
+    #[arg(value_name = "NAME")]
+    name: DomainName,
+}
+
+/// Runs one of the subcommands.
+///
+/// # Errors
+/// The subcommand's.
+pub(crate) async fn run(
+    options: &Options,
+    command: &DomainCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    match command {
+        DomainCommand::Add(args) => add(options, args, console).await,
+        DomainCommand::List => list(options, console).await,
+        DomainCommand::Remove(args) => {
+            let name = args.name.as_str();
+            let path = ["v1", "spaces", options.space.as_str(), "domains", name];
+            records::delete(options, Call::delete(&path), name, console).await
+        }
+    }
+}
+
+async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Result<(), Failure> {
+    let (name, (function_id, alias)) = (&args.domain.name, &args.target);
+    let record = json!({"name": name, "functionId": function_id, "alias": alias, "authorizerId": args.authorizer});
+    let path = all(options);
+    let call = Call::new(Method::POST, &path, Some(record.to_string().into_bytes()));
+    let answer = Api::config(options)?.call(call).await?.accept()?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let added: DomainView = answer.json()?;
+    let (space, urls) = (&options.space, added.urls.join(" "));
+    Ok(console.text(&format!("added {name} to space {space}: {urls}"))?)
+}
+
+async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    let list = List {
+        path: &all(options),
+        member: "domains",
+        none: format!(
+            "space {} has no domains; `hearth domain add` adds one",
+            options.space
+        ),
+        heading: ["DOMAIN", "FUNCTION", "AUTHORIZER", "URL"],
+        row,
+    };
+    list.print(options, console).await
+}
+
+fn row(record: &Value) -> [String; 4] {
+    let mut function = text(&record["functionId"]);
+    if let Some(alias) = record["alias"].as_str() {
+        function.extend([":", alias]);
+    }
+    let authorizer = text(&record["authorizerId"]);
+    [
+        text(&record["name"]),
+        function,
+        authorizer,
+        text(&record["urls"][0]),
+    ]
+}
+
+fn all(options: &Options) -> [&str; 4] {
+    ["v1", "spaces", options.space.as_str(), "domains"]
+}
+
+fn target(value: &str) -> Result<(FunctionId, Option<AliasName>), protocol::id::InvalidId> {
+    match value.split_once(':') {
+        Some((function_id, alias)) => Ok((function_id.parse()?, Some(alias.parse()?))),
+        None => Ok((value.parse()?, None)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Server, check_ok};
+
+    const RECORD: &str = r#"{"space":"default","name":"a.example/api","functionId":"web","alias":"live","urls":["https://a.example/api"]}"#;
+
+    #[test]
+    fn add_sends_the_alias_and_prints_the_url() {
+        let server = Server::new(&[("201 Created", &[], RECORD)]);
+        let outcome = server.run("domain add A.example/api/ web:live --authorizer gate");
+        check_ok(
+            &outcome,
+            "added a.example/api to space default: https://a.example/api\n",
+        );
+        let sent: Value = serde_json::from_str(&server.request().body).unwrap();
+        let expected = json!({"name": "a.example/api", "functionId": "web", "alias": "live", "authorizerId": "gate"});
+        assert_eq!(sent, expected);
+    }
+
+    #[test]
+    fn domains_are_listed_and_removed() {
+        let listed = format!(r#"{{"domains":[{RECORD}]}}"#);
+        let server = Server::new(&[("200 OK", &[], &listed)]);
+        let outcome = server.run("domain list");
+        let cells: Vec<_> = outcome.out.split_whitespace().skip(4).collect();
+        assert_eq!(
+            cells,
+            ["a.example/api", "web:live", "-", "https://a.example/api"]
+        );
+        let server = Server::new(&[("204 No Content", &[], "")]);
+        assert_eq!(server.run("domain remove a.example/api").code, 0);
+        let line = "DELETE /v1/spaces/default/domains/a.example%2Fapi";
+        assert_eq!(server.request().line, line);
+    }
+}

@@ -1,0 +1,195 @@
+//! The certificates of domains, and the cluster's settings of ACME.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use certificates::Service;
+use gateway_core::{Error, Segments, Shared};
+use http::StatusCode;
+use protocol::api::Errors;
+use protocol::certificate::{AcmeReport, AcmeSettings, CertificateList, CertificateStatus};
+use protocol::{Feature, Space};
+use serde::Deserialize;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use vault::Plaintext;
+
+use super::{JsonLine, gone, read_json};
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(upload, remove))
+        .routes(routes!(retry))
+        .routes(routes!(show_acme, enable_acme, disable_acme))
+}
+
+/// A certificate and its key, each at most 32 KiB.
+#[derive(Deserialize, ToSchema)]
+struct CertificateUpload {
+    /// The certificates as PEM, the host's first.
+    chain: String,
+    /// The private key as PEM, without a password.
+    key: String,
+}
+
+/// List the certificate of each host of a space.
+#[utoipa::path(
+    get,
+    path = "/v1/spaces/{space}/certificates",
+    operation_id = "list_certificates",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    responses((status = 200, description = "The certificates, without their keys", body = CertificateList)),
+)]
+async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+) -> Result<JsonLine<CertificateList>, Error> {
+    let certificates = service(&shared)?.statuses(Some(&parse_space(&space)?));
+    Ok(JsonLine(CertificateList { certificates }))
+}
+
+/// Upload a certificate for a host.
+///
+/// It replaces an earlier upload, and goes before one from ACME until it expires. No API returns the key.
+#[utoipa::path(
+    put,
+    path = "/v1/spaces/{space}/certificates/{host}",
+    operation_id = "upload_certificate",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("host" = String, Path, description = "The host of a domain")),
+    request_body = CertificateUpload,
+    responses(
+        (status = 200, description = "The certificate is stored", body = CertificateStatus),
+        (status = 400, description = "The key is another certificate's, or the certificate is not valid for the host", body = Errors),
+        (status = 404, description = "The space has no domain with this host", body = Errors),
+        (status = 409, description = "A node is of a version without certificates, or the space has too many unused ones", body = Errors),
+    ),
+)]
+async fn upload(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, host)): Segments<(String, String)>,
+    request: Request,
+) -> Result<JsonLine<CertificateStatus>, Error> {
+    let expected = r#"{"chain": "PEM", "key": "PEM"}"#;
+    let sent: CertificateUpload = read_json(&shared, request, expected).await?;
+    let (space, key) = (parse_space(&space)?, Plaintext::from(sent.key.into_bytes()));
+    shared.catalog().require_features([Feature::Certificates])?;
+    let service = service(&shared)?;
+    let status = service.upload(&space, &host, sent.chain, &key).await?;
+    Ok(JsonLine(status))
+}
+
+/// Remove the uploaded certificate of a host.
+#[utoipa::path(
+    delete,
+    path = "/v1/spaces/{space}/certificates/{host}",
+    operation_id = "remove_certificate",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("host" = String, Path, description = "The host of a domain")),
+    responses(
+        (status = 204, description = "Removed"),
+        (status = 404, description = "The space has uploaded none for this host", body = Errors),
+    ),
+)]
+async fn remove(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, host)): Segments<(String, String)>,
+) -> Result<Response, Error> {
+    let space = parse_space(&space)?;
+    service(&shared)?.remove(&space, &host).await?;
+    Ok(gone())
+}
+
+/// Repeat the failed order of a host.
+///
+/// It begins now, but no sooner than a minute after the failure.
+#[utoipa::path(
+    post,
+    path = "/v1/spaces/{space}/certificates/{host}/retry",
+    operation_id = "retry_certificate",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("host" = String, Path, description = "The host of a domain")),
+    responses(
+        (status = 202, description = "The order is repeated at `nextAttemptAtMs`", body = CertificateStatus),
+        (status = 404, description = "The space has no domain with this host", body = Errors),
+        (status = 409, description = "No order has failed", body = Errors),
+    ),
+)]
+async fn retry(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, host)): Segments<(String, String)>,
+) -> Result<(StatusCode, JsonLine<CertificateStatus>), Error> {
+    let space = parse_space(&space)?;
+    let status = service(&shared)?.retry(&space, &host).await?;
+    Ok((StatusCode::ACCEPTED, JsonLine(status)))
+}
+
+/// Show whether and where the cluster orders certificates.
+#[utoipa::path(
+    get,
+    path = "/v1/cluster/acme",
+    operation_id = "show_acme",
+    tag = "config",
+    responses((status = 200, description = "The settings", body = AcmeReport)),
+)]
+async fn show_acme(State(shared): State<Arc<Shared>>) -> Result<JsonLine<AcmeReport>, Error> {
+    let acme = service(&shared)?.acme().await?;
+    Ok(JsonLine(AcmeReport { acme }))
+}
+
+/// Order certificates for all domains by ACME.
+///
+/// This agrees to the terms of service of the certificate authority. Failed orders are repeated at once.
+#[utoipa::path(
+    put,
+    path = "/v1/cluster/acme",
+    operation_id = "enable_acme",
+    tag = "config",
+    request_body = AcmeSettings,
+    responses(
+        (status = 200, description = "The settings are stored", body = AcmeReport),
+        (status = 400, description = "A field is invalid", body = Errors),
+        (status = 409, description = "A node is of a version without certificates", body = Errors),
+    ),
+)]
+async fn enable_acme(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<JsonLine<AcmeReport>, Error> {
+    let expected = r#"{"email": "ADDRESS", "directory": "URL", "directoryCa": "PEM"}"#;
+    let acme: AcmeSettings = read_json(&shared, request, expected).await?;
+    shared.catalog().require_features([Feature::Certificates])?;
+    service(&shared)?.enable_acme(&acme).await?;
+    tracing::info!(directory = %acme.directory, "ACME enabled");
+    Ok(JsonLine(AcmeReport { acme: Some(acme) }))
+}
+
+/// Stop ordering and renewing certificates.
+///
+/// The issued ones are still served.
+#[utoipa::path(
+    delete,
+    path = "/v1/cluster/acme",
+    operation_id = "disable_acme",
+    tag = "config",
+    responses((status = 204, description = "No certificates are ordered")),
+)]
+async fn disable_acme(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
+    service(&shared)?.disable_acme().await?;
+    tracing::info!("ACME disabled");
+    Ok(gone())
+}
+
+fn service(shared: &Shared) -> Result<&Service, Error> {
+    let service = shared.certificates.service();
+    service.ok_or_else(Error::plain_not_found)
+}
+
+fn parse_space(text: &str) -> Result<Space, Error> {
+    text.parse::<Space>()
+        .map_err(|error| Error::invalid(error.to_string()))
+}

@@ -1,0 +1,49 @@
+//! Domains, and their URLs.
+
+use std::collections::BTreeMap;
+
+use catalog::{Catalog, Versioned};
+use gateway_core::{Error, Shared};
+use protocol::Domain;
+use protocol::domain::{DomainView, Domains};
+
+use super::records::{ApiRecord, Names};
+use super::{refused, tags};
+
+impl ApiRecord for Domain {
+    const NAMES: Names = Names {
+        path: "domains",
+        operation: "domain",
+        list: "domains",
+        one: "a domain",
+        several: "domains",
+        id: "name",
+        is_id_raw: false,
+    };
+    type Shown = DomainView;
+    type List = Domains;
+
+    fn read(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, Error> {
+        Self::parse(space, name, body).map_err(|why| {
+            let message = format!("Domain doesn't validate. Validation error: {why}");
+            refused(Error::invalid(message), body)
+        })
+    }
+
+    fn metadata(&self) -> Option<&BTreeMap<String, String>> {
+        None
+    }
+
+    async fn show(_: &Catalog, stored: Vec<Versioned<Self>>) -> Result<Vec<DomainView>, Error> {
+        let domains = tags::without_revisions(stored).into_iter();
+        let shown = domains.map(|domain| DomainView {
+            domain,
+            urls: Vec::new(),
+        });
+        Ok(shown.collect())
+    }
+
+    fn add_urls(shown: &mut DomainView, shared: &Shared) {
+        shown.urls = shared.domain_urls(&shown.domain.name);
+    }
+}

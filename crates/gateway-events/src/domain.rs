@@ -1,0 +1,248 @@
+//! Domains: host and path select a function, which gets the request whatever its headers say. See docs/adr/0068.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use catalog::registry::HostDomains;
+use gateway_core::client::Client;
+use gateway_core::{AnswerBody, Error, Shared, body, headers, qualified};
+use http::request::Parts;
+use http::{HeaderValue, Method, Response, StatusCode, header};
+use http1::server::Incoming;
+use percent_encoding::percent_decode_str;
+use protocol::event::Payload;
+use protocol::function::EventFormat;
+use protocol::subscription::HTTP_REQUEST;
+use protocol::{Domain, Event, Function, FunctionId, InvocationId, Qualifier, Version};
+use support::clock::now_ms;
+use tokio::time::Instant;
+
+use crate::arrival::Arrival;
+use crate::proxy::{self, ProxyTarget};
+use crate::response;
+use crate::target::Target;
+use crate::typed::authorizer::{Admitted, Question};
+
+mod buffered;
+
+/// RFC 8555, section 8.3.
+const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
+/// The domains of the host that a request names.
+#[derive(Debug)]
+pub struct DomainLookup(Arc<HostDomains>);
+
+/// What a request of a domain calls.
+struct Callee<'a> {
+    domain: &'a Domain,
+    /// The record of the version.
+    function: Arc<Function>,
+    version: Option<Version>,
+    admitted: Admitted,
+}
+
+impl DomainLookup {
+    /// `None` unless the host of the request has a domain. Runs for every request to the events listener.
+    pub fn of(shared: &Shared, parts: &Parts) -> Option<Self> {
+        if !shared.node.has_domains() {
+            return None;
+        }
+        let host = match parts.uri.host() {
+            Some(host) => host,
+            None => parts.headers.get(header::HOST)?.to_str().ok()?,
+        };
+        let registry = shared.node.registry();
+        registry.domains.host(host).cloned().map(Self)
+    }
+
+    /// The token of the ACME challenge that a request asks for.
+    pub fn challenge_token(parts: &Parts) -> Option<&str> {
+        let token = parts.uri.path().strip_prefix(CHALLENGE_PATH)?;
+        (parts.method == Method::GET).then_some(token)
+    }
+
+    /// Answers a challenge, if the cluster is ordering a certificate with it.
+    pub async fn answer_challenge(
+        &self,
+        shared: &Shared,
+        token: &str,
+    ) -> Option<Response<AnswerBody>> {
+        let proof = shared
+            .certificates
+            .challenge_response(self.0.host(), token)
+            .await?;
+        let mut response = Response::new(AnswerBody::full(proof));
+        let bytes = HeaderValue::from_static("application/octet-stream");
+        response.headers_mut().insert(header::CONTENT_TYPE, bytes);
+        Some(response)
+    }
+
+    /// Redirects a client without TLS to `listen.https`, if the host has a certificate. The client is in the request's extensions.
+    pub fn redirect(&self, shared: &Shared, parts: &Parts) -> Option<Response<AnswerBody>> {
+        let (host, port) = (self.0.host(), shared.https_port?);
+        if parts.extensions.get::<Client>()?.is_https {
+            return None;
+        }
+        shared.certificates.find(host)?;
+        let target = parts.uri.path_and_query().map(|target| target.as_str());
+        let target = target.filter(|target| target.starts_with(['/', '?']));
+        let target = target.unwrap_or("/");
+        let location = match port {
+            443 => format!("https://{host}{target}"),
+            _ => format!("https://{host}:{port}{target}"),
+        };
+        let location = HeaderValue::try_from(location).ok()?;
+        let mut response = response::empty(StatusCode::PERMANENT_REDIRECT);
+        response.headers_mut().insert(header::LOCATION, location);
+        Some(response)
+    }
+
+    /// The domain of a request.
+    ///
+    /// # Errors
+    /// When no domain covers its path, or the path could lead past an authorizer.
+    pub fn domain(&self, parts: &Parts) -> Result<Arc<Domain>, Error> {
+        if parts.method == Method::CONNECT {
+            return Err(Error::invalid("a domain opens no tunnel"));
+        }
+        let path = parts.uri.path();
+        let domain = self.0.find(path).ok_or_else(Error::plain_not_found)?;
+        if self.0.authorizes_by_path() && self.is_ambiguous(path, domain) {
+            return Err(Error::invalid(
+                "the path could be read as that of another domain",
+            ));
+        }
+        Ok(Arc::clone(domain))
+    }
+
+    /// Whether an application that decodes or normalizes the path could take it for that of another domain, as with `/%61dmin`,
+    /// `//admin` and `/public/../admin`.
+    fn is_ambiguous(&self, path: &str, domain: &Arc<Domain>) -> bool {
+        if !path.contains(['%', '\\']) && !path.contains("//") && !path.contains("/.") {
+            return false;
+        }
+        let decoded = percent_decode_str(path).decode_utf8_lossy();
+        let mut normalized = String::new();
+        for segment in decoded.split(['/', '\\']) {
+            match segment {
+                "" => {}
+                "." | ".." => return true,
+                _ => normalized.extend(["/", segment]),
+            }
+        }
+        let found = self.0.find(&normalized);
+        found.is_none_or(|found| !Arc::ptr_eq(found, domain))
+    }
+}
+
+/// Answers a request of a domain.
+///
+/// # Errors
+/// When the call is refused or fails.
+pub async fn answer_domain(
+    shared: &Arc<Shared>,
+    id: &InvocationId,
+    domain: &Domain,
+    parts: Parts,
+    mut body: Incoming,
+) -> Result<Response<AnswerBody>, Error> {
+    shared.events.received_http.increment(1);
+    let callee = match Callee::choose(shared, id, domain, &parts).await {
+        Ok(callee) => callee,
+        Err(error) => {
+            Box::pin(body::discard(&parts.headers, &mut body)).await;
+            return Err(error);
+        }
+    };
+    let answered = if callee.function.event_format() == EventFormat::Raw {
+        let authorization = callee.admitted.header();
+        let target = ProxyTarget {
+            space: &domain.space,
+            function_id: &domain.function_id,
+            version: callee.version,
+            begun: callee.admitted.begun,
+            authorization: authorization
+                .map(|(_, json)| headers::text(&String::from_utf8_lossy(&json))),
+        };
+        proxy::forward(shared, id, parts, body, target).await
+    } else {
+        Box::pin(buffered::answer(shared, id, &callee, parts, body)).await
+    };
+    shared.events.processed_http(&domain.space);
+    answered
+}
+
+impl<'a> Callee<'a> {
+    /// Chooses the version, and asks the authorizer.
+    async fn choose(
+        shared: &Shared,
+        id: &InvocationId,
+        domain: &'a Domain,
+        parts: &Parts,
+    ) -> Result<Self, Error> {
+        let mut callee = Self::resolve(shared, domain, parts).ok_or_else(Error::not_loaded)?;
+        if let Some(authorizer) = &domain.authorizer_id {
+            let admitted = Box::pin(callee.authorize(shared, id, authorizer, parts)).await?;
+            callee.admitted = admitted;
+        }
+        Ok(callee)
+    }
+
+    /// `None` if this node has loaded the domain before its function or alias.
+    fn resolve(shared: &Shared, domain: &'a Domain, parts: &Parts) -> Option<Self> {
+        let (registry, space, id) = (shared.node.registry(), &domain.space, &domain.function_id);
+        let version = match &domain.alias {
+            Some(alias) => {
+                let alias = Qualifier::Alias(alias.clone());
+                qualified::resolve(&registry, space, id, &alias, &parts.headers).ok()?
+            }
+            None => None,
+        };
+        let function = Arc::clone(&registry.at(space, id, version)?.function);
+        Some(Self {
+            domain,
+            function,
+            version,
+            admitted: Admitted::default(),
+        })
+    }
+
+    /// Calls the authorizer with the head of the request. The function has the time that it leaves.
+    async fn authorize(
+        &self,
+        shared: &Shared,
+        id: &InvocationId,
+        authorizer: &FunctionId,
+        parts: &Parts,
+    ) -> Result<Admitted, Error> {
+        let _permit = shared.enter_in_flight()?;
+        let begun = Instant::now();
+        let arrival = Arrival {
+            target: Target::read(parts)?,
+            parts: parts.clone(),
+            body: Bytes::new(),
+            compressed: None,
+            received_at_ms: now_ms(),
+            is_trusted: true,
+        };
+        let event = Event {
+            event_type: HTTP_REQUEST.to_owned(),
+            data_type: "application/json".to_owned(),
+            ..arrival.http_event(id, Payload::Bytes(Bytes::new()), None)
+        };
+        let registry = shared.node.registry();
+        let question = Question {
+            shared,
+            id,
+            arrival: &arrival,
+            registry: &registry,
+            event: &event,
+            until: Some(begun + self.function.limits().timeout + shared.start_timeout),
+        };
+        let said = question.put(&self.domain.space, authorizer).await;
+        Ok(Admitted {
+            said: Some(said.ok_or_else(|| Error::not_authorized(HTTP_REQUEST))?),
+            begun: Some(begun),
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! Calls the function of a domain that takes a request as an event, for which the body is read whole.
+
+use std::sync::Arc;
+
+use gateway_core::{AnswerBody, Error, Shared, body};
+use http::request::Parts;
+use http::{HeaderMap, Method, Response};
+use http1::server::Incoming;
+use protocol::event::{Encoded, Payload};
+use protocol::function::EventFormat;
+use protocol::invocation::{AnswerRule, Call};
+use protocol::{Event, InvocationId};
+use support::clock::now_ms;
+
+use super::Callee;
+use crate::arrival::{Arrival, Compressed};
+use crate::call::{FunctionCall, streamed};
+use crate::dispatch::Kind;
+use crate::plugins;
+use crate::response::{self, AnswerFormat};
+use crate::target::Target;
+
+/// Reads the body, and calls the function.
+pub(super) async fn answer(
+    shared: &Arc<Shared>,
+    id: &InvocationId,
+    callee: &Callee<'_>,
+    parts: Parts,
+    mut body: Incoming,
+) -> Result<Response<AnswerBody>, Error> {
+    let admission = Target::read(&parts).and_then(|target| Ok((target, shared.enter_in_flight()?)));
+    let (target, permit) = match admission {
+        Ok(admitted) => admitted,
+        Err(error) => {
+            body::discard(&parts.headers, &mut body).await;
+            return Err(error);
+        }
+    };
+    let body = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
+    let arrival = Arrival {
+        compressed: Compressed::read(&Kind::Http, &parts.headers, &body, &shared.limits),
+        parts,
+        target,
+        body,
+        received_at_ms: now_ms(),
+        is_trusted: true,
+    };
+    let response = run(shared, id, callee, arrival).await?;
+    Ok(response.map(|body| streamed::hold(body, shared, permit)))
+}
+
+/// Plugins and subscribers of system events see the request as an `http` event.
+async fn run(
+    shared: &Shared,
+    id: &InvocationId,
+    callee: &Callee<'_>,
+    mut arrival: Arrival,
+) -> Result<Response<AnswerBody>, Error> {
+    // The function decides about malformed JSON.
+    let mut payload = arrival
+        .payload()
+        .unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
+    plugins::run_received_plugins(shared, id, &mut arrival, &mut payload).await?;
+    let mut event = arrival.http_event(id, payload, None);
+    if shared.emitter.has_received_subscribers() {
+        arrival.notify_received(shared, &event);
+    }
+    if let Some(authorization) = &callee.admitted.said {
+        event.set_authorization(authorization);
+    }
+    let (space, function_id) = (&callee.domain.space, &callee.domain.function_id);
+    let invoking =
+        plugins::run_invoking_plugins(shared, &arrival, &event, space, function_id).await;
+    let changed = invoking.changed.as_ref();
+    let (arrival, event) = changed.map_or((&arrival, &event), |changed| (&changed.0, &changed.1));
+    let call = FunctionCall {
+        shared,
+        id,
+        fields: &arrival.parts.headers,
+        event,
+        space,
+        function_id,
+        version: callee.version,
+        begun: callee.admitted.begun,
+    };
+    invoking.outcome.map_err(|failure| call.refused(failure))?;
+    let format = AnswerFormat::of(&callee.function);
+    let is_head = arrival.parts.method == Method::HEAD;
+    let mut encoded = encode(shared, callee, arrival, event)?;
+    if format == AnswerFormat::Own {
+        encoded.call.answer = AnswerRule::Whole;
+        encoded.call.may_stream = !is_head;
+    }
+    let mut completed = call.run(encoded).await?;
+    let reply = std::mem::take(&mut completed.reply);
+    let mut response = response::from_reply(format, reply, HeaderMap::new(), is_head).map_err(|why| {
+        tracing::info!(%space, function = %function_id, invocation = %id, error = %why, "function's answer is malformed");
+        Error::malformed_answer(&why, &completed.node)
+    })?;
+    shared.describe(response.headers_mut(), &completed);
+    Ok(response)
+}
+
+fn encode(
+    shared: &Shared,
+    callee: &Callee<'_>,
+    arrival: &Arrival,
+    event: &Event,
+) -> Result<Encoded, Error> {
+    let format = callee.function.event_format();
+    let mut encoded = match (format.lambda_proxy(), arrival.unreadable()) {
+        (Some(proxy), _) => {
+            let mut request = arrival.as_lambda_request(shared, &event.id);
+            request.authorization = callee.admitted.said.as_deref();
+            Encoded {
+                payload: proxy.encode(&request),
+                content_type: "application/json".to_owned(),
+                call: Call::default(),
+            }
+        }
+        (None, Some(why)) => return Err(why.clone()),
+        (None, None) => arrival.encode(shared, event, &callee.function, false)?,
+    };
+    if format != EventFormat::Envelope {
+        encoded.call.headers.extend(callee.admitted.header());
+    }
+    Ok(encoded)
+}

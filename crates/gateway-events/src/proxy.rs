@@ -1,0 +1,188 @@
+//! The warm path of domains: sends a request to a function as the client sent it, without an event.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use actors::invoker::{self, Completed};
+use bytes::Bytes;
+use gateway_core::{AnswerBody, Error, Shared, body, headers, spans};
+use http::request::Parts;
+use http::{HeaderValue, Method, Response, header};
+use http1::server::Incoming;
+use protocol::function::Contract;
+use protocol::invocation::{AnswerRule, Call, RequestStream, TraceContext};
+use protocol::{Function, FunctionId, InvocationId, Space, Version};
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use crate::call::streamed;
+use crate::request_headers::passed_headers;
+
+mod answer;
+mod upload;
+mod websocket;
+
+/// Bodies of a known length up to this are read before the call: they arrive soon, and the call can be repeated.
+const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
+
+/// The function that gets a request.
+pub(crate) struct ProxyTarget<'a> {
+    pub(crate) space: &'a Space,
+    pub(crate) function_id: &'a FunctionId,
+    pub(crate) version: Option<Version>,
+    /// When the client's request began, if an authorizer was called.
+    pub(crate) begun: Option<Instant>,
+    /// The value of `x-hearth-authorization`, if an authorizer allowed the request.
+    pub(crate) authorization: Option<HeaderValue>,
+}
+
+/// A request without its body.
+struct ProxyRequest<'a> {
+    shared: &'a Arc<Shared>,
+    id: &'a InvocationId,
+    parts: &'a Parts,
+    target: &'a ProxyTarget<'a>,
+}
+
+/// Sends a request to a function as the client sent it. Takes the in-flight permit, and discards the body if it refuses.
+pub(crate) async fn forward(
+    shared: &Arc<Shared>,
+    id: &InvocationId,
+    parts: Parts,
+    mut body: Incoming,
+    target: ProxyTarget<'_>,
+) -> Result<Response<AnswerBody>, Error> {
+    let permit = match shared.enter_in_flight() {
+        Ok(permit) => permit,
+        Err(error) => {
+            Box::pin(body::discard(&parts.headers, &mut body)).await;
+            return Err(error);
+        }
+    };
+    let request = ProxyRequest {
+        shared,
+        id,
+        parts: &parts,
+        target: &target,
+    };
+    let length = body.length();
+    let response = if length == Some(0) && websocket::is_handshake(&parts) {
+        let response = Box::pin(websocket::forward(&request)).await?;
+        // An open WebSocket has a permit of its own.
+        if response.status().is_informational() {
+            return Ok(response);
+        }
+        response
+    } else if let Some(function) = request.upload_target(length) {
+        Box::pin(upload::forward(&request, body, &function)).await?
+    } else {
+        let payload = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
+        let payload = request.decompressed(payload)?;
+        let completed = request.invoke(payload, None).await?;
+        answer::response(&request, completed)?
+    };
+    if matches!(response.body(), AnswerBody::Stream(_)) {
+        return Ok(response.map(|body| streamed::hold(body, shared, permit)));
+    }
+    Ok(response)
+}
+
+impl ProxyRequest<'_> {
+    fn function(&self) -> Option<Arc<Function>> {
+        let (target, registry) = (self.target, self.shared.node.registry());
+        let registered = registry.at(target.space, target.function_id, target.version)?;
+        Some(Arc::clone(&registered.function))
+    }
+
+    /// The function, if a body of this length is streamed to it.
+    fn upload_target(&self, length: Option<u64>) -> Option<Arc<Function>> {
+        let buffered_max = BUFFERED_BYTES_MAX.min(self.shared.limits.body_max.as_u64());
+        if length.is_some_and(|length| length <= buffered_max) || self.parts.method == Method::HEAD
+        {
+            return None;
+        }
+        self.function().filter(|function| takes_streams(function))
+    }
+
+    /// A function that gets no headers gets the body decompressed.
+    fn decompressed(&self, payload: Bytes) -> Result<Bytes, Error> {
+        let fields = &self.parts.headers;
+        let is_kept = payload.is_empty()
+            || !fields.contains_key(header::CONTENT_ENCODING)
+            || (self.function()).is_none_or(|function| function.takes_compressed_data());
+        if is_kept {
+            return Ok(payload);
+        }
+        body::plain(fields, payload, &self.shared.limits)
+    }
+
+    /// Calls the function, and counts the call.
+    async fn invoke(
+        &self,
+        payload: Bytes,
+        stream: Option<RequestStream>,
+    ) -> Result<Completed, Error> {
+        let (shared, target, fields) = (self.shared, self.target, &self.parts.headers);
+        let content_type = fields.get(header::CONTENT_TYPE);
+        let content_type = content_type.and_then(|value| value.to_str().ok());
+        let mut request = invoker::Request {
+            id: self.id.clone(),
+            space: target.space.clone(),
+            function_id: target.function_id.clone(),
+            version: target.version,
+            payload,
+            content_type: content_type.unwrap_or_default().to_owned(),
+            call: Some(Arc::new(self.call(stream))),
+            trace: TraceContext::default(),
+            begun: target.begun,
+        };
+        let span = spans::open_span(shared, &mut request, fields);
+        let outcome = if span.is_none() {
+            shared.node.invoke(request).await
+        } else {
+            shared.node.invoke(request).instrument(span.clone()).await
+        };
+        shared.invocations.record(&outcome);
+        outcome.map_err(|failed| {
+            let (space, function, invocation) = (target.space, target.function_id, self.id);
+            let failure = &failed.failure;
+            let (code, component) = (failure.code, failure.component);
+            spans::note_failure(&span, code);
+            tracing::info!(%space, %function, %invocation, %code, %component, error = %failure, "function call failed");
+            Error::function_call(*failed)
+        })
+    }
+
+    fn call(&self, stream: Option<RequestStream>) -> Call {
+        let (uri, fields) = (&self.parts.uri, &self.parts.headers);
+        let host = match uri.authority() {
+            Some(authority) => Cow::Borrowed(authority.as_str()),
+            None => (fields.get(header::HOST).map(headers::lossy)).unwrap_or_default(),
+        };
+        let mut passed = passed_headers(fields, &host);
+        if let Some(authorization) = &self.target.authorization {
+            let value = Bytes::copy_from_slice(authorization.as_bytes());
+            passed.push(("x-hearth-authorization".to_owned(), value));
+        }
+        let target = uri.path_and_query().map_or("/", |target| target.as_str());
+        Call {
+            method: self.parts.method.as_str().to_owned(),
+            target: if target.starts_with('/') {
+                target.to_owned()
+            } else {
+                format!("/{target}")
+            },
+            headers: passed,
+            answer: AnswerRule::Whole,
+            // The response to HEAD has no body to stream.
+            may_stream: self.parts.method != Method::HEAD,
+            redirects: None,
+            stream,
+        }
+    }
+}
+
+/// Whether a function is a web server that a node runs.
+fn takes_streams(function: &Function) -> bool {
+    function.contract() == Some(Contract::Http)
+}

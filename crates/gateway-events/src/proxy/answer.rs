@@ -1,0 +1,125 @@
+//! Makes the client's response from a function's reply.
+
+use actors::invoker::Completed;
+use bytes::Bytes;
+use gateway_core::{AnswerBody, Error};
+use http::header::{CONTENT_TYPE, DATE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version};
+use http1::server::FieldLines;
+use protocol::invocation::{Body, BodyStream};
+use protocol::{Failure, Reply};
+
+use super::ProxyRequest;
+use crate::call::streamed::count;
+use crate::response::{AnswerFormat, from_reply, may_set};
+
+/// Counts a streamed response as left by its client, unless it has ended.
+struct Ending {
+    outcome: &'static str,
+}
+
+/// The response as a `raw` route makes it. Usual ones need no map of headers.
+pub(super) fn response(
+    request: &ProxyRequest<'_>,
+    mut completed: Completed,
+) -> Result<Response<AnswerBody>, Error> {
+    let mut reply = std::mem::take(&mut completed.reply);
+    if let Body::Stream(stream) = reply.body {
+        reply.body = Body::Stream(report_end(request, stream));
+    }
+    let is_of_head = request.parts.method == Method::HEAD;
+    // HTTP/2 needs a map, and the conversion of lines would drop repeated headers.
+    let takes_lines = !is_of_head && request.parts.version != Version::HTTP_2;
+    let Some(status) = usual_status(&reply).filter(|_| takes_lines) else {
+        let mut response = from_reply(AnswerFormat::Own, reply, HeaderMap::new(), is_of_head)
+            .map_err(|why| Error::malformed_answer(&why, &completed.node))?;
+        let lines = (request.shared).description(response.headers_mut(), &completed);
+        response.extensions_mut().insert(lines);
+        return Ok(response);
+    };
+    let mut response = Response::new(AnswerBody::from(reply.body));
+    *response.status_mut() = status;
+    let mut lines = (request.shared).description(response.headers_mut(), &completed);
+    if let Some(Ok(content_type)) = reply.content_type.map(HeaderValue::try_from) {
+        lines.push(&CONTENT_TYPE, &content_type);
+    }
+    push_headers(&mut lines, reply.headers);
+    response.extensions_mut().insert(lines);
+    Ok(response)
+}
+
+/// Adds the valid headers that a function may set. The server writes the date.
+pub(super) fn push_headers(lines: &mut FieldLines, headers: Vec<(String, Bytes)>) {
+    for (name, value) in headers {
+        if let Ok(name) = HeaderName::from_bytes(name.as_bytes())
+            && let Ok(value) = HeaderValue::from_maybe_shared(value)
+            && name != DATE
+            && may_set(&name, false)
+        {
+            lines.push(&name, &value);
+        }
+    }
+}
+
+/// The status of a reply that has a body with a media type, and no header that the node may replace later.
+fn usual_status(reply: &Reply) -> Option<StatusCode> {
+    let is_replaced = |name: &str| {
+        matches!(name, "strict-transport-security" | "x-content-type-options")
+            || name.starts_with("ratelimit-")
+    };
+    let is_usual = reply.content_type.is_some()
+        && !matches!(reply.status, ..200 | 204 | 205 | 304)
+        && !reply.headers.iter().any(|(name, _)| is_replaced(name));
+    StatusCode::from_u16(reply.status).ok().filter(|_| is_usual)
+}
+
+/// Counts how a streamed response ends, and logs why it was cut.
+fn report_end(request: &ProxyRequest<'_>, stream: BodyStream) -> BodyStream {
+    let (target, invocation) = (request.target, request.id.clone());
+    let (space, function) = (target.space.clone(), target.function_id.clone());
+    let ending = Ending { outcome: "left" };
+    stream.on_end(move |ended: Result<(), &mut Failure>| {
+        let Err(failure) = ended else {
+            ending.finish("finished");
+            return;
+        };
+        ending.finish("cut");
+        let (code, component) = (failure.code, failure.component);
+        let node = failure.node.as_deref().unwrap_or_default();
+        tracing::info!(%space, %function, %invocation, %node, %code, %component, error = %failure, "function response was cut short, client connection closed");
+    })
+}
+
+impl Ending {
+    fn finish(mut self, outcome: &'static str) {
+        self.outcome = outcome;
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        count(self.outcome);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_valid_headers_of_the_function_become_lines() {
+        let headers = [
+            ("set-cookie", "a=1"),
+            ("set-cookie", "b=2"),
+            ("x-hearth-node", "forged"),
+            ("content-length", "1"),
+            ("date", "today"),
+            ("x-a", "1\r\nx-b: 2"),
+            ("x c", "1"),
+        ];
+        let headers = headers.map(|(name, value)| (name.to_owned(), Bytes::from(value)));
+        let mut lines = FieldLines::default();
+        push_headers(&mut lines, headers.into());
+        assert_eq!(lines.as_bytes(), b"set-cookie: a=1\r\nset-cookie: b=2\r\n");
+    }
+}

@@ -1,0 +1,238 @@
+//! Passes a WebSocket through as bytes. The function makes the handshake, and frames are not parsed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use actors::invoker::close_when_retired;
+use actors::view::Readiness;
+use bytes::Bytes;
+use catalog::Registry;
+use futures_util::{StreamExt, stream};
+use gateway_core::shares::SharePermit;
+use gateway_core::{AnswerBody, Error};
+use http::header::{CONNECTION, UPGRADE};
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
+use http1::server::{Incoming, Tunnel};
+use protocol::id::AliasName;
+use protocol::invocation::{Body, BodyStream, RequestPieces, RequestStream, StreamKind};
+use protocol::time::duration_ms;
+use protocol::{Alias, FunctionId, Space, Version};
+use tokio::time::{Instant, sleep};
+
+use super::{ProxyRequest, ProxyTarget, answer, takes_streams};
+
+/// When a byte last passed in either direction.
+struct Traffic {
+    opened_at: Instant,
+    last_ms: AtomicU64,
+}
+
+/// The version that a WebSocket goes to, and the aliases that led there when it was opened.
+struct Route {
+    space: Space,
+    function_id: FunctionId,
+    version: Option<Version>,
+    aliases: Vec<AliasName>,
+}
+
+/// Counts an open WebSocket until it is dropped.
+struct OpenSocket {
+    _permit: SharePermit,
+}
+
+/// Whether a request without a body asks for a WebSocket (RFC 6455, section 4.1).
+pub(super) fn is_handshake(parts: &Parts) -> bool {
+    let lists = |name: HeaderName, option: &str| {
+        let values = parts.headers.get_all(name).into_iter();
+        let values = values.filter_map(|value| value.to_str().ok());
+        values
+            .flat_map(|value| value.split(','))
+            .any(|listed| listed.trim().eq_ignore_ascii_case(option))
+    };
+    lists(UPGRADE, "websocket")
+        && lists(CONNECTION, "upgrade")
+        && parts.method == Method::GET
+        && parts.version == http::Version::HTTP_11
+}
+
+/// Returns the response with status 101, or the one with which the function refused.
+pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<AnswerBody>, Error> {
+    let (shared, limits) = (request.shared, &request.shared.limits);
+    if (request.function()).is_some_and(|function| !takes_streams(&function)) {
+        return Err(Error::upgrade("websocket"));
+    }
+    let permit = shared.shares.enter_websocket(request.target.space)?;
+    let route = Route::new(&shared.node.registry(), request.target);
+    let traffic = Arc::new(Traffic::new());
+    let (tunnel, from_client) = Tunnel::new();
+    let kind = StreamKind::WebSocket {
+        grace_ms: duration_ms(limits.websocket_grace),
+    };
+    let sent = RequestStream::new(kind, pieces(from_client, Arc::clone(&traffic)));
+    let mut completed = request.invoke(Bytes::new(), Some(sent)).await?;
+    let from_function = match std::mem::take(&mut completed.reply.body) {
+        Body::Stream(body) if completed.reply.status == 101 => body,
+        body => {
+            completed.reply.body = body;
+            return answer::response(request, completed);
+        }
+    };
+    let node = Arc::clone(&shared.node);
+    let is_retired = move || {
+        matches!(node.readiness(), Readiness::Draining | Readiness::Drained)
+            || route.has_moved(&node.registry())
+    };
+    let body = close_when_idle(from_function, traffic, limits.websocket_idle_timeout);
+    let body = close_when_retired(body, limits.websocket_grace, is_retired);
+    let (open, invocation) = (OpenSocket::new(permit), request.id.clone());
+    let body = body.on_end(move |ended| {
+        drop(open);
+        if let Err(failure) = ended {
+            tracing::debug!(%invocation, error = %failure, "WebSocket broke");
+        }
+    });
+    let mut response = Response::new(AnswerBody::Stream(body));
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let mut lines = shared.description(response.headers_mut(), &completed);
+    lines.push(&UPGRADE, &HeaderValue::from_static("websocket"));
+    answer::push_headers(&mut lines, completed.reply.headers);
+    response.extensions_mut().insert(lines);
+    response.extensions_mut().insert(tunnel);
+    Ok(response)
+}
+
+fn pieces(from_client: Incoming, traffic: Arc<Traffic>) -> RequestPieces {
+    let pieces = stream::try_unfold((from_client, traffic), |(mut body, traffic)| async move {
+        let next = body.next_piece().await;
+        traffic.note();
+        match next {
+            Ok(piece) => Ok(piece.map(|piece| (piece, (body, traffic)))),
+            Err(error) => Err(Error::body_broken(&error).into_failure()),
+        }
+    });
+    pieces.boxed()
+}
+
+/// Ends the function's side when neither side has sent anything for `timeout`.
+fn close_when_idle(body: BodyStream, traffic: Arc<Traffic>, timeout: Duration) -> BodyStream {
+    traffic.note();
+    let (deadline, noted) = (body.deadline(), Arc::clone(&traffic));
+    let idle = async move {
+        while traffic.idle_for() < timeout {
+            sleep(timeout.saturating_sub(traffic.idle_for())).await;
+        }
+    };
+    let body = body.inspect(move |_| noted.note()).take_until(idle);
+    BodyStream::new(None, deadline, body)
+}
+
+impl Traffic {
+    fn new() -> Self {
+        Self {
+            opened_at: Instant::now(),
+            last_ms: AtomicU64::new(0),
+        }
+    }
+
+    fn note(&self) {
+        let now_ms = duration_ms(self.opened_at.elapsed());
+        self.last_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    fn idle_for(&self) -> Duration {
+        let last = Duration::from_millis(self.last_ms.load(Ordering::Relaxed));
+        self.opened_at.elapsed().saturating_sub(last)
+    }
+}
+
+impl Route {
+    fn new(registry: &Registry, target: &ProxyTarget<'_>) -> Self {
+        let versions = registry.versions_of(target.space, target.function_id);
+        let aliases = versions.into_iter().flat_map(|versions| &versions.aliases);
+        let aliases = aliases.filter(|(_, alias)| leads_to(&alias.record, target.version));
+        Self {
+            space: target.space.clone(),
+            function_id: target.function_id.clone(),
+            version: target.version,
+            aliases: aliases.map(|(name, _)| name.clone()).collect(),
+        }
+    }
+
+    /// Whether an alias has left the version. Domains reach versions only through aliases, so one without any was just left.
+    fn has_moved(&self, registry: &Registry) -> bool {
+        let has_left = |name: &AliasName| {
+            let alias = registry.alias(&self.space, &self.function_id, name);
+            alias.is_none_or(|alias| !leads_to(&alias.record, self.version))
+        };
+        (self.version.is_some() && self.aliases.is_empty()) || self.aliases.iter().any(has_left)
+    }
+}
+
+/// Whether an alias sends any calls to a version; `None` is the record that can still be changed.
+fn leads_to(alias: &Alias, version: Option<Version>) -> bool {
+    match (&alias.target, version) {
+        (Some(target), Some(version)) => {
+            target.version == version
+                || target.weights.contains_key(&version)
+                || (target.canary.as_ref()).is_some_and(|canary| canary.version == version)
+        }
+        (target, version) => target.is_none() && version.is_none(),
+    }
+}
+
+impl OpenSocket {
+    fn new(permit: SharePermit) -> Self {
+        metrics::gauge!("hearth_websockets").increment(1.0);
+        Self { _permit: permit }
+    }
+}
+
+impl Drop for OpenSocket {
+    fn drop(&mut self) {
+        metrics::gauge!("hearth_websockets").decrement(1.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+    use protocol::Deadline;
+
+    use super::*;
+
+    #[test]
+    fn handshake_needs_get_http_11_and_both_headers() {
+        let (old, usual) = (http::Version::HTTP_10, http::Version::HTTP_11);
+        for (method, version, upgrade, connection, expected) in [
+            ("GET", usual, "WebSocket", "keep-alive, Upgrade", true),
+            ("GET", usual, "websocket", "keep-alive", false),
+            ("GET", usual, "h2c", "upgrade", false),
+            ("GET", old, "websocket", "upgrade", false),
+            ("POST", usual, "websocket", "upgrade", false),
+        ] {
+            let request = Request::builder().method(method).version(version);
+            let request = request
+                .header(UPGRADE, upgrade)
+                .header(CONNECTION, connection);
+            let (parts, ()) = request.body(()).unwrap().into_parts();
+            assert_eq!(is_handshake(&parts), expected, "{parts:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bytes_of_the_client_delay_the_idle_timeout() {
+        let (begun, timeout) = (Instant::now(), Duration::from_secs(60));
+        let traffic = Arc::new(Traffic::new());
+        let silent = BodyStream::new(None, Deadline::at(begun.into_std()), stream::pending());
+        let mut body = close_when_idle(silent, Arc::clone(&traffic), timeout);
+        let sending = async {
+            sleep(timeout / 2).await;
+            traffic.note();
+        };
+        let (end, ()) = tokio::join!(body.next(), sending);
+        assert!(end.is_none());
+        assert_eq!(begun.elapsed().as_secs(), 90);
+    }
+}

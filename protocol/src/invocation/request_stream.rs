@@ -1,0 +1,87 @@
+//! The bytes that a client sends while its call runs: a streamed body, or its side of a WebSocket.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::code::Failure;
+
+/// The pieces of a [`RequestStream`]. A failure is the last item.
+pub type RequestPieces = BoxStream<'static, Result<Bytes, Failure>>;
+
+/// A stream that one attempt can take; clones share it. Until then the call may be tried again, and afterwards never.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct RequestStream {
+    /// What the bytes are.
+    pub kind: StreamKind,
+    #[serde(skip)]
+    pieces: Arc<Mutex<Option<RequestPieces>>>,
+}
+
+/// What the bytes of a [`RequestStream`] are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StreamKind {
+    /// A body of this length.
+    Length(u64),
+    /// A body of unknown length.
+    Chunked,
+    /// All that the client sends after the function has answered with status 101.
+    WebSocket {
+        /// How long it stays open once its instance or node is retired.
+        grace_ms: u64,
+    },
+}
+
+impl RequestStream {
+    /// Stands in for the deadline of a call whose client still sends. Idle timeouts bound such a call.
+    pub const DURATION_MAX: Duration = Duration::from_secs(365 * 86_400);
+
+    /// Creates a stream that was not taken yet.
+    pub fn new(kind: StreamKind, pieces: RequestPieces) -> Self {
+        Self {
+            kind,
+            pieces: Arc::new(Mutex::new(Some(pieces))),
+        }
+    }
+
+    /// Sets the pieces of a stream that was read from a peer's message.
+    pub fn attach(&self, pieces: RequestPieces) {
+        *self.pieces.lock() = Some(pieces);
+    }
+
+    /// Takes the pieces; `None` if they were taken before.
+    pub fn take(&self) -> Option<RequestPieces> {
+        self.pieces.lock().take()
+    }
+
+    /// Whether some of its bytes may have been consumed.
+    pub fn is_taken(&self) -> bool {
+        self.pieces.lock().is_none()
+    }
+
+    /// Whether the request asks for a WebSocket.
+    pub fn is_websocket(&self) -> bool {
+        matches!(self.kind, StreamKind::WebSocket { .. })
+    }
+}
+
+/// Compares what is sent to a peer.
+impl PartialEq for RequestStream {
+    fn eq(&self, other: &Self) -> bool {
+        self.kind == other.kind
+    }
+}
+
+impl Eq for RequestStream {}
+
+impl fmt::Debug for RequestStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RequestStream").field(&self.kind).finish()
+    }
+}

@@ -109,12 +109,16 @@ impl State {
         self.stop_drained(key, now)
     }
 
-    /// Marks the new pools of functions that have instances here with another record, and hands them the demand for those.
+    /// Marks the new pools of functions that have instances here with another record, and hands them the demand for those. The
+    /// current record takes over from no version, since the callers of a version stay with it.
     pub(super) fn start_ahead(&mut self, opened: &[InstanceKey]) {
         if opened.is_empty() {
             return;
         }
-        let id = |entry: &PoolEntry| name_of(&entry.registered);
+        let id = |entry: &PoolEntry| {
+            let is_version = entry.registered.function.version.is_some();
+            (name_of(&entry.registered), is_version)
+        };
         let with_instances = self.active_entries().filter_map(|(_, entry)| {
             let pool = entry.pool.pool().filter(|pool| pool.status().open > 0)?;
             // Also what the next sweep would see, which this pool may need itself.
@@ -125,7 +129,9 @@ impl State {
         let mut running: HashMap<_, _> = with_instances.collect();
         for key in opened {
             if let Some(entry) = self.entries.get_mut(key)
-                && let Some((demand, needed)) = running.remove(&id(entry))
+                && let Some((demand, needed)) = running
+                    .remove(&id(entry))
+                    .or_else(|| running.remove(&(name_of(&entry.registered), false)))
                 && let PoolKind::Pool(pool) = &entry.pool
             {
                 pool.note_need(needed);

@@ -116,3 +116,13 @@ async fn instance_of_new_record_stays_when_calls_are_likely() {
     let actions = fixture.state.on_sweep(fixture.now, &NOT_HOME);
     assert_eq!(stopped(&actions), [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn instances_of_a_version_start_the_next_version_but_not_the_current_record() {
+    for (fields, expected) in [(json!({"version": 2}), 1), (json!({}), 0)] {
+        let (old, new) = (function(json!({"version": 1})), function(fields));
+        let mut fixture = StateFixture::new(&[&old]);
+        fixture.start_instance(&old).await.finish(true);
+        assert_eq!(starts(&fixture.set_registry(&[&new])), expected);
+    }
+}

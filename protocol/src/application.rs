@@ -10,6 +10,12 @@ use crate::domain::DomainName;
 use crate::id::{ApplicationName, FunctionId, Space};
 use crate::version::Version;
 
+mod parse;
+mod release;
+
+pub use parse::{Invalid, live_alias};
+pub use release::{Application, ApplicationClaim, Release, ReleasedFunction};
+
 /// The alias that the domains, subscriptions and schedules of an application call.
 pub const LIVE_ALIAS: &str = "live";
 

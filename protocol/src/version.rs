@@ -58,6 +58,9 @@ pub struct PublishedVersion {
     pub published_at_ms: u64,
     /// The digest of its code: see [`Function::code_digest`].
     pub digest: String,
+    /// The release of an application that published it. Such a version is deleted once no release and no alias needs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<u64>,
 }
 
 /// Versions are stored by function, and those of a function in the order of their numbers.

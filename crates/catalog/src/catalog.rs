@@ -50,6 +50,10 @@ pub struct Catalog {
     pub(crate) image_checks: Arc<ImageChecks>,
     /// The permit for changes that this node makes one at a time.
     pub(crate) exclusive_changes: Arc<Semaphore>,
+    /// Whether changes are only staged, so that the registry never has them; see [`Catalog::stage`].
+    pub(crate) is_staged: bool,
+    /// The key of a lease that every change requires.
+    pub(crate) lease: Option<Arc<str>>,
 }
 
 impl Catalog {
@@ -76,6 +80,8 @@ impl Catalog {
             is_admin: false,
             image_checks: Arc::default(),
             exclusive_changes: Arc::new(Semaphore::new(1)),
+            is_staged: false,
+            lease: None,
         }
     }
 
@@ -108,7 +114,7 @@ impl Catalog {
 
     /// Waits until this node's registry has a revision of a kind, so that the caller can read its own write.
     pub(crate) async fn applied<R: Rules>(&self, revision: Revision) {
-        if !self.reaches::<R>(revision, self.apply_timeout).await {
+        if !self.is_staged && !self.reaches::<R>(revision, self.apply_timeout).await {
             tracing::warn!(
                 revision = revision.0,
                 "record stored, but not in this node's registry yet"
@@ -120,6 +126,6 @@ impl Catalog {
     pub(crate) async fn reaches<R: Rules>(&self, revision: Revision, within: Duration) -> bool {
         let until = Instant::now() + within;
         let is_reached = |registry: &Registry| R::index(registry).revision() >= revision;
-        self.registry.wait_until(until, is_reached).await
+        !self.is_staged && self.registry.wait_until(until, is_reached).await
     }
 }

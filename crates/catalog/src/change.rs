@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use config::store::{Entry, Precondition, Transaction, Write};
+use protocol::Record;
 use protocol::stored::keep_unknown;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -50,6 +51,12 @@ impl Change {
     ) {
         let stored = before.map_or(&[][..], |entry| &entry.value);
         self.put(key, keep_unknown::<T>(stored, value.into()));
+    }
+
+    /// Stores a record in place of the entry that was read, if nobody has changed that since.
+    pub(crate) fn replace<R: Record>(&mut self, before: Option<&Entry>, record: &R) {
+        self.require_unchanged(record.key(), before);
+        self.rewrite::<R>(record.key(), before, crate::versions::encode(record));
     }
 
     pub(crate) fn delete(&mut self, key: String) {

@@ -137,6 +137,17 @@ pub enum Error {
     /// The image was not found, or no engine could look it up.
     #[error("provider.image: {}", .0.message)]
     Image(Failure),
+    /// A release or the deletion of an application is refused.
+    #[error(transparent)]
+    Application(Failure),
+    /// A record of an application is refused.
+    #[error("{field}: {cause}")]
+    Field {
+        /// The field of the application's spec.
+        field: String,
+        /// Why.
+        cause: Box<Error>,
+    },
     /// The store did not answer, or refused.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -196,7 +207,8 @@ impl Error {
             Self::Vault(error) => error.code(),
             Self::Contended(_) => ErrorCode::Overloaded,
             Self::ProcessesOff | Self::Privileged(_) => ErrorCode::Forbidden,
-            Self::Image(failure) => failure.code,
+            Self::Image(failure) | Self::Application(failure) => failure.code,
+            Self::Field { cause, .. } => cause.code(),
             Self::Store(error) => error.code(),
         }
     }

@@ -29,6 +29,9 @@ impl Rules for Function {
     }
 
     async fn prepare(&mut self, catalog: &Catalog) -> Result<(), Error> {
+        if catalog.is_staged {
+            return Ok(());
+        }
         let is_privileged = self.grants(None, &catalog.access).is_some();
         if let Provider::Container(container) = &mut self.provider {
             let digest = catalog.resolve_image(&self.space, &container.image, is_privileged);
@@ -125,7 +128,7 @@ impl Rules for Function {
 
     /// Waits for its secrets, which another node may have just set.
     async fn wait_until_usable(&self, catalog: &Catalog) {
-        if self.secret_names().next().is_none() {
+        if catalog.is_staged || self.secret_names().next().is_none() {
             return;
         }
         let has_secrets = |registry: &Registry| {

@@ -3,6 +3,7 @@
 use accounts::backup::{check_key, check_space, check_user};
 use accounts::records::{key, space, user};
 use protocol::certificate::UploadedCertificate;
+use protocol::application::{Application, Release};
 use protocol::package::LayerVersion;
 use protocol::{
     Alias, CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, FunctionUrl,
@@ -17,6 +18,7 @@ use crate::registry::tables::{TableKind, table_of};
 pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
     vec![
         table_of::<Domain>(),
+        table_of::<Application>(),
         table_of::<EventSourceMapping>(),
         table_of::<EventTypeRecord>(),
         table_of::<FunctionUrl>(),
@@ -26,7 +28,7 @@ pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
 }
 
 /// The kinds that are exported, in the order in which an import writes them: records come after those that they name.
-pub(crate) const BACKUP_KINDS: [Kind; 20] = [
+pub(crate) const BACKUP_KINDS: [Kind; 24] = [
     Kind::account(user::PREFIX, check_user),
     // An import makes these anew from the users.
     Kind::account(user::EMAILS_PREFIX, |_, _| Ok(())),
@@ -50,4 +52,6 @@ pub(crate) const BACKUP_KINDS: [Kind; 20] = [
     Kind::record::<CorsRecord>(),
     Kind::record::<ScheduleRecord>(),
     Kind::record::<EventSourceMapping>(),
+    Kind::record::<Release>(),
+    Kind::record::<Application>(),
 ];

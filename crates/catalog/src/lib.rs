@@ -1,6 +1,7 @@
 //! The cluster's records: their keys, tables and conflict rules, the registry that each node builds from them, backup and quotas.
 
 pub mod access;
+pub mod applications;
 pub mod attached;
 pub mod backup;
 mod catalog;
@@ -33,6 +34,7 @@ mod records;
 mod rules;
 mod schedules;
 mod secrets;
+mod staging;
 mod stored_images;
 mod subscriptions;
 mod versioned;

@@ -90,7 +90,7 @@ impl Catalog {
             // A copy, since the next attempt may find another previous record.
             let mut record = record.clone();
             self.require_new_features(&record, previous.record())?;
-            record.fill_defaults(Some(&previous));
+            record.fill_defaults((!self.is_staged).then_some(&previous));
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&previous.entry));
             record.check(Some(&previous), &mut change, self).await?;
@@ -219,7 +219,7 @@ impl Catalog {
     }
 
     /// Reads the entry that a change replaces or deletes.
-    async fn previous<R: Rules>(
+    pub(crate) async fn previous<R: Rules>(
         &self,
         key: &str,
         id: &str,
@@ -239,7 +239,10 @@ impl Catalog {
     }
 
     /// Commits one attempt; `None` when a concurrent change came first, so that the change must be retried.
-    pub(crate) async fn commit(&self, change: Change) -> Result<Option<Revision>, Error> {
+    pub(crate) async fn commit(&self, mut change: Change) -> Result<Option<Revision>, Error> {
+        if let Some(lease) = &self.lease {
+            change.require(lease.to_string(), crate::applications::lost_lease());
+        }
         match self.store.commit(change.transaction).await {
             Ok(revision) => Ok(Some(revision)),
             Err(StoreError::Precondition { key }) => {

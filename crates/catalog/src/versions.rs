@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::attached::without_attached;
 use crate::registry::Registry;
 use crate::versioned::{damaged, parse};
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned, Written, guards};
+use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Rules, Versioned, Written, guards};
 
 mod refused;
 
@@ -67,7 +67,9 @@ impl Catalog {
             let function = Versioned::<Function>::expect(&entry)?.record;
             let last = numbers.as_ref().map_or(Ok(0), last_number)?;
             if let Some(newest) = self.stored_version(space, id, last).await?
-                && is_unchanged(&newest, &function)
+                // The version of a release may be pruned.
+                && newest.record.release.is_none()
+                && is_unchanged(&newest.record, &function)
             {
                 self.wait_for_version(&newest).await;
                 return Ok(Written {
@@ -75,24 +77,12 @@ impl Catalog {
                     is_new: false,
                 });
             }
-            let max = self.versions.per_function_max;
-            let prefix = keys_of::<PublishedVersion>(space, id);
-            let has_room = self.store.count(&prefix).await? < max;
-            let next = last.checked_add(1).and_then(Version::new);
-            let Some(next) = next.filter(|_| has_room) else {
-                let function = id.to_owned();
-                return Err(VersionError::TooMany { function, max }.into());
-            };
+            let next = self.next_version(space, id, last).await?;
             let published = published(Arc::unwrap_or_clone(function), next, description.clone());
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&entry));
-            change.require_unchanged(numbers_key.clone(), numbers.as_ref());
-            change.expect(published.key(), Precondition::Absent);
-            change.put(published.key(), encode_version(&published, &entry));
-            let last = next.number();
-            let value = encode(&Numbers { last });
-            change.rewrite::<Numbers>(numbers_key.clone(), numbers.as_ref(), value);
-            change.touch(published.guards());
+            let value = encode_version(&published, &entry);
+            change.add_version(&published, value, numbers.as_ref());
             if let Some(revision) = self.commit(change).await? {
                 let stored = Versioned::new(published, revision);
                 self.wait_for_version(&stored).await;
@@ -106,8 +96,47 @@ impl Catalog {
         Err(contended(id))
     }
 
+    /// Publishes a record as the next version of its function for a release, without changing the current record. For a staged
+    /// catalog: it makes one attempt.
+    pub(crate) async fn publish_for(
+        &self,
+        release: u64,
+        function: &Function,
+    ) -> Result<Version, Error> {
+        let (space, id) = (function.space.as_str(), function.function_id.as_str());
+        let current = self.previous::<Function>(&function.key(), id, None).await?;
+        self.authorize(function, current.record())?;
+        self.require_new_features(function, current.record())?;
+        let mut change = Change::default();
+        change.require_unchanged(function.key(), Some(&current.entry));
+        // Destinations may name aliases that only the switch creates, which checks them.
+        let mut checked = function.clone();
+        checked.delivery = None;
+        checked.check(Some(&current), &mut change, self).await?;
+        let numbers = self.store.get(&guards::numbers(space, id)).await?;
+        let last = numbers.as_ref().map_or(Ok(0), last_number)?;
+        let next = self.next_version(space, id, last).await?;
+        let mut published = published(function.clone(), next, None);
+        published.release = Some(release);
+        change.add_version(&published, encode(&published), numbers.as_ref());
+        let committed = self.commit(change).await?;
+        committed.map(|_| next).ok_or_else(|| contended(id))
+    }
+
+    /// The number after `last`, if the function has room for one more version.
+    async fn next_version(&self, space: &str, id: &str, last: u32) -> Result<Version, Error> {
+        let max = self.versions.per_function_max;
+        let prefix = keys_of::<PublishedVersion>(space, id);
+        let has_room = self.store.count(&prefix).await? < max;
+        let next = last.checked_add(1).and_then(Version::new);
+        next.filter(|_| has_room).ok_or_else(|| {
+            let function = id.to_owned();
+            VersionError::TooMany { function, max }.into()
+        })
+    }
+
     /// Reads the version with a number from the store, if there is one.
-    async fn stored_version(
+    pub(crate) async fn stored_version(
         &self,
         space: &str,
         id: &str,
@@ -290,7 +319,7 @@ impl Catalog {
     pub(crate) async fn reaches_versions(&self, revision: Revision) -> bool {
         let is_reached = |registry: &Registry| registry.versions_revision >= revision;
         let until = Instant::now() + crate::CATCH_UP;
-        self.registry.wait_until(until, is_reached).await
+        !self.is_staged && self.registry.wait_until(until, is_reached).await
     }
 
     /// Waits until this node can run a version that another node may have just published.
@@ -311,7 +340,7 @@ impl Catalog {
         is_known: impl Fn(&Registry) -> bool,
     ) {
         let until = Instant::now() + self.apply_timeout;
-        if !self.registry.wait_until(until, is_known).await {
+        if !self.is_staged && !self.registry.wait_until(until, is_known).await {
             tracing::warn!(
                 revision = revision.0,
                 "version or alias stored, but not in this node's registry yet"
@@ -321,6 +350,23 @@ impl Catalog {
 }
 
 impl Change {
+    /// Stores an encoded version as the newest one, if the guard of its function's versions has not changed since it was read.
+    fn add_version(
+        &mut self,
+        published: &PublishedVersion,
+        value: Vec<u8>,
+        numbers: Option<&Entry>,
+    ) {
+        let function = &published.function;
+        let key = guards::numbers(function.space.as_str(), function.function_id.as_str());
+        self.require_unchanged(key.clone(), numbers);
+        self.expect(published.key(), Precondition::Absent);
+        self.put(published.key(), value);
+        let last = published.version.number();
+        self.rewrite::<Numbers>(key, numbers, encode(&Numbers { last }));
+        self.touch(published.guards());
+    }
+
     /// Requires that the guard of a function's versions has not changed since it was read, and moves it without changing its
     /// number. An alias of `$LATEST` may precede the first version, and only the guard gets it deleted with its function.
     pub(crate) fn move_numbers(&mut self, key: String, numbers: Option<&Entry>) {
@@ -346,11 +392,12 @@ fn published(
         digest: function.code_digest(),
         function,
         published_at_ms: now_ms(),
+        release: None,
     }
 }
 
 /// Whether a version equals the function's current record.
-fn is_unchanged(published: &Versioned<PublishedVersion>, current: &Function) -> bool {
+pub(crate) fn is_unchanged(published: &PublishedVersion, current: &Function) -> bool {
     let comparable = |function: &Function| {
         let mut function = without_attached(function.clone());
         function.version = None;
@@ -361,7 +408,7 @@ fn is_unchanged(published: &Versioned<PublishedVersion>, current: &Function) -> 
             .remove("aws:lastModified");
         function
     };
-    comparable(&published.record.function) == comparable(current)
+    comparable(&published.function) == comparable(current)
 }
 
 /// The key prefix of a function's versions, or of its aliases.

@@ -22,6 +22,7 @@ mod access;
 mod activity;
 mod addresses;
 mod aliases;
+mod applications;
 mod archives;
 mod attention;
 mod backup;
@@ -91,6 +92,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .merge(accounts())
         .merge(all_records())
         .merge(versions())
+        .merge(applications::routes())
         .merge(executions())
         .merge(dead_letters())
         .merge(spaceless::routes())

@@ -95,6 +95,7 @@ async fn remove_late(
 /// Deletes all records of a space, and those that refer to others before these.
 async fn empty(node: &dyn Node, space: &str) -> Result<(), catalog::Error> {
     let catalog = node.catalog();
+    catalog.forget_applications(space).await?;
     delete_all::<Subscription>(catalog, space).await?;
     delete_all::<ScheduleRecord>(catalog, space).await?;
     delete_all::<EventSourceMapping>(catalog, space).await?;

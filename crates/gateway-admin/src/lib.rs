@@ -2,4 +2,5 @@
 
 pub mod config_api;
 pub mod deletion;
+pub mod releases;
 pub mod users_api;

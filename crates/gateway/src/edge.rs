@@ -10,7 +10,7 @@ use axum::Router;
 use config::Settings;
 use config::settings::{AuthMode, CertificateFiles};
 use events::Emitter;
-use gateway_admin::deletion;
+use gateway_admin::{deletion, releases};
 use gateway_core::body::EdgeLimits;
 use gateway_core::meters::{EventMeters, InvocationMeters};
 use gateway_core::shares::Shares;
@@ -399,6 +399,8 @@ impl Edge {
             let sweep = async move { deletion::sweep(&*shared.node, &accounts, interval).await };
             tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         }
+        let sweep = releases::sweep(Arc::clone(&self.shared));
+        tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         let closing = self.shared.closing.clone();
         tracker.spawn(clients.tasks.track_future(async move {
             shutdown.cancelled().await;

@@ -31,6 +31,8 @@ const KEY: Decision = Checked("scopes and spaces");
 /// `FILE::TYPE`, a decision, and the fields or variants that it is about.
 #[rustfmt::skip]
 const DECISIONS: &[(&str, Decision, &str)] = &[
+    ("application::RecordChange", Harmless, "action kind name fields"),
+    ("application::VersionCheck", Harmless, "Health Responds Invoke"),
     ("aws::AwsCredentials", Harmless, "aws_access_key_id aws_secret_access_key aws_session_token"),
     ("aws::AwsFirehoseProvider", URL, "endpoint"),
     ("aws::AwsFirehoseProvider", AWS, "delivery_stream_name region credentials"),
@@ -86,6 +88,12 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("quota::RateSpec", Harmless, "per_second burst"),
     ("quota::SpaceLimits", ACCOUNT, "rate concurrent functions queued"),
     ("quota::UserLimits", ACCOUNT, "rate concurrent"),
+    ("release::Application", Harmless, "space name last_release live functions versions domains subscriptions schedules claim"),
+    ("release::ApplicationClaim", Harmless, "lease release adopting leftovers"),
+    ("release::Release", Harmless, "space application number author commit created_at_ms restores previous functions changes"),
+    ("release::Release", Harmless, "has_served error output"),
+    ("release::ReleasedFunction", PROCESS, "command"),
+    ("release::ReleasedFunction", Harmless, "record version check domains subscriptions schedules"),
     ("schedule::ScheduleRecord", Harmless, "space schedule_id cron time_zone every function_id event_type data missed enabled"),
     ("schedule::ScheduleRecord", Harmless, "alias overlap metadata"),
     ("secret::SecretRecord", SECRET, "sealed"),
@@ -103,7 +111,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("user::Record", Harmless, "email password state created_at_ms rest"),
     ("version::Alias", Harmless, "space function_id name description target previous"),
     ("version::Canary", Harmless, "header value version"),
-    ("version::PublishedVersion", Harmless, "version description function published_at_ms digest"),
+    ("version::PublishedVersion", Harmless, "version description function published_at_ms digest release"),
     ("version::Qualifier", Harmless, "Version Alias"),
     ("version::Target", Harmless, "version weights canary"),
 ];

@@ -99,6 +99,8 @@ mod tests {
             "name",
             "id",
             "force",
+            "dryRun",
+            "unbuilt",
             "expiresInSeconds",
         ];
         let (_, described) = crate::config_api::routes(true).split_for_parts();

@@ -147,6 +147,12 @@ impl From<catalog::Error> for Error {
             catalog::Error::Store(error) | catalog::Error::Vault(vault::Error::Store(error)) => {
                 return store_error(&error);
             }
+            catalog::Error::Application(failure) => return failure.into(),
+            catalog::Error::Field { cause, .. } => {
+                let mut error = Self::from(*cause);
+                error.failure.message = message;
+                return error;
+            }
             catalog::Error::Package(error) => return error.into(),
             catalog::Error::Vault(error) => return Failure::from(&error).into(),
         };

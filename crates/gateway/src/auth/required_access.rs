@@ -288,6 +288,10 @@ mod tests {
             "DELETE /v1/spaces/team/secrets/a",
             space("team", Scope::Write),
         );
+        requires(
+            "POST /v1/spaces/team/applications/shop/releases",
+            space("team", Scope::Write),
+        );
         requires("DELETE /v1/functions/f", space("default", Scope::Write));
         requires("GET /v1/subscriptions", space("default", Scope::Read));
         requires("GET /v1/functionsx", RequiredAccess::Admin);

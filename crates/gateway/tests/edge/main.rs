@@ -10,6 +10,7 @@ mod accounts;
 mod admin;
 mod admission;
 mod alias_targets;
+mod applications;
 mod aws;
 mod aws_destinations;
 mod aws_records;

@@ -421,6 +421,11 @@ pub const METERS: &[Meter] = &[
         "aliases that this node knows: the same on every node",
     ),
     gauge(
+        "hearth_applications",
+        &[("space", &[])],
+        "applications that this node knows: the same on every node",
+    ),
+    gauge(
         "hearth_event_source_mappings",
         &[("space", &[])],
         "event source mappings that this node knows: the same on every node",

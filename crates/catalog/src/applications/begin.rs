@@ -1,0 +1,309 @@
+//! Begins a release: checks all of it on staged records, and then claims the application.
+
+use std::collections::BTreeMap;
+
+use config::store::retry::pause_after_conflict;
+use futures_util::FutureExt;
+use protocol::application::{
+    Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
+};
+use protocol::function::Provider;
+use protocol::{ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version};
+use support::clock::now_ms;
+
+use super::deploy::Deploy;
+use super::lease::Lease;
+use super::plan::{Owners, bounded, dropped_functions, record_change};
+use super::{in_field, refused};
+use crate::records::contended;
+use crate::versions::encode;
+use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Rules};
+
+const APPLICATIONS_PER_SPACE_MAX: usize = 50;
+
+/// The most bytes of the records of a release. The switch writes them twice, and etcd takes 1.5 MiB.
+const RELEASE_BYTES_MAX: usize = 256 * 1024;
+
+/// A deploy or a rollback, as a client asks for it.
+#[derive(Debug, Clone)]
+pub struct ReleaseRequest {
+    /// The space of the application.
+    pub space: Space,
+    /// The application.
+    pub name: ApplicationName,
+    /// Who asks.
+    pub author: String,
+    /// What to put into service.
+    pub source: ReleaseSource,
+    /// Whether to do it.
+    pub mode: ReleaseMode,
+}
+
+/// What a release puts into service.
+#[derive(Debug, Clone)]
+pub enum ReleaseSource {
+    /// What a spec says.
+    Spec(ApplicationSpec),
+    /// An earlier release; without a number, the one before the release in service.
+    Rollback(Option<u64>),
+}
+
+/// How far a request goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReleaseMode {
+    /// It makes a release.
+    Apply,
+    /// It checks and compares, and stores nothing.
+    DryRun,
+    /// A dry run that does not look up images.
+    Unbuilt,
+}
+
+/// What a release does before its claim is stored.
+struct Prepared {
+    /// Creates missing functions, and the versions that run release commands.
+    change: Change,
+    claim: ApplicationClaim,
+    commands: BTreeMap<FunctionId, Version>,
+}
+
+impl Catalog {
+    /// Checks a release, and claims its application unless nothing differs or it is a dry run. The caller runs the [`Deploy`].
+    ///
+    /// # Errors
+    /// When a record is refused or another release is under way; nothing is stored then.
+    pub async fn begin_release(
+        &self,
+        request: &ReleaseRequest,
+    ) -> Result<(ReleasePlan, Option<Deploy>), Error> {
+        let (space, name) = (&request.space, &request.name);
+        self.require_features([Feature::Applications])?;
+        let mut of_spec = None;
+        if let ReleaseSource::Spec(spec) = &request.source {
+            of_spec = Some(self.release_of_spec(request, spec).boxed().await?);
+        }
+        if request.mode == ReleaseMode::Apply {
+            let recovered = self.recover_application(space.as_str(), name.as_str());
+            recovered.boxed().await?;
+        }
+        let replace = matches!(&request.source, ReleaseSource::Spec(spec) if spec.replace);
+        for attempt in 0..ATTEMPTS_MAX {
+            let owners = Owners::read(self, (space, name), replace).await?;
+            let application = &owners.application;
+            if request.mode == ReleaseMode::Apply || self.is_leased(application).await? {
+                require_unclaimed(application)?;
+            }
+            require_room(&owners)?;
+            let mut release = match &of_spec {
+                Some(release) => Release {
+                    previous: application.live,
+                    ..release.clone()
+                },
+                None => self.release_to_restore(request, &owners).boxed().await?,
+            };
+            release.number = application.last_release + 1;
+            let prepared = self.prepare_release(&owners, &mut release).boxed().await?;
+            let mut plan = ReleasePlan {
+                changes: release.changes.clone(),
+                release: None,
+            };
+            // A step back counts even if the two releases are equal, or the next rollback would get no further.
+            let is_step_back = matches!(request.source, ReleaseSource::Rollback(None));
+            if request.mode != ReleaseMode::Apply || (plan.changes.is_empty() && !is_step_back) {
+                return Ok((plan, None));
+            }
+            let mut change = prepared.change;
+            let mut next = Application {
+                last_release: release.number,
+                claim: Some(prepared.claim),
+                ..application.clone()
+            };
+            let lease = Lease::grant(self, &mut next, &mut change);
+            owners.store(&next, &mut change);
+            change.replace(None, &release);
+            if self.commit_applied(change).boxed().await? {
+                plan.release = Some(release.view(&next));
+                let deploy = Deploy {
+                    lease,
+                    release,
+                    replace,
+                    commands: prepared.commands,
+                    in_service: next.functions,
+                };
+                return Ok((plan, Some(deploy)));
+            }
+            pause_after_conflict(attempt).await;
+        }
+        Err(contended::<Application>(name.as_str()))
+    }
+
+    /// Reads a spec, and resolves its images.
+    async fn release_of_spec(
+        &self,
+        request: &ReleaseRequest,
+        spec: &ApplicationSpec,
+    ) -> Result<Release, Error> {
+        let invalid = |why: String| refused(ErrorCode::InvalidRequest, why);
+        let mut functions = spec.records(&request.space).map_err(|why| invalid(why.0))?;
+        let bytes = encode(&functions).len();
+        if bytes > RELEASE_BYTES_MAX {
+            return Err(invalid(format!(
+                "the records of the application have {bytes} bytes, expected at most {RELEASE_BYTES_MAX}"
+            )));
+        }
+        for (id, function) in &mut functions {
+            let resolved = match request.mode {
+                ReleaseMode::Unbuilt => self.reuse_digest(&mut function.record).await,
+                _ => function.record.prepare(self).boxed().await,
+            };
+            resolved.map_err(|error| in_field(id, "function", error))?;
+        }
+        Ok(Release {
+            space: request.space.clone(),
+            application: request.name.clone(),
+            number: 0,
+            author: request.author.clone(),
+            commit: spec.commit.clone(),
+            created_at_ms: now_ms(),
+            restores: None,
+            previous: None,
+            functions,
+            changes: Vec::new(),
+            has_served: false,
+            error: None,
+            output: None,
+        })
+    }
+
+    /// Assumes that an image with the name of the stored one is the same.
+    async fn reuse_digest(&self, function: &mut Function) -> Result<(), Error> {
+        let (space, id) = (function.space.as_str(), function.function_id.as_str());
+        let stored = self.read::<Function>(space, id).await?;
+        if let Some(Provider::Container(stored)) = stored.map(|stored| stored.provider)
+            && let Provider::Container(container) = &mut function.provider
+            && container.image == stored.image
+        {
+            container.digest = stored.digest;
+        }
+        Ok(())
+    }
+
+    /// Copies the release that a rollback names. The copy keeps its `previous`, so that the next rollback goes further back.
+    async fn release_to_restore(
+        &self,
+        request: &ReleaseRequest,
+        owners: &Owners,
+    ) -> Result<Release, Error> {
+        let (space, name) = (request.space.as_str(), request.name.as_str());
+        if owners.entry.is_none() {
+            return Err(Error::not_found::<Application>(name));
+        }
+        let releases = self.stored_releases(space, name).await?;
+        let find = |number: u64| releases.iter().find(|release| release.number == number);
+        let number = match request.source {
+            ReleaseSource::Rollback(Some(number)) => Some(number),
+            _ => (owners.application.live).and_then(|live| find(live)?.previous),
+        };
+        let Some(number) = number else {
+            let why = format!("application {name} has no earlier release to roll back to");
+            return Err(refused(ErrorCode::Conflict, why));
+        };
+        let found = find(number).ok_or_else(|| Error::not_found::<Release>(number))?;
+        if !found.has_served {
+            let why = format!("release {number} has failed, expected one that was in service");
+            return Err(refused(ErrorCode::Conflict, why));
+        }
+        let mut release = Release {
+            author: request.author.clone(),
+            created_at_ms: now_ms(),
+            restores: Some(number),
+            has_served: false,
+            ..Release::clone(found)
+        };
+        for (id, function) in &mut release.functions {
+            function.command.clear();
+            // A version that is gone is published again, and the space may no longer use its image.
+            let version = function.version.map_or(0, Version::number);
+            if self
+                .stored_version(space, id.as_str(), version)
+                .await?
+                .is_none()
+            {
+                let checked = function.record.check_adjusted(None, self).boxed().await;
+                checked.map_err(|error| in_field(id, "function", error))?;
+            }
+        }
+        Ok(release)
+    }
+
+    /// Stages every step of a release, each on top of the one before, and sets its changes.
+    async fn prepare_release(
+        &self,
+        owners: &Owners,
+        release: &mut Release,
+    ) -> Result<Prepared, Error> {
+        let (staged, staging) = self.stage();
+        let mut claim = ApplicationClaim {
+            release: Some(release.number),
+            ..ApplicationClaim::default()
+        };
+        let (mut changes, mut commands) = (Vec::<RecordChange>::new(), BTreeMap::new());
+        for (id, wanted) in &mut release.functions {
+            let change = staged.stage_function(owners, wanted, &mut claim).await;
+            changes.extend(change.map_err(|error| in_field(id, "function", error))?);
+        }
+        for (id, wanted) in &release.functions {
+            if wanted.version.is_none()
+                && let Some(record) = wanted.command_record()
+            {
+                let version = staged.publish_for(release.number, &record).boxed().await;
+                let version = version.map_err(|error| in_field(id, "function", error))?;
+                commands.insert(id.clone(), version);
+            }
+        }
+        let change = bounded(staging.transaction())?;
+
+        let (staged, staging) = staged.stage();
+        let mut trial = release.clone();
+        staged.stage_versions(&mut trial).await?;
+        bounded(staging.transaction())?;
+
+        let (staged, staging) = staged.stage();
+        changes.extend(staged.stage_switch(owners, &trial).boxed().await?);
+        bounded(staging.transaction())?;
+
+        for id in dropped_functions(&owners.application, release) {
+            let removed = staged.remove::<Function>(release.space.as_str(), id.as_str());
+            let removed = removed.await;
+            removed.map_err(|error| in_field(&id, "function", error))?;
+            changes.push(record_change("delete", "function", id.as_str(), Vec::new()));
+        }
+        release.changes = changes;
+        Ok(Prepared {
+            change,
+            claim,
+            commands,
+        })
+    }
+}
+
+pub(super) fn require_unclaimed(application: &Application) -> Result<(), Error> {
+    let name = &application.name;
+    let why = match application.claim.as_ref().map(|claim| claim.release) {
+        None => return Ok(()),
+        Some(None) => format!("application {name} is being deleted"),
+        Some(Some(number)) => {
+            format!("release {number} of application {name} is under way: wait until it has ended")
+        }
+    };
+    Err(refused(ErrorCode::Conflict, why))
+}
+
+fn require_room(owners: &Owners) -> Result<(), Error> {
+    if owners.entry.is_some() || owners.others.len() < APPLICATIONS_PER_SPACE_MAX {
+        return Ok(());
+    }
+    let space = &owners.application.space;
+    let why = format!("space {space} has {APPLICATIONS_PER_SPACE_MAX} applications, the maximum");
+    Err(refused(ErrorCode::Conflict, why))
+}

@@ -1,0 +1,246 @@
+//! Ends the claim of an application, and deletes applications. Every step can be repeated, so any node finishes what another began.
+
+use std::collections::BTreeSet;
+
+use config::store::Error as StoreError;
+use config::store::retry::pause_after_conflict;
+use futures_util::FutureExt;
+use protocol::application::{Application, ApplicationClaim, LIVE_ALIAS, Release};
+use protocol::{
+    ApplicationName, Domain, Function, FunctionId, Record, ScheduleRecord, Space, Subscription,
+};
+
+use super::begin::require_unclaimed;
+use super::lease::{Lease, lease_key};
+use super::plan::{Owners, Trigger};
+use crate::records::contended;
+use crate::{ATTEMPTS_MAX, Catalog, Change, Error, VersionError, Versioned};
+
+/// How many releases that were in service are kept, with their versions.
+const SERVED_KEPT: usize = 10;
+const FAILED_KEPT: usize = 3;
+
+impl Catalog {
+    /// The applications with a release or a deletion under way, by this node's registry.
+    pub fn claimed_applications(&self) -> Vec<(Space, ApplicationName)> {
+        let registry = self.registry.load();
+        let all = registry.table::<Application>().iter();
+        let claimed = all.filter(|stored| stored.record.claim.is_some());
+        claimed
+            .map(|stored| (stored.record.space.clone(), stored.record.name.clone()))
+            .collect()
+    }
+
+    /// Ends the release or the deletion of an application if its node no longer renews its lease. A release that has not switched
+    /// fails.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn recover_application(&self, space: &str, name: &str) -> Result<(), Error> {
+        let Some(lease) = self.take_expired(space, name).await? else {
+            return Ok(());
+        };
+        tracing::warn!(%space, application = %name, "claim of application expired");
+        lease.end().boxed().await
+    }
+
+    /// Deletes an application with its releases and all records that belong to it.
+    ///
+    /// # Errors
+    /// When a release is under way, or a record that is not the application's needs one of its functions; nothing is deleted then.
+    pub async fn delete_application(
+        &self,
+        space: &Space,
+        name: &ApplicationName,
+    ) -> Result<(), Error> {
+        let recovered = self.recover_application(space.as_str(), name.as_str());
+        recovered.await?;
+        for attempt in 0..ATTEMPTS_MAX {
+            let owners = Owners::read(self, (space, name), false).await?;
+            if owners.entry.is_none() {
+                return Err(Error::not_found::<Application>(name));
+            }
+            let mut next = owners.application.clone();
+            require_unclaimed(&next)?;
+            let leftovers: BTreeSet<FunctionId> = next.functions.keys().cloned().collect();
+            let (staged, _) = self.stage();
+            staged.remove_triggers(&next).await?;
+            for id in &leftovers {
+                let removed = staged.remove::<Function>(space.as_str(), id.as_str());
+                removed.await?;
+            }
+            next.claim = Some(ApplicationClaim {
+                leftovers,
+                ..ApplicationClaim::default()
+            });
+            let mut change = Change::default();
+            let lease = Lease::grant(self, &mut next, &mut change);
+            owners.store(&next, &mut change);
+            if self.commit(change).await?.is_some() {
+                return lease.end().boxed().await;
+            }
+            pause_after_conflict(attempt).await;
+        }
+        Err(contended::<Application>(name.as_str()))
+    }
+
+    /// Deletes the applications and releases of a space, but not the records that they made. A release under way stores nothing more.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn forget_applications(&self, space: &str) -> Result<(), Error> {
+        for stored in self.list_stored::<Application>(space).await? {
+            let application = &stored.record;
+            if let Some(key) = lease_key(application) {
+                self.store.delete(&key, None).await?;
+            }
+            self.delete_releases(application).await?;
+            self.store.delete(&application.key(), None).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_triggers(&self, application: &Application) -> Result<(), Error> {
+        self.remove_owned::<Domain>(application).await?;
+        self.remove_owned::<Subscription>(application).await?;
+        self.remove_owned::<ScheduleRecord>(application).await
+    }
+
+    async fn remove_owned<R: Trigger>(&self, application: &Application) -> Result<(), Error> {
+        for id in R::owned(application) {
+            self.remove::<R>(application.space.as_str(), id).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_releases(&self, application: &Application) -> Result<(), Error> {
+        let (space, name) = (application.space.as_str(), application.name.as_str());
+        for release in self.stored_releases(space, name).await? {
+            self.delete_release(&release).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_release(&self, release: &Release) -> Result<(), Error> {
+        let mut change = Change::default();
+        change.delete(release.key());
+        self.commit(change).await.map(drop)
+    }
+
+    /// Deletes the oldest releases, and forgets the versions that only those ran.
+    async fn prune_releases(&self, application: &mut Application) -> Result<(), Error> {
+        let (space, name) = (application.space.as_str(), application.name.as_str());
+        let (mut served, mut failed) = (BTreeSet::new(), 0);
+        for release in self.stored_releases(space, name).await? {
+            if release.has_served && served.len() < SERVED_KEPT {
+                served.insert(release.number);
+            } else if !release.has_served && failed < FAILED_KEPT {
+                failed += 1;
+            } else {
+                self.delete_release(&release).await?;
+            }
+        }
+        for versions in application.versions.values_mut() {
+            versions.retain(|_, release| served.contains(release));
+        }
+        Ok(())
+    }
+
+    /// Deletes the versions of a function that releases have published, and that neither a kept release nor an alias needs.
+    async fn prune_versions(&self, application: &Application, id: &str) -> Result<(), Error> {
+        let (space, kept) = (application.space.as_str(), application.versions.get(id));
+        for stored in self.versions(space, id).await? {
+            let version = stored.record.version;
+            let is_kept = kept.is_some_and(|kept| kept.contains_key(&version));
+            if stored.record.release.is_some() && !is_kept {
+                skip_refused(self.delete_version(space, id, version).await)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the alias `live` of a function that a failed release was taking over, if that release has created it.
+    async fn undo_alias(&self, application: &Application, id: &str) -> Result<(), Error> {
+        let space = application.space.as_str();
+        if let Some(target) = self.live_target(space, id).await?
+            && self
+                .version(space, id, target.version)
+                .await?
+                .record
+                .release
+                == application.deploying()
+        {
+            self.delete_alias(space, id, LIVE_ALIAS, None).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Lease {
+    /// Removes what the application no longer needs, and ends its claim.
+    pub(super) async fn end(&self) -> Result<(), Error> {
+        let (catalog, name) = (&self.catalog, self.name.as_str());
+        let key = Application::key_of(self.space.as_str(), name);
+        let entry = catalog.store.get(&key).await?;
+        let entry = entry.ok_or_else(|| Error::not_found::<Application>(name))?;
+        let mut application = Application::clone(&Versioned::<Application>::expect(&entry)?.record);
+        self.hold(self.clean_up(&mut application).boxed()).await?;
+        let mut change = Change::default();
+        change.delete(self.key.clone());
+        if application.deploying().is_some() {
+            application.claim = None;
+            change.replace(Some(&entry), &application);
+        } else {
+            change.delete(key);
+        }
+        if catalog.commit_applied(change).await? {
+            return Ok(());
+        }
+        Err(contended::<Application>(name))
+    }
+
+    async fn clean_up(&self, application: &mut Application) -> Result<(), Error> {
+        let (catalog, space) = (&self.catalog, self.space.as_str());
+        let Some(claim) = application.claim.clone() else {
+            return Err(super::lost_lease());
+        };
+        if claim.release.is_none() {
+            catalog.remove_triggers(application).await?;
+        }
+        for id in &claim.leftovers {
+            skip_refused(catalog.remove::<Function>(space, id.as_str()).await)?;
+        }
+        if claim.release.is_none() {
+            return catalog.delete_releases(application).await;
+        }
+        catalog.prune_releases(application).await?;
+        for id in &claim.adopting {
+            skip_refused(catalog.undo_alias(application, id.as_str()).await)?;
+            skip_refused(catalog.prune_versions(application, id.as_str()).await)?;
+        }
+        for id in application.functions.keys() {
+            skip_refused(catalog.prune_versions(application, id.as_str()).await)?;
+        }
+        Ok(())
+    }
+}
+
+/// Passes on only the errors that a later attempt may not have. Others must not keep an application claimed for ever.
+fn skip_refused(result: Result<(), Error>) -> Result<(), Error> {
+    match result {
+        Ok(())
+        | Err(
+            Error::NotFound { .. }
+            | Error::Version(VersionError::InUse { .. } | VersionError::NotFound { .. }),
+        ) => Ok(()),
+        Err(
+            error @ (Error::Store(StoreError::Unavailable { .. })
+            | Error::Contended(_)
+            | Error::Application(_)),
+        ) => Err(error),
+        Err(error) => {
+            tracing::warn!(%error, "a record that its application no longer needs is kept");
+            Ok(())
+        }
+    }
+}

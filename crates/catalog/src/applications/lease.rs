@@ -1,0 +1,195 @@
+//! The lease behind a claim of an application. Its holder renews it, and each write of the holder requires it, so a node that was
+//! only slow changes nothing after another one has taken over. Wrong clocks can therefore fail a release, but not corrupt it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::store::retry::pause_after_conflict;
+use config::store::{Entry, Error as StoreError, Precondition};
+use parking_lot::Mutex;
+use protocol::application::Application;
+use protocol::{ApplicationName, ErrorCode, Record, Space};
+use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
+
+use super::refused;
+use crate::records::contended;
+use crate::versioned::parse;
+use crate::versions::encode;
+use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Versioned};
+
+const LIFETIME_MS: u64 = 15_000;
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+
+/// A lease as the store has it.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredLease {
+    expires_at_ms: u64,
+    /// What its holder is doing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    step: Option<String>,
+}
+
+/// A lease of this node.
+#[derive(Debug)]
+pub(super) struct Lease {
+    /// Changes records only while the lease exists.
+    pub(super) catalog: Catalog,
+    pub(super) space: Space,
+    pub(super) name: ApplicationName,
+    pub(super) key: String,
+    step: Mutex<Option<String>>,
+}
+
+impl Lease {
+    /// Gives the claim of an application a new lease, and adds that to the change that stores the application.
+    pub(super) fn grant(
+        catalog: &Catalog,
+        application: &mut Application,
+        change: &mut Change,
+    ) -> Self {
+        let id = format!("{:032x}", rand::random::<u128>());
+        let key = key_of(application, &id);
+        application.claim.get_or_insert_default().lease = id;
+        let lease = Self {
+            catalog: Catalog {
+                lease: Some(key.as_str().into()),
+                ..catalog.clone()
+            },
+            space: application.space.clone(),
+            name: application.name.clone(),
+            key,
+            step: Mutex::default(),
+        };
+        change.put(lease.key.clone(), lease.value());
+        lease
+    }
+
+    /// Renews the lease while `work` runs, and drops that if the lease is gone.
+    pub(super) async fn hold<T>(
+        &self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            result = work => result,
+            () = self.renew_until_lost() => Err(lost_lease()),
+        }
+    }
+
+    /// Tells clients what the holder is doing.
+    pub(super) async fn set_step(&self, step: &str) {
+        *self.step.lock() = Some(step.to_owned());
+        self.renew().await;
+    }
+
+    /// Changes a record of the application.
+    pub(super) async fn edit<R: Record>(
+        &self,
+        id: &str,
+        edit: impl Fn(&mut R) + Send,
+    ) -> Result<(), Error> {
+        let key = R::key_of(self.space.as_str(), id);
+        for attempt in 0..ATTEMPTS_MAX {
+            let entry = self.catalog.store.get(&key).await?;
+            let entry = entry.ok_or_else(|| Error::not_found::<R>(id))?;
+            let mut record = Arc::unwrap_or_clone(Versioned::<R>::expect(&entry)?.record);
+            edit(&mut record);
+            let mut change = Change::default();
+            change.replace(Some(&entry), &record);
+            if self.catalog.commit(change).await?.is_some() {
+                return Ok(());
+            }
+            pause_after_conflict(attempt).await;
+        }
+        Err(contended::<R>(id))
+    }
+
+    async fn renew_until_lost(&self) {
+        loop {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+            if !self.renew().await {
+                return;
+            }
+        }
+    }
+
+    /// False if the lease is gone.
+    async fn renew(&self) -> bool {
+        let (value, present) = (self.value().into(), Some(Precondition::Present));
+        let renewed = self.catalog.store.put(&self.key, value, present).await;
+        !matches!(renewed, Err(StoreError::Precondition { .. }))
+    }
+
+    fn value(&self) -> Vec<u8> {
+        encode(&StoredLease {
+            expires_at_ms: now_ms() + LIFETIME_MS,
+            step: self.step.lock().clone(),
+        })
+    }
+}
+
+impl Catalog {
+    /// Takes over the claim of an application if its lease has expired.
+    pub(super) async fn take_expired(
+        &self,
+        space: &str,
+        name: &str,
+    ) -> Result<Option<Lease>, Error> {
+        let Some(entry) = self.store.get(&Application::key_of(space, name)).await? else {
+            return Ok(None);
+        };
+        let mut application = Application::clone(&Versioned::<Application>::expect(&entry)?.record);
+        let Some(key) = lease_key(&application) else {
+            return Ok(None);
+        };
+        let old = self.store.get(&key).await?;
+        if is_valid(old.as_ref()) {
+            return Ok(None);
+        }
+        let mut change = Change::default();
+        change.require_unchanged(key.clone(), old.as_ref());
+        change.delete(key);
+        let lease = Lease::grant(self, &mut application, &mut change);
+        change.replace(Some(&entry), &application);
+        Ok(self.commit(change).await?.map(|_| lease))
+    }
+
+    /// Whether an application has a claim whose lease is valid.
+    pub(super) async fn is_leased(&self, application: &Application) -> Result<bool, Error> {
+        Ok(is_valid(self.lease_entry(application).await?.as_ref()))
+    }
+
+    /// What the holder of an application's claim is doing.
+    pub(super) async fn step_of(&self, application: &Application) -> Result<Option<String>, Error> {
+        let entry = self.lease_entry(application).await?;
+        Ok(entry.and_then(|entry| parse::<StoredLease>(&entry)?.step))
+    }
+
+    async fn lease_entry(&self, application: &Application) -> Result<Option<Entry>, Error> {
+        match lease_key(application) {
+            Some(key) => Ok(self.store.get(&key).await?),
+            None => Ok(None),
+        }
+    }
+}
+
+/// The error of a write whose lease is gone.
+pub(crate) fn lost_lease() -> Error {
+    let why = "this node's claim of the application has expired";
+    refused(ErrorCode::Conflict, why)
+}
+
+/// The key of the lease of an application's claim.
+pub(super) fn lease_key(application: &Application) -> Option<String> {
+    Some(key_of(application, &application.claim.as_ref()?.lease))
+}
+
+fn key_of(application: &Application, id: &str) -> String {
+    format!("deploys/{}/{}/{id}", application.space, application.name)
+}
+
+fn is_valid(entry: Option<&Entry>) -> bool {
+    let lease = entry.and_then(parse::<StoredLease>);
+    lease.is_some_and(|lease| now_ms() < lease.expires_at_ms)
+}

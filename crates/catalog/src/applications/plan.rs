@@ -1,0 +1,402 @@
+//! Compares a release with what is stored, and stages the differences with the catalog's ordinary operations.
+
+use std::borrow::Borrow;
+use std::collections::BTreeSet;
+
+use config::store::{Entry, Transaction};
+use futures_util::FutureExt;
+use protocol::application::{
+    Application, ApplicationClaim, LIVE_ALIAS, RecordChange, Release, ReleasedFunction, live_alias,
+};
+use protocol::version::Target;
+use protocol::{
+    Alias, ApplicationName, Domain, ErrorCode, Function, FunctionId, PublishedVersion, Record,
+    ScheduleRecord, Space, Subscription, Version,
+};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{in_field, refused};
+use crate::versions::is_unchanged;
+use crate::{Catalog, Change, Error, Expected, Rules, Versioned, guards};
+
+/// The most writes, and the most preconditions, of one step of a release. etcd takes 128; the rest is for the application's own
+/// records, and for the store's.
+const OPERATIONS_MAX: usize = 120;
+
+/// An application as a change found it, with the others of its space.
+#[derive(Debug)]
+pub(super) struct Owners {
+    pub(super) application: Application,
+    /// `None` for a new application.
+    pub(super) entry: Option<Entry>,
+    pub(super) others: Vec<Application>,
+    /// Whether records of no application may be taken over.
+    replace: bool,
+    /// Moves whenever an application of the space takes records.
+    guard: Option<Entry>,
+}
+
+/// A kind of record that calls a function of an application.
+pub(super) trait Trigger: Rules {
+    /// Its name in a [`RecordChange`].
+    const KIND: &'static str;
+
+    /// The ids of those that belong to an application.
+    fn owned(application: &Application) -> &BTreeSet<String>;
+
+    /// Those that call a function of a release.
+    fn wanted(function: &ReleasedFunction) -> &[Self];
+
+    /// The record as people name it.
+    fn label(&self) -> String {
+        self.id().to_string()
+    }
+}
+
+impl Trigger for Domain {
+    const KIND: &'static str = "domain";
+
+    fn owned(application: &Application) -> &BTreeSet<String> {
+        &application.domains
+    }
+
+    fn wanted(function: &ReleasedFunction) -> &[Self] {
+        &function.domains
+    }
+}
+
+impl Trigger for Subscription {
+    const KIND: &'static str = "subscription";
+
+    fn owned(application: &Application) -> &BTreeSet<String> {
+        &application.subscriptions
+    }
+
+    fn wanted(function: &ReleasedFunction) -> &[Self] {
+        &function.subscriptions
+    }
+
+    fn label(&self) -> String {
+        match self.http_method() {
+            Some(method) => format!("{method} {}", self.path),
+            None => format!("{} to {}", self.event, self.function_id),
+        }
+    }
+}
+
+impl Trigger for ScheduleRecord {
+    const KIND: &'static str = "schedule";
+
+    fn owned(application: &Application) -> &BTreeSet<String> {
+        &application.schedules
+    }
+
+    fn wanted(function: &ReleasedFunction) -> &[Self] {
+        &function.schedules
+    }
+}
+
+impl Owners {
+    pub(super) async fn read(
+        catalog: &Catalog,
+        (space, name): (&Space, &ApplicationName),
+        replace: bool,
+    ) -> Result<Self, Error> {
+        let guard = guards::count::<Application>(space.as_str());
+        let mut owners = Self {
+            application: Application::new(space.clone(), name.clone()),
+            entry: None,
+            others: Vec::new(),
+            replace,
+            guard: catalog.store.get(&guard).await?,
+        };
+        let prefix = Application::prefix_of(space.as_str());
+        for entry in catalog.store.list(&prefix).await?.entries {
+            let found = Application::clone(&Versioned::<Application>::expect(&entry)?.record);
+            if found.name == *name {
+                (owners.application, owners.entry) = (found, Some(entry));
+            } else {
+                owners.others.push(found);
+            }
+        }
+        Ok(owners)
+    }
+
+    /// Adds the application's next state to a change, which then requires that no application has taken records since.
+    pub(super) fn store(&self, next: &Application, change: &mut Change) {
+        let guard = guards::count::<Application>(next.space.as_str());
+        change.require_unchanged(guard.clone(), self.guard.as_ref());
+        change.touch([guard]);
+        change.replace(self.entry.as_ref(), next);
+    }
+
+    /// Checks that the application may write a record, and returns whether that belongs to it already.
+    fn require_free<R: Record>(
+        &self,
+        label: &str,
+        exists: bool,
+        is_owner: impl Fn(&Application) -> bool,
+    ) -> Result<bool, Error> {
+        let (noun, is_own) = (R::NOUN, is_owner(&self.application));
+        let why = match self.others.iter().find(|other| is_owner(other)) {
+            Some(other) => format!("{noun} \"{label}\" belongs to application {}.", other.name),
+            None if exists && !is_own && !self.replace => format!(
+                "{noun} \"{label}\" exists and belongs to no application: take it over with `replace` (hearth up --replace)."
+            ),
+            None => return Ok(is_own),
+        };
+        Err(refused(ErrorCode::Conflict, why))
+    }
+}
+
+/// These methods are for a staged catalog, unless they say otherwise.
+impl Catalog {
+    /// Creates a function if it is missing, since only then its versions run. Sets the version to a stored one with the wanted record,
+    /// or else to `None`. Returns how the function differs from what is in service.
+    pub(super) async fn stage_function(
+        &self,
+        owners: &Owners,
+        wanted: &mut ReleasedFunction,
+        claim: &mut ApplicationClaim,
+    ) -> Result<Option<RecordChange>, Error> {
+        let function_id = wanted.record.function_id.clone();
+        let (space, id) = (owners.application.space.as_str(), function_id.as_str());
+        let current = self.read::<Function>(space, id).await?;
+        let is_own = owners.require_free::<Function>(id, current.is_some(), |application| {
+            application.has_function(id)
+        })?;
+        let restored = wanted.version.take();
+        let Some(current) = current else {
+            // Its destinations may not exist yet.
+            let mut record = wanted.current_record();
+            record.delivery = None;
+            self.create(record).boxed().await?;
+            claim.leftovers.insert(function_id.clone());
+            return Ok(Some(record_change("create", "function", id, Vec::new())));
+        };
+        if !is_own {
+            claim.adopting.insert(function_id.clone());
+        }
+        let mut fields = changed_fields(&current, &wanted.current_record());
+        let live = owners.application.functions.get(id).copied();
+        for version in [live, restored] {
+            let Some(version) = version else { continue };
+            let version_id = PublishedVersion::id_of(id, version);
+            let Some(mut published) = self.read::<PublishedVersion>(space, &version_id).await?
+            else {
+                continue;
+            };
+            if is_unchanged(&published, &wanted.record) {
+                wanted.version = Some(version);
+                break;
+            }
+            if Some(version) == live {
+                published.function.version = None;
+                fields.extend(changed_fields(&published.function, &wanted.record));
+            }
+        }
+        let is_in_service = wanted.version.is_some() && wanted.version == live;
+        if is_in_service && self.live_target(space, id).await? != live.map(Target::all_to) {
+            fields.insert("alias".to_owned());
+        }
+        let differs = !is_in_service || !fields.is_empty();
+        Ok(differs.then(|| record_change("update", "function", id, fields)))
+    }
+
+    /// Publishes the versions that a release lacks.
+    pub(super) async fn stage_versions(&self, release: &mut Release) -> Result<(), Error> {
+        for (id, wanted) in &mut release.functions {
+            if wanted.version.is_none() {
+                let published = self.publish_for(release.number, &wanted.record).boxed();
+                let published = published.await;
+                wanted.version = Some(published.map_err(|error| in_field(id, "function", error))?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts a release into service, but for the deletion of functions. Returns the changes of all but its functions.
+    pub(super) async fn stage_switch(
+        &self,
+        owners: &Owners,
+        release: &Release,
+    ) -> Result<Vec<RecordChange>, Error> {
+        let space = &release.space;
+        for (id, version) in release.versions() {
+            let set = self.set_live(space, &id, version).boxed().await;
+            set.map_err(|error| in_field(&id, "function", error))?;
+        }
+        for (id, wanted) in &release.functions {
+            let record = wanted.current_record();
+            let current = self.read::<Function>(space.as_str(), id.as_str()).await?;
+            if current.as_ref() != Some(&record) {
+                let updated = self.update(record, None).boxed().await;
+                updated.map_err(|error| in_field(id, "function", error))?;
+            }
+        }
+        let domains = self.stage_triggers::<Domain>(owners, release);
+        let mut changes = domains.boxed().await?;
+        let subscriptions = self.stage_triggers::<Subscription>(owners, release);
+        changes.extend(subscriptions.boxed().await?);
+        let schedules = self.stage_triggers::<ScheduleRecord>(owners, release);
+        changes.extend(schedules.boxed().await?);
+        Ok(changes)
+    }
+
+    /// Sends all calls of a function's alias `live` to a version. For any catalog.
+    pub(super) async fn set_live(
+        &self,
+        space: &Space,
+        id: &FunctionId,
+        version: Version,
+    ) -> Result<(), Error> {
+        let target = Some(Target::all_to(version));
+        if self.live_target(space.as_str(), id.as_str()).await? != target {
+            let alias = Alias {
+                space: space.clone(),
+                function_id: id.clone(),
+                name: live_alias(),
+                description: None,
+                target,
+                previous: None,
+            };
+            self.set_alias(alias, Expected::Any).await?;
+        }
+        Ok(())
+    }
+
+    /// Where a function's alias `live` sends its calls. For any catalog.
+    pub(super) async fn live_target(&self, space: &str, id: &str) -> Result<Option<Target>, Error> {
+        let alias_id = Alias::id_of(id, LIVE_ALIAS);
+        let alias = self.read::<Alias>(space, &alias_id).await?;
+        Ok(alias.and_then(|alias| alias.target))
+    }
+
+    /// Deletes a record unless it is gone. For any catalog.
+    pub(super) async fn remove<R: Rules>(&self, space: &str, id: &str) -> Result<(), Error> {
+        match self.delete::<R>(space, id, None).boxed().await {
+            Err(Error::NotFound { .. }) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Deletions come first, since their paths may conflict with new ones.
+    async fn stage_triggers<R: Trigger>(
+        &self,
+        owners: &Owners,
+        release: &Release,
+    ) -> Result<Vec<RecordChange>, Error> {
+        let space = release.space.as_str();
+        let kept = ids_of::<R>(release);
+        let mut changes = Vec::new();
+        for id in R::owned(&owners.application).difference(&kept) {
+            let stored = self.read::<R>(space, id).await?;
+            let label = stored.map_or_else(|| id.clone(), |record| record.label());
+            self.remove::<R>(space, id).await?;
+            changes.push(record_change("delete", R::KIND, &label, Vec::new()));
+        }
+        let field = format!("{}s", R::KIND);
+        for (id, function) in &release.functions {
+            for wanted in R::wanted(function) {
+                let staged = self.stage_trigger(owners, wanted).await;
+                changes.extend(staged.map_err(|error| in_field(id, &field, error))?);
+            }
+        }
+        Ok(changes)
+    }
+
+    async fn stage_trigger<R: Trigger>(
+        &self,
+        owners: &Owners,
+        wanted: &R,
+    ) -> Result<Option<RecordChange>, Error> {
+        let (space, record_id, label) = (wanted.space().as_str(), wanted.id(), wanted.label());
+        let id: &str = record_id.borrow();
+        let stored = self.read::<R>(space, id).await?;
+        let is_own = owners.require_free::<R>(&label, stored.is_some(), |application| {
+            R::owned(application).contains(id)
+        })?;
+        let Some(stored) = stored else {
+            self.create(wanted.clone()).boxed().await?;
+            return Ok(Some(record_change("create", R::KIND, &label, Vec::new())));
+        };
+        let fields = changed_fields(&stored, wanted);
+        if !fields.is_empty() {
+            let updated = self.update(wanted.clone(), None).boxed().await;
+            // A route that moves to another function.
+            if matches!(updated, Err(Error::Identity { .. })) {
+                self.remove::<R>(space, id).await?;
+                self.create(wanted.clone()).boxed().await?;
+            } else {
+                updated?;
+            }
+        }
+        let differs = !is_own || !fields.is_empty();
+        Ok(differs.then(|| record_change("update", R::KIND, &label, fields)))
+    }
+}
+
+/// The ids of the records of a kind that a release names.
+pub(super) fn ids_of<R: Trigger>(release: &Release) -> BTreeSet<String> {
+    let records = release.functions.values().flat_map(R::wanted);
+    records.map(|record| record.id().to_string()).collect()
+}
+
+/// The functions of an application that a release no longer names.
+pub(super) fn dropped_functions(application: &Application, release: &Release) -> Vec<FunctionId> {
+    let ids = application.functions.keys();
+    let dropped = ids.filter(|id| !release.functions.contains_key(id.as_str()));
+    dropped.cloned().collect()
+}
+
+/// Turns what was staged into a change, if every store takes it.
+pub(super) fn bounded(transaction: Transaction) -> Result<Change, Error> {
+    let count = (transaction.writes.len()).max(transaction.preconditions.len());
+    if count > OPERATIONS_MAX {
+        let why = format!(
+            "the release needs {count} operations in one transaction of the store, expected at most {OPERATIONS_MAX}: deploy fewer changes at once"
+        );
+        return Err(refused(ErrorCode::InvalidRequest, why));
+    }
+    Ok(Change {
+        transaction,
+        ..Change::default()
+    })
+}
+
+pub(super) fn record_change(
+    action: &str,
+    kind: &str,
+    name: &str,
+    fields: impl IntoIterator<Item = String>,
+) -> RecordChange {
+    RecordChange {
+        action: action.to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        fields: fields.into_iter().collect(),
+    }
+}
+
+/// The paths of the fields in which two records differ, two levels deep.
+fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
+    let (before, after) = (json!(before), json!(after));
+    let mut fields = BTreeSet::new();
+    for outer in changed_keys(&before, &after) {
+        let inner = changed_keys(&before[outer.as_str()], &after[outer.as_str()]);
+        if inner.is_empty() {
+            fields.insert(outer);
+        } else {
+            fields.extend(inner.iter().map(|inner| format!("{outer}.{inner}")));
+        }
+    }
+    fields
+}
+
+fn changed_keys(before: &Value, after: &Value) -> Vec<String> {
+    let objects = [before, after].into_iter().filter_map(Value::as_object);
+    let keys = objects.flat_map(serde_json::Map::keys);
+    let changed = keys.filter(|key| before.get(key.as_str()) != after.get(key.as_str()));
+    changed.cloned().collect()
+}

@@ -1,0 +1,392 @@
+use config::Store;
+use config::store::MemoryStore;
+use parking_lot::Mutex;
+use protocol::application::{ReleasePlan, ReleaseStatus};
+use protocol::{Alias, Domain, Function, ScheduleRecord, Space, Subscription};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::testing::TestCatalog;
+use crate::{Backup, Expected};
+
+/// Notes what it runs, and rejects a program with the word `broken`.
+#[derive(Default)]
+struct Runs(Mutex<Vec<String>>);
+
+impl Runs {
+    fn run(&self, kind: &str, function: &Function) -> Result<(), Rejection> {
+        let program = json!(function)["provider"]["command"][0].to_string();
+        let program = program.trim_matches('"');
+        self.0.lock().push(format!("{kind} {program}"));
+        if !program.contains("broken") {
+            return Ok(());
+        }
+        Err(Rejection {
+            why: "it broke".to_owned(),
+            output: Some("traceback".to_owned()),
+        })
+    }
+}
+
+impl Verifier for Runs {
+    async fn run_command(&self, function: &Function) -> Result<(), Rejection> {
+        self.run("run", function)
+    }
+
+    async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
+        self.run("check", &candidate.function)
+    }
+}
+
+struct Shop {
+    node: TestCatalog,
+    store: Arc<dyn Store>,
+    runs: Runs,
+}
+
+impl Shop {
+    fn start() -> Self {
+        let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+        Self {
+            node: TestCatalog::start(Arc::clone(&store)),
+            store,
+            runs: Runs::default(),
+        }
+    }
+
+    async fn begin(&self, request: ReleaseRequest) -> Result<(ReleasePlan, Option<Deploy>), Error> {
+        Box::pin(self.node.catalog.begin_release(&request)).await
+    }
+
+    async fn refusal(&self, request: ReleaseRequest) -> String {
+        let before = self.store.list("").await.unwrap();
+        let error = self.begin(request).await.unwrap_err();
+        assert_eq!(self.store.list("").await.unwrap(), before);
+        error.to_string()
+    }
+
+    /// Runs a release to its end.
+    async fn apply(&self, request: ReleaseRequest) -> ReleaseView {
+        let (plan, deploy) = self.begin(request).await.unwrap();
+        deploy.unwrap().run(&self.runs).await.unwrap();
+        self.release(plan.release.unwrap().number).await
+    }
+
+    async fn release(&self, number: u64) -> ReleaseView {
+        let release = self.node.catalog.release("default", "shop", number);
+        release.await.unwrap()
+    }
+
+    async fn ids<R: Rules>(&self) -> Vec<String> {
+        let all = self.node.catalog.list::<R>("default").await.unwrap();
+        all.iter().map(|it| it.record.id().to_string()).collect()
+    }
+
+    async fn versions(&self, id: &str) -> Vec<u32> {
+        let all = self.node.catalog.versions("default", id).await.unwrap();
+        all.iter().map(|it| it.record.version.number()).collect()
+    }
+
+    /// The program that the alias `live` runs, by the node's registry.
+    fn live(&self, id: &str) -> Value {
+        let (space, id): (Space, FunctionId) = (Space::default_space(), id.parse().unwrap());
+        let (registry, live) = (self.node.registry.get(), "live".parse().unwrap());
+        let version = registry.resolve(&space, &id, &live, |_| None, 0.0).unwrap();
+        let function = &*registry.at(&space, &id, version).unwrap().function;
+        json!(function)["provider"]["command"][0].clone()
+    }
+}
+
+fn record(program: &str) -> Value {
+    json!({"type": "process", "provider": {"command": [program]}})
+}
+
+fn unowned(id: &str) -> Function {
+    Function::parse("default", Some(id), record("hand").to_string().as_bytes()).unwrap()
+}
+
+/// The spec of a function, with a route.
+fn serving(program: &str, path: &str) -> Value {
+    let route = json!({"event": "http", "method": "GET", "path": path});
+    json!({"function": record(program), "subscriptions": [route], "check": {"health": "/"}})
+}
+
+fn request(source: ReleaseSource) -> ReleaseRequest {
+    ReleaseRequest {
+        space: Space::default_space(),
+        name: "shop".parse().unwrap(),
+        author: "ada@example.com".to_owned(),
+        source,
+        mode: ReleaseMode::Apply,
+    }
+}
+
+fn spec(spec: Value) -> ReleaseRequest {
+    request(ReleaseSource::Spec(serde_json::from_value(spec).unwrap()))
+}
+
+fn deploy(functions: Value) -> ReleaseRequest {
+    spec(json!({"functions": functions}))
+}
+
+fn changes(release: &ReleaseView) -> Vec<String> {
+    let all = release.changes.iter();
+    all.map(|it| {
+        format!(
+            "{} {} {} {}",
+            it.action,
+            it.kind,
+            it.name,
+            it.fields.join(",")
+        )
+    })
+    .map(|line| line.trim_end().to_owned())
+    .collect()
+}
+
+#[tokio::test]
+async fn deploy_creates_all_records_and_a_repeat_or_dry_run_stores_nothing() {
+    let shop = Shop::start();
+    let mut web = serving("one", "/");
+    web["function"]["scaling"] = json!({"min": 2});
+    web["domains"] = json!(["shop.localhost"]);
+    web["schedules"] = json!([{"scheduleId": "nightly", "cron": "0 3 * * *"}]);
+    web["release"] = json!(["migrate"]);
+    let request = deploy(json!({"web": web}));
+    let dry_run = ReleaseRequest {
+        mode: ReleaseMode::DryRun,
+        ..request.clone()
+    };
+    let (plan, _) = shop.begin(dry_run).await.unwrap();
+    assert_eq!(shop.store.list("").await.unwrap().entries, []);
+
+    let release = shop.apply(request.clone()).await;
+    assert_eq!(release.status, ReleaseStatus::Live);
+    assert_eq!(plan.changes, release.changes);
+    let expected = [
+        "create function web",
+        "create domain shop.localhost",
+        "create subscription GET /",
+        "create schedule nightly",
+    ];
+    assert_eq!(changes(&release), expected);
+    assert_eq!(*shop.runs.0.lock(), ["run migrate", "check one"]);
+    assert_eq!(
+        shop.versions("web").await,
+        [2],
+        "that of the command is gone"
+    );
+    let registry = shop.node.registry.get();
+    let all = registry.iter().chain(registry.published());
+    let mins: Vec<_> = all.map(|it| it.function.scaling().min).collect();
+    assert_eq!(mins, [0, 2]);
+    assert_eq!(
+        registry.release_of("default", "web", Version::new(2)),
+        Some(1)
+    );
+
+    let before = shop.store.list("").await.unwrap();
+    let (plan, repeat) = shop.begin(request).await.unwrap();
+    assert!(plan.changes.is_empty() && repeat.is_none(), "{plan:?}");
+    assert_eq!(shop.store.list("").await.unwrap(), before);
+}
+
+#[tokio::test]
+async fn failed_release_leaves_only_what_served_before() {
+    let shop = Shop::start();
+    shop.apply(deploy(json!({"web": serving("one", "/")})))
+        .await;
+    let mut migrating = serving("two", "/");
+    migrating["release"] = json!(["broken"]);
+    for (web, field) in [(serving("broken", "/"), "check"), (migrating, "release")] {
+        let functions = json!({"web": web, "api": serving("api", "/api")});
+        let failed = shop.apply(deploy(functions)).await;
+        assert_eq!(failed.status, ReleaseStatus::Failed);
+        assert_eq!(
+            failed.error,
+            Some(format!("functions.web.{field}: it broke"))
+        );
+        assert_eq!(failed.output.as_deref(), Some("traceback"));
+        assert_eq!(shop.live("web"), "one");
+        assert_eq!(shop.ids::<Function>().await, ["web"]);
+        assert_eq!(shop.ids::<Subscription>().await, ["http,GET,%2F"]);
+        assert_eq!(shop.versions("web").await, [1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollbacks_restore_routes_and_removed_functions_and_go_further_back() {
+    let shop = Shop::start();
+    let mut web = serving("one", "/:a");
+    web["release"] = json!(["migrate"]);
+    shop.apply(deploy(json!({"web": web, "old": serving("old", "/:a/x")})))
+        .await;
+    shop.apply(deploy(json!({"web": serving("two", "/:a/x")})))
+        .await;
+    assert_eq!(shop.ids::<Function>().await, ["web"]);
+    shop.apply(deploy(json!({"web": serving("three", "/:b")})))
+        .await;
+    shop.runs.0.lock().clear();
+
+    let back = || request(ReleaseSource::Rollback(None));
+    let release = shop.apply(back()).await;
+    assert_eq!((release.number, release.restores), (4, Some(2)));
+    assert_eq!(release.functions, shop.release(2).await.functions);
+    assert_eq!(shop.apply(back()).await.restores, Some(1));
+    assert_eq!([shop.live("web"), shop.live("old")], ["one", "old"]);
+    assert_eq!(shop.ids::<Subscription>().await.len(), 2);
+    assert_eq!(*shop.runs.0.lock(), ["check two", "check old", "check one"]);
+    assert_eq!(shop.release(3).await.status, ReleaseStatus::Superseded);
+    assert!(shop.refusal(back()).await.contains("no earlier release"));
+}
+
+#[tokio::test]
+async fn manual_changes_are_reverted_without_a_new_version() {
+    let (shop, request) = (Shop::start(), deploy(json!({"web": serving("one", "/")})));
+    shop.apply(request.clone()).await;
+    let catalog = &shop.node.catalog;
+    catalog.update(unowned("web"), None).await.unwrap();
+    let deleted = catalog.delete::<Subscription>("default", "http,GET,%2F", None);
+    deleted.await.unwrap();
+    let release = shop.apply(request).await;
+    let expected = [
+        "update function web provider.command",
+        "create subscription GET /",
+    ];
+    assert_eq!(changes(&release), expected);
+    assert_eq!(shop.versions("web").await, [1]);
+}
+
+#[tokio::test]
+async fn refused_release_names_its_field_and_stores_nothing() {
+    let shop = Shop::start();
+    shop.node.catalog.create(unowned("web")).await.unwrap();
+    let mut secret = record("api");
+    secret["provider"]["secrets"] = json!([{"name": "missing", "env": "A"}]);
+    let many = (0..50).map(|n| (format!("f{n}"), json!({"function": record("a")})));
+    for (functions, expected) in [
+        (
+            json!({"web": serving("one", "/")}),
+            "functions.web.function: Function \"web\" exists",
+        ),
+        (
+            json!({"api": {"function": secret}}),
+            "functions.api.function.provider.secrets: ",
+        ),
+        (
+            json!({"a": serving("a", "/:a"), "b": serving("b", "/:b")}),
+            "functions.b.subscriptions: ",
+        ),
+        (Value::Object(many.collect()), "the release needs"),
+    ] {
+        let why = shop.refusal(deploy(functions)).await;
+        assert!(why.starts_with(expected), "{why}");
+    }
+
+    let replacing = spec(json!({"functions": {"web": serving("one", "/")}, "replace": true}));
+    let member = shop
+        .node
+        .catalog
+        .on_behalf_of(&accounts::Caller::instance(Space::default_space()));
+    let refused = Box::pin(member.begin_release(&replacing))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        refused.code(),
+        ErrorCode::Forbidden,
+        "processes are for admins"
+    );
+    shop.apply(replacing.clone()).await;
+    let other = ReleaseRequest {
+        name: "other".parse().unwrap(),
+        ..replacing
+    };
+    let why = shop.refusal(other).await;
+    assert!(why.ends_with("belongs to application shop."), "{why}");
+}
+
+#[tokio::test]
+async fn release_of_a_lost_node_blocks_others_until_its_lease_ends_and_then_stores_nothing() {
+    let shop = Shop::start();
+    let (_, lost) = shop
+        .begin(deploy(json!({"old": serving("old", "/")})))
+        .await
+        .unwrap();
+    let (lost, next) = (lost.unwrap(), deploy(json!({"web": serving("one", "/")})));
+    assert_eq!(shop.node.catalog.claimed_applications().len(), 1);
+    assert!(shop.refusal(next.clone()).await.contains("is under way"));
+
+    let expired = r#"{"expiresAtMs":1}"#.into();
+    shop.store
+        .put(&lost.lease.key, expired, None)
+        .await
+        .unwrap();
+    assert_eq!(shop.apply(next).await.status, ReleaseStatus::Live);
+    assert_eq!(shop.release(1).await.status, ReleaseStatus::Failed);
+    assert_eq!(shop.ids::<Function>().await, ["web"]);
+
+    let before = shop.store.list("").await.unwrap();
+    lost.run(&shop.runs).await.unwrap_err();
+    assert_eq!(shop.store.list("").await.unwrap(), before);
+}
+
+#[tokio::test]
+async fn pruning_keeps_ten_releases_and_the_versions_of_users() {
+    let shop = Shop::start();
+    let catalog = &shop.node.catalog;
+    for round in 1..=13 {
+        let web = serving(&format!("program-{round}"), "/");
+        shop.apply(deploy(json!({"web": web}))).await;
+        if round == 1 {
+            let own = catalog.publish("default", "web", None, None).await.unwrap();
+            assert!(own.is_new);
+            let (id, name) = ("web".parse().unwrap(), "first".parse().unwrap());
+            let alias = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#);
+            catalog
+                .set_alias(alias.unwrap(), Expected::Any)
+                .await
+                .unwrap();
+        }
+    }
+    let releases = catalog.releases("default", "shop").await.unwrap();
+    let numbers: Vec<_> = releases.iter().map(|release| release.number).collect();
+    assert_eq!(numbers, Vec::from_iter((4..=13).rev()));
+    let expected = Vec::from_iter([1, 2].into_iter().chain(5..=14));
+    assert_eq!(shop.versions("web").await, expected);
+}
+
+#[tokio::test]
+async fn imported_application_is_deleted_with_its_own_records_only() {
+    let (from, shop) = (Shop::start(), Shop::start());
+    let mut web = serving("one", "/");
+    web["domains"] = json!(["shop.localhost"]);
+    web["schedules"] = json!([{"every": "1h", "data": {"a": 1}}]);
+    let request = deploy(json!({"web": web}));
+    from.apply(request.clone()).await;
+    let backup =
+        |shop: &Shop| Backup::new(Arc::clone(&shop.store), crate::testing::vault(&shop.store));
+    let records = backup(&from).export().await.unwrap();
+    backup(&shop).import(&records, "test", None).await.unwrap();
+    assert_eq!(shop.begin(request.clone()).await.unwrap().0.changes, []);
+
+    let catalog = &shop.node.catalog;
+    catalog.create(unowned("other")).await.unwrap();
+    let own = Subscription::parse("default", br#"{"event":"a","functionId":"web"}"#).unwrap();
+    catalog.create(own).await.unwrap();
+    let delete = || Box::pin(catalog.delete_application(&request.space, &request.name));
+    assert_eq!(delete().await.unwrap_err().code(), ErrorCode::Conflict);
+    assert_eq!(shop.ids::<Subscription>().await.len(), 2);
+    let deleted = catalog.delete::<Subscription>("default", "a,web,%2F", None);
+    deleted.await.unwrap();
+    delete().await.unwrap();
+    assert_eq!(shop.ids::<Function>().await, ["other"]);
+    for prefix in [
+        Application::PREFIX,
+        Release::PREFIX,
+        Domain::PREFIX,
+        ScheduleRecord::PREFIX,
+        "deploys/",
+    ] {
+        assert_eq!(shop.store.count(prefix).await.unwrap(), 0, "{prefix}");
+    }
+}

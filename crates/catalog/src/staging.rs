@@ -1,0 +1,256 @@
+//! Collects changes of the catalog in memory, so that they pass all its rules and are then stored in one transaction, or not at all.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use config::store::{Entry, Error, Listing, Precondition, Transaction, Watch, Write};
+use config::{Revision, Store};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::Catalog;
+
+/// The revision of every staged entry.
+const STAGED: Revision = Revision(u64::MAX);
+
+/// A store that shows the records of another one with the staged writes, and never writes to it. For one task at a time.
+#[derive(Debug)]
+pub(crate) struct Staging {
+    base: Arc<dyn Store>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    writes: BTreeMap<String, StagedWrite>,
+    /// What must hold of the base.
+    preconditions: BTreeMap<String, Precondition>,
+}
+
+#[derive(Debug, Clone)]
+struct StagedWrite {
+    /// The revision in the base when the key was first written.
+    before: Option<Revision>,
+    /// `None` deletes the record.
+    value: Option<Bytes>,
+}
+
+impl Catalog {
+    /// A catalog with the same rights, whose changes are only staged. Its records are complete: it resolves no image, and a record
+    /// inherits nothing from the one that it replaces.
+    pub(crate) fn stage(&self) -> (Self, Arc<Staging>) {
+        let staging = Arc::new(Staging {
+            base: Arc::clone(&self.store),
+            state: Mutex::default(),
+        });
+        let catalog = Self {
+            store: Arc::clone(&staging) as Arc<dyn Store>,
+            is_staged: true,
+            lease: None,
+            exclusive_changes: Arc::new(Semaphore::new(1)),
+            ..self.clone()
+        };
+        (catalog, staging)
+    }
+}
+
+impl Staging {
+    /// All that was staged, as one transaction for the base.
+    pub(crate) fn transaction(&self) -> Transaction {
+        let state = self.state.lock();
+        let writes = state.writes.iter().map(|(key, write)| match &write.value {
+            Some(value) => Write::Put(key.clone(), value.clone()),
+            None => Write::Delete(key.clone()),
+        });
+        Transaction {
+            preconditions: state.preconditions.clone().into_iter().collect(),
+            writes: writes.collect(),
+        }
+    }
+
+    fn staged(&self, key: &str) -> Option<StagedWrite> {
+        self.state.lock().writes.get(key).cloned()
+    }
+
+    fn staged_under(&self, prefix: &str) -> Vec<(String, StagedWrite)> {
+        let mut writes = Vec::from_iter(self.state.lock().writes.clone());
+        writes.retain(|(key, _)| key.starts_with(prefix));
+        writes
+    }
+
+    /// How many records under a prefix the staged writes replace or delete, and how many they store.
+    fn counts_under(&self, prefix: &str) -> (usize, usize) {
+        let writes = self.staged_under(prefix);
+        let before = writes.iter().filter(|(_, write)| write.before.is_some());
+        let after = writes.iter().filter(|(_, write)| write.value.is_some());
+        (before.count(), after.count())
+    }
+
+    /// Checks a precondition, and returns what must hold of the base for it; `None` if it does not hold.
+    async fn check(
+        &self,
+        key: &str,
+        precondition: Precondition,
+    ) -> Result<Option<Precondition>, Error> {
+        if let Precondition::FewerThan(max) = precondition {
+            let (before, after) = self.counts_under(key);
+            let max = max.saturating_add(before).saturating_sub(after);
+            let holds = self.base.count(key).await? < max;
+            return Ok(holds.then_some(Precondition::FewerThan(max)));
+        }
+        let (revision, of_base) = match self.staged(key) {
+            // A guard that was moved without being read still guards against concurrent changes.
+            Some(write) => (
+                write.value.map(|_| STAGED),
+                write.before.map_or(Precondition::Absent, Precondition::At),
+            ),
+            None => {
+                let entry = self.base.get(key).await?;
+                (entry.map(|entry| entry.revision), precondition)
+            }
+        };
+        let holds = match precondition {
+            Precondition::Absent => revision.is_none(),
+            Precondition::At(at) => revision == Some(at),
+            Precondition::Present | Precondition::FewerThan(_) => revision.is_some(),
+        };
+        Ok(holds.then_some(of_base))
+    }
+}
+
+impl StagedWrite {
+    fn into_entry(self, key: String) -> Option<Entry> {
+        Some(Entry {
+            key,
+            value: self.value?,
+            revision: STAGED,
+        })
+    }
+}
+
+#[async_trait]
+impl Store for Staging {
+    async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
+        match self.staged(key) {
+            Some(write) => Ok(write.into_entry(key.to_owned())),
+            None => self.base.get(key).await,
+        }
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Listing, Error> {
+        let mut listing = self.base.list(prefix).await?;
+        for (key, write) in self.staged_under(prefix) {
+            listing.entries.retain(|entry| entry.key != key);
+            listing.entries.extend(write.into_entry(key));
+        }
+        listing.entries.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(listing)
+    }
+
+    async fn list_page(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<Entry>, Error> {
+        let mut entries = self.list(prefix).await?.entries;
+        entries.retain(|entry| after.is_none_or(|after| entry.key.as_str() > after));
+        entries.truncate(max);
+        Ok(entries)
+    }
+
+    async fn count(&self, prefix: &str) -> Result<usize, Error> {
+        let (before, after) = self.counts_under(prefix);
+        Ok((self.base.count(prefix).await? + after).saturating_sub(before))
+    }
+
+    fn checks_counts(&self) -> bool {
+        self.base.checks_counts()
+    }
+
+    async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
+        let (mut preconditions, mut writes) = (Vec::new(), Vec::new());
+        for (key, precondition) in transaction.preconditions {
+            match self.check(&key, precondition).await? {
+                Some(of_base) => preconditions.push((key, of_base)),
+                None => return Err(Error::Precondition { key }),
+            }
+        }
+        for write in transaction.writes {
+            let (key, value) = match write {
+                Write::Put(key, value) => (key, Some(value)),
+                Write::Delete(key) => (key, None),
+            };
+            let before = match self.staged(&key) {
+                Some(staged) => staged.before,
+                None => self.base.get(&key).await?.map(|entry| entry.revision),
+            };
+            writes.push((key, StagedWrite { before, value }));
+        }
+        let mut state = self.state.lock();
+        for (key, later) in preconditions {
+            let known = state.preconditions.entry(key).or_insert(later);
+            // Of two revisions the earlier one stays, so that the base refuses what was staged from both.
+            *known = match (*known, later) {
+                (Precondition::Present, Precondition::At(_)) => later,
+                (Precondition::FewerThan(a), Precondition::FewerThan(b)) => {
+                    Precondition::FewerThan(a.min(b))
+                }
+                (earlier, _) => earlier,
+            };
+        }
+        state.writes.extend(writes);
+        Ok(STAGED)
+    }
+
+    /// Ends at once: nothing follows staged records.
+    fn watch(&self, _prefix: &str, _after: Revision) -> Watch {
+        mpsc::channel(1).1
+    }
+
+    fn staleness(&self) -> Duration {
+        self.base.staleness()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use config::store::MemoryStore;
+    use protocol::{ErrorCode, Function, Subscription};
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::TestCatalog;
+
+    fn route(path: &str) -> Subscription {
+        let body = json!({"event": "http", "method": "GET", "path": path, "functionId": "f"});
+        Subscription::parse("default", body.to_string().as_bytes()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn staged_changes_conflict_with_each_other_and_with_concurrent_ones() {
+        let store = Arc::new(MemoryStore::new());
+        let node = TestCatalog::start(Arc::clone(&store) as Arc<dyn Store>);
+        let catalog = &node.catalog;
+        let body = br#"{"type":"http","provider":{"url":"http://a.example"}}"#;
+        let function = Function::parse("default", Some("f"), body).unwrap();
+        catalog.create(function).await.unwrap();
+        let old = catalog.create(route("/:old")).await.unwrap().record;
+        let before = store.list("").await.unwrap();
+
+        let (staged, staging) = catalog.stage();
+        let deleted = staged.delete::<Subscription>("default", old.subscription_id.as_str(), None);
+        deleted.await.unwrap();
+        staged.create(route("/:new")).await.unwrap();
+        let refused = staged.create(route("/:other")).await.unwrap_err();
+        assert_eq!(refused.code(), ErrorCode::Conflict);
+        assert_eq!(store.list("").await.unwrap(), before);
+
+        catalog.create(route("/:old/a")).await.unwrap();
+        let refused = store.commit(staging.transaction()).await.unwrap_err();
+        assert!(matches!(refused, Error::Precondition { .. }), "{refused}");
+    }
+}

@@ -1,0 +1,259 @@
+//! Applications and their releases.
+
+use std::sync::Arc;
+
+use accounts::Caller;
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use catalog::applications::{ReleaseMode, ReleaseRequest, ReleaseSource};
+use futures_util::FutureExt;
+use gateway_core::{Error, Query, Segments, Shared};
+use http::StatusCode;
+use protocol::api::Errors;
+use protocol::application::{
+    Application, ApplicationSpec, ApplicationView, ReleasePlan, ReleaseView,
+};
+use protocol::{ApplicationName, Space};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{JsonLine, gone, read_body, read_json};
+
+/// The author of a release whose caller has no account.
+const OPERATOR: &str = "operator";
+
+/// The applications of a space.
+#[derive(Serialize, ToSchema)]
+struct Applications {
+    /// The applications, by name.
+    applications: Vec<ApplicationView>,
+}
+
+/// The releases of an application.
+#[derive(Serialize, ToSchema)]
+struct Releases {
+    /// The releases that are kept, the newest first.
+    releases: Vec<ReleaseView>,
+}
+
+/// What a rollback restores.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ReleaseToRestore {
+    /// The release; when absent, the one that was in service before the current one.
+    release: Option<u64>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(rename_all = "camelCase")]
+struct ReleaseQuery {
+    /// Check and compare, and store nothing.
+    #[serde(default)]
+    dry_run: bool,
+    /// With `dryRun`: do not look up images, which are still to be built.
+    #[serde(default)]
+    unbuilt: bool,
+}
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(read, delete))
+        .routes(routes!(list_releases, deploy))
+        .routes(routes!(read_release))
+        .routes(routes!(roll_back))
+}
+
+/// List the applications of a space.
+#[utoipa::path(
+    get,
+    operation_id = "list_applications",
+    path = "/v1/spaces/{space}/applications",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    responses((status = 200, description = "The applications", body = Applications)),
+)]
+async fn list(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+) -> Result<JsonLine<Applications>, Error> {
+    let stored = shared.catalog().list::<Application>(&space).await?;
+    let applications = stored.iter().map(|stored| stored.record.view()).collect();
+    Ok(JsonLine(Applications { applications }))
+}
+
+/// Read an application.
+#[utoipa::path(
+    get,
+    operation_id = "read_application",
+    path = "/v1/spaces/{space}/applications/{name}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application")),
+    responses(
+        (status = 200, description = "The application", body = ApplicationView),
+        (status = 404, description = "There is no such application", body = Errors),
+    ),
+)]
+async fn read(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, name)): Segments<(String, String)>,
+) -> Result<JsonLine<ApplicationView>, Error> {
+    let stored = shared.catalog().get::<Application>(&space, &name).await?;
+    Ok(JsonLine(stored.record.view()))
+}
+
+/// Delete an application with its releases, functions, domains, subscriptions and schedules.
+#[utoipa::path(
+    delete,
+    operation_id = "delete_application",
+    path = "/v1/spaces/{space}/applications/{name}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application")),
+    responses(
+        (status = 204, description = "Removed"),
+        (status = 404, description = "There is no such application", body = Errors),
+        (status = 409, description = "A release is under way", body = Errors),
+    ),
+)]
+async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, name)): Segments<(Space, ApplicationName)>,
+) -> Result<Response, Error> {
+    let deleted = shared.catalog().delete_application(&space, &name);
+    deleted.boxed().await?;
+    Ok(gone())
+}
+
+/// List the releases of an application.
+#[utoipa::path(
+    get,
+    operation_id = "list_releases",
+    path = "/v1/spaces/{space}/applications/{name}/releases",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application")),
+    responses(
+        (status = 200, description = "The releases", body = Releases),
+        (status = 404, description = "There is no such application", body = Errors),
+    ),
+)]
+async fn list_releases(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, name)): Segments<(String, String)>,
+) -> Result<JsonLine<Releases>, Error> {
+    let releases = shared.catalog().releases(&space, &name).await?;
+    Ok(JsonLine(Releases { releases }))
+}
+
+/// Read a release.
+#[utoipa::path(
+    get,
+    operation_id = "read_release",
+    path = "/v1/spaces/{space}/applications/{name}/releases/{number}",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ("number" = u64, Path, description = "The release's number")),
+    responses(
+        (status = 200, description = "The release", body = ReleaseView),
+        (status = 404, description = "There is no such release", body = Errors),
+    ),
+)]
+async fn read_release(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, name, number)): Segments<(String, String, u64)>,
+) -> Result<JsonLine<ReleaseView>, Error> {
+    let release = shared.catalog().release(&space, &name, number).await?;
+    Ok(JsonLine(release))
+}
+
+/// Deploy an application: run its release commands, check its new versions, and then switch all its records at once.
+#[utoipa::path(
+    post,
+    operation_id = "create_release",
+    path = "/v1/spaces/{space}/applications/{name}/releases",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
+    request_body = ApplicationSpec,
+    responses(
+        (status = 200, description = "Nothing differs, or it was a dry run", body = ReleasePlan),
+        (status = 202, description = "The release has begun", body = ReleasePlan),
+        (status = 404, description = "An image does not exist", body = Errors),
+        (status = 409, description = "Another release is under way, or a record is not the application's", body = Errors),
+    ),
+)]
+async fn deploy(
+    State(shared): State<Arc<Shared>>,
+    Segments(place): Segments<(Space, ApplicationName)>,
+    Query(query): Query<ReleaseQuery>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let spec = read_json(&shared, request, "an application with its functions").await?;
+    release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await
+}
+
+/// Put an earlier release into service again, as a new release.
+#[utoipa::path(
+    post,
+    operation_id = "roll_back_application",
+    path = "/v1/spaces/{space}/applications/{name}/rollback",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
+    request_body = Option<ReleaseToRestore>,
+    responses(
+        (status = 200, description = "Nothing differs, or it was a dry run", body = ReleasePlan),
+        (status = 202, description = "The release has begun", body = ReleasePlan),
+        (status = 404, description = "There is no such application or release", body = Errors),
+        (status = 409, description = "Another release is under way, or there is none to return to", body = Errors),
+    ),
+)]
+async fn roll_back(
+    State(shared): State<Arc<Shared>>,
+    Segments(place): Segments<(Space, ApplicationName)>,
+    Query(query): Query<ReleaseQuery>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (_, body) = read_body(&shared, request).await?;
+    let sent: ReleaseToRestore = match body.trim_ascii() {
+        b"" | b"null" => ReleaseToRestore::default(),
+        body => serde_json::from_slice(body).map_err(|why| {
+            Error::invalid(format!(
+                "the body cannot be read, expected none or {{\"release\": NUMBER}}: {why}"
+            ))
+        })?,
+    };
+    let source = ReleaseSource::Rollback(sent.release);
+    release(&shared, &caller, place, &query, source).await
+}
+
+async fn release(
+    shared: &Arc<Shared>,
+    caller: &Caller,
+    (space, name): (Space, ApplicationName),
+    query: &ReleaseQuery,
+    source: ReleaseSource,
+) -> Result<Response, Error> {
+    let mode = match (query.dry_run, query.unbuilt) {
+        (false, false) => ReleaseMode::Apply,
+        (true, false) => ReleaseMode::DryRun,
+        (true, true) => ReleaseMode::Unbuilt,
+        (false, true) => return Err(Error::invalid("unbuilt is true, expected dryRun=true too")),
+    };
+    let request = ReleaseRequest {
+        space,
+        name,
+        author: caller.email().unwrap_or(OPERATOR).to_owned(),
+        source,
+        mode,
+    };
+    let catalog = shared.catalog().on_behalf_of(caller);
+    let plan = crate::releases::start(shared, catalog, request).await?;
+    let status = match plan.release {
+        Some(_) => StatusCode::ACCEPTED,
+        None => StatusCode::OK,
+    };
+    Ok((status, JsonLine(plan)).into_response())
+}

@@ -1,0 +1,61 @@
+//! Runs the releases of applications on this node, and ends those of nodes that have stopped.
+
+mod verify;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::Catalog;
+use catalog::applications::ReleaseRequest;
+use futures_util::FutureExt;
+use gateway_core::{Error, Shared};
+use protocol::application::ReleasePlan;
+use tokio::sync::oneshot;
+
+use self::verify::NodeVerifier;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Ends releases and deletions whose lease has expired, until dropped. Sends no request to the store while none is under way.
+pub async fn sweep(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let catalog = shared.catalog();
+        for (space, name) in catalog.claimed_applications() {
+            let recovered = catalog.recover_application(space.as_str(), name.as_str());
+            if let Err(error) = recovered.boxed().await {
+                tracing::debug!(%space, application = %name, %error, "claim of application not checked or not ended, retrying");
+            }
+        }
+    }
+}
+
+/// Begins a release with the rights of `catalog`. It goes on in a task, also when the client disconnects.
+pub(crate) async fn start(
+    shared: &Arc<Shared>,
+    catalog: Catalog,
+    request: ReleaseRequest,
+) -> Result<ReleasePlan, Error> {
+    let (sender, receiver) = oneshot::channel();
+    let job = run(Arc::clone(shared), catalog, request, sender);
+    shared.tasks.spawn(job.boxed());
+    Ok(receiver.await.map_err(|_| Error::lost())??)
+}
+
+async fn run(
+    shared: Arc<Shared>,
+    catalog: Catalog,
+    request: ReleaseRequest,
+    sender: oneshot::Sender<Result<ReleasePlan, catalog::Error>>,
+) {
+    let (answer, deploy) = match catalog.begin_release(&request).boxed().await {
+        Ok((plan, deploy)) => (Ok(plan), deploy),
+        Err(error) => (Err(error), None),
+    };
+    let _ = sender.send(answer);
+    let Some(deploy) = deploy else { return };
+    let verifier = NodeVerifier(shared);
+    if let Err(error) = deploy.run(&verifier).boxed().await {
+        tracing::warn!(space = %request.space, application = %request.name, %error, "end of release not stored; a sweep ends it");
+    }
+}

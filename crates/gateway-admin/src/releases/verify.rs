@@ -1,0 +1,279 @@
+//! Runs the release commands and the checks of new versions through the invoker.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::invoker::Request;
+use bytes::Bytes;
+use catalog::applications::{Candidate, Rejection, Verifier};
+use futures_util::StreamExt;
+use gateway_core::Shared;
+use protocol::application::VersionCheck;
+use protocol::function::{Contract, EventFormat};
+use protocol::invocation::{AnswerRule, Body, Call, Outcome, TraceContext};
+use protocol::{Effect, ErrorCode, Failure, Function, InvocationId, Reply};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use support::Backoff;
+use support::clock::now_ms;
+use tokio::time::Instant;
+
+/// How long a call is repeated while nodes have no room for it, or the version says that it is not ready.
+const WARM_UP: Duration = Duration::from_secs(60);
+/// How long a check is repeated after any other wrong status.
+const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
+const PAUSES: Backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(1));
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
+const OUTPUT_BYTES_MAX: usize = 8 * 1024;
+
+/// Runs the code of a release on any node of the cluster.
+pub(super) struct NodeVerifier(pub(super) Arc<Shared>);
+
+/// A line of a function's output.
+#[derive(Deserialize)]
+struct Line {
+    #[serde(alias = "atMs")]
+    at_ms: u64,
+    instance: String,
+    #[serde(default)]
+    invocations: Vec<String>,
+    text: String,
+}
+
+impl Verifier for NodeVerifier {
+    async fn run_command(&self, function: &Function) -> Result<(), Rejection> {
+        let call = Call {
+            answer: AnswerRule::Output,
+            ..Call::default()
+        };
+        let request = request(function, Some(call), None);
+        let reply = self.invoke(&request, Instant::now() + WARM_UP).await;
+        let reply = reply.map_err(|failure| Rejection {
+            why: format!("the command did not run to its end: {failure}"),
+            output: None,
+        })?;
+        let why = match reply.ended.as_deref() {
+            Some(ended) if ended.outcome != Outcome::Ok => ended.why.as_deref(),
+            _ => return Ok(()),
+        };
+        Err(Rejection {
+            why: format!("the command failed: {}", why.unwrap_or("no reason")),
+            output: body_text(&reply),
+        })
+    }
+
+    async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
+        let (function, since_ms) = (&candidate.function, now_ms());
+        let request = check_request(candidate);
+        let Err(mut rejection) = self.probe(candidate, &request).await else {
+            return Ok(());
+        };
+        let lines = tokio::time::timeout(OUTPUT_TIMEOUT, self.lines(function)).await;
+        let logged = output_of(&lines.unwrap_or_default(), request.id.as_str(), since_ms);
+        rejection.output = logged.or(rejection.output);
+        Err(rejection)
+    }
+}
+
+impl NodeVerifier {
+    async fn probe(&self, candidate: &Candidate, request: &Request) -> Result<(), Rejection> {
+        let until = Instant::now() + WARM_UP;
+        let (mut first_answer, mut pauses) = (None::<Instant>, PAUSES);
+        loop {
+            let reply = self.invoke(request, until).await;
+            let reply = reply.map_err(|failure| Rejection {
+                why: format!("the new version failed: {failure}"),
+                output: None,
+            })?;
+            let status = status_of(&candidate.function, &reply);
+            let (path, expected) = match &candidate.check {
+                VersionCheck::Health(path) if !(200..300).contains(&status) => (path, "2xx"),
+                VersionCheck::Responds(path) if status >= 500 => (path, "a status below 500"),
+                _ => return Ok(()),
+            };
+            let patience = match status {
+                502..=504 => WARM_UP,
+                _ => WRONG_STATUS_PATIENCE,
+            };
+            let waited = first_answer.get_or_insert_with(Instant::now).elapsed();
+            if waited >= patience || self.0.closing.is_cancelled() {
+                return Err(Rejection {
+                    why: format!("GET {path} answered {status}, expected {expected}"),
+                    output: body_text(&reply),
+                });
+            }
+            drop(reply);
+            tokio::time::sleep(pauses.next_pause()).await;
+        }
+    }
+
+    /// Repeats an invocation only while nothing has run.
+    async fn invoke(&self, request: &Request, until: Instant) -> Result<Reply, Failure> {
+        let mut pauses = PAUSES;
+        loop {
+            let failure = match self.0.node.invoke(request.clone()).await {
+                Ok(completed) => return Ok(completed.reply),
+                Err(failed) => failed.failure,
+            };
+            if !is_transient(&failure) || Instant::now() >= until || self.0.closing.is_cancelled() {
+                return Err(failure);
+            }
+            tokio::time::sleep(pauses.next_pause()).await;
+        }
+    }
+
+    async fn lines(&self, function: &Function) -> Vec<Line> {
+        let (space, id) = (&function.space, &function.function_id);
+        let mut chunks = self.0.node.output(space, id, false).await;
+        let mut lines = Vec::new();
+        while let Some(Ok(chunk)) = chunks.next().await {
+            let texts = chunk.split(|byte| *byte == b'\n');
+            lines.extend(texts.filter_map(|text| serde_json::from_slice::<Line>(text).ok()));
+        }
+        lines
+    }
+}
+
+/// Whether nothing ran, and may soon: a node has no room, or does not know the version yet.
+fn is_transient(failure: &Failure) -> bool {
+    failure.effect == Effect::Refused
+        && matches!(
+            failure.code,
+            ErrorCode::Overloaded
+                | ErrorCode::FunctionBusy
+                | ErrorCode::RateLimited
+                | ErrorCode::Draining
+                | ErrorCode::NotFound
+                | ErrorCode::FunctionNotFound
+        )
+}
+
+fn request(function: &Function, call: Option<Call>, payload: Option<&Value>) -> Request {
+    Request {
+        id: InvocationId::random(),
+        space: function.space.clone(),
+        function_id: function.function_id.clone(),
+        version: function.version,
+        payload: payload.map(Value::to_string).unwrap_or_default().into(),
+        content_type: payload.map_or("", |_| "application/json").to_owned(),
+        call: call.map(Arc::new),
+        trace: TraceContext::default(),
+        begun: None,
+    }
+}
+
+fn check_request(candidate: &Candidate) -> Request {
+    let function = &candidate.function;
+    let target = match &candidate.check {
+        VersionCheck::Invoke(payload) => return request(function, None, Some(payload)),
+        VersionCheck::Health(target) | VersionCheck::Responds(target) => target,
+    };
+    if takes_requests_as_events(function) {
+        let event = request_event(target, candidate.host.as_deref().unwrap_or("localhost"));
+        return request(function, None, Some(&event));
+    }
+    // A webhook has a host of its own.
+    let host = candidate.host.clone().filter(|_| function.is_pooled());
+    let call = Call {
+        method: "GET".to_owned(),
+        target: target.clone(),
+        headers: Vec::from_iter(host.map(|host| ("host".to_owned(), Bytes::from(host)))),
+        answer: AnswerRule::Whole,
+        // The status is enough, and the body may never end.
+        may_stream: true,
+        ..Call::default()
+    };
+    request(function, Some(call), None)
+}
+
+fn takes_requests_as_events(function: &Function) -> bool {
+    function.contract() == Some(Contract::Lambda)
+        || matches!(
+            function.event_format(),
+            EventFormat::ApigatewayV2
+                | EventFormat::ApigatewayV1
+                | EventFormat::Alb
+                | EventFormat::AlbMultiValue
+        )
+}
+
+/// A `GET` in the payload format 2.0 of AWS, with the fields by which handlers of the earlier formats route.
+fn request_event(target: &str, host: &str) -> Value {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let http = json!({"method": "GET", "path": path, "protocol": "HTTP/1.1", "sourceIp": "127.0.0.1", "userAgent": "hearth"});
+    json!({
+        "version": "2.0",
+        "routeKey": "$default",
+        "rawPath": path,
+        "rawQueryString": query,
+        "httpMethod": "GET",
+        "path": path,
+        "headers": {"host": host},
+        "requestContext": {"http": http, "domainName": host, "routeKey": "$default", "stage": "$default", "timeEpoch": now_ms()},
+        "isBase64Encoded": false,
+    })
+}
+
+fn status_of(function: &Function, reply: &Reply) -> u64 {
+    let in_body = match &reply.body {
+        Body::Whole(body) if takes_requests_as_events(function) => {
+            serde_json::from_slice::<Value>(body).ok()
+        }
+        _ => None,
+    };
+    let status = in_body.and_then(|answer| answer["statusCode"].as_u64());
+    status.unwrap_or_else(|| reply.status.into())
+}
+
+/// The last output of the instances that got an invocation or, if none printed anything for it, of those that are new since a time.
+fn output_of(lines: &[Line], invocation: &str, since_ms: u64) -> Option<String> {
+    let instances = |is_selected: &dyn Fn(&Line) -> bool| -> BTreeSet<String> {
+        let selected = lines.iter().filter(|line| is_selected(line));
+        selected.map(|line| line.instance.clone()).collect()
+    };
+    let called = instances(&|line| line.invocations.iter().any(|id| id == invocation));
+    let older = instances(&|line| line.at_ms < since_ms);
+    let selected = lines.iter().filter(|line| {
+        called.contains(&line.instance) || (called.is_empty() && !older.contains(&line.instance))
+    });
+    let texts: Vec<&str> = selected.map(|line| line.text.as_str()).collect();
+    tail(texts.join("\n").as_bytes())
+}
+
+fn body_text(reply: &Reply) -> Option<String> {
+    match &reply.body {
+        Body::Whole(body) => tail(body),
+        Body::Stream(_) => None,
+    }
+}
+
+fn tail(output: &[u8]) -> Option<String> {
+    let kept = &output[output.len().saturating_sub(OUTPUT_BYTES_MAX)..];
+    (!kept.is_empty()).then(|| String::from_utf8_lossy(kept).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_leaves_out_the_instances_in_service() {
+        let line = |at_ms: u64, instance: &str, invocation: &str, text: &str| Line {
+            at_ms,
+            instance: instance.to_owned(),
+            invocations: vec![invocation.to_owned()],
+            text: text.to_owned(),
+        };
+        let lines = [
+            line(1, "old", "visitor", "GET /"),
+            line(5, "new", "", "starting"),
+            line(6, "old", "visitor", "GET /"),
+            line(7, "new", "check", "KeyError"),
+        ];
+        let expected = Some("starting\nKeyError");
+        assert_eq!(output_of(&lines, "check", 9).as_deref(), expected);
+        assert_eq!(output_of(&lines, "silent", 4).as_deref(), expected);
+        assert_eq!(output_of(&lines, "silent", 9), None);
+    }
+}

@@ -1,0 +1,261 @@
+//! Reads the records that an application's spec asks for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
+
+use super::{ApplicationSpec, FunctionSpec, LIVE_ALIAS, ReleasedFunction, VersionCheck};
+use crate::domain::Domain;
+use crate::function::{Contract, Function, Provider};
+use crate::id::{AliasName, FunctionId, Space};
+use crate::invocation::Call;
+use crate::record::Record;
+use crate::schedule::ScheduleRecord;
+use crate::subscription::Subscription;
+
+const COMMIT_LEN_MAX: usize = 200;
+
+/// How long a release command may run: ten minutes.
+const COMMAND_TIMEOUT_MS: u32 = 600_000;
+
+/// Why a spec is refused. The text begins with the field.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Invalid(pub String);
+
+/// A field of a [`FunctionSpec`], and what is wrong with it.
+type FieldError = (&'static str, String);
+
+/// The alias [`LIVE_ALIAS`].
+///
+/// # Panics
+/// Never: the name is valid.
+pub fn live_alias() -> AliasName {
+    LIVE_ALIAS.parse().expect("the name is valid")
+}
+
+impl ApplicationSpec {
+    /// Reads and checks the records of each function.
+    ///
+    /// # Errors
+    /// [`Invalid`], with the first field that is wrong.
+    pub fn records(
+        &self,
+        space: &Space,
+    ) -> Result<BTreeMap<FunctionId, ReleasedFunction>, Invalid> {
+        if self.functions.is_empty() {
+            let why = "functions is empty, expected at least one function";
+            return Err(Invalid(why.to_owned()));
+        }
+        let commit = self.commit.as_deref().unwrap_or_default();
+        if commit.len() > COMMIT_LEN_MAX || commit.contains(char::is_control) {
+            return Err(Invalid(format!(
+                "commit is {commit:?}, expected at most {COMMIT_LEN_MAX} bytes without control characters"
+            )));
+        }
+        let (mut functions, mut keys) = (BTreeMap::new(), BTreeSet::new());
+        for (id, spec) in &self.functions {
+            let invalid =
+                |(field, why): FieldError| Invalid(format!("functions.{id}.{field}: {why}"));
+            let function = spec.records(space, id).map_err(invalid)?;
+            require_unique("domains", &function.domains, &mut keys).map_err(invalid)?;
+            require_unique("subscriptions", &function.subscriptions, &mut keys).map_err(invalid)?;
+            require_unique("schedules", &function.schedules, &mut keys).map_err(invalid)?;
+            functions.insert(id.clone(), function);
+        }
+        Ok(functions)
+    }
+}
+
+impl FunctionSpec {
+    fn records(&self, space: &Space, id: &FunctionId) -> Result<ReleasedFunction, FieldError> {
+        let body = Value::Object(self.function.clone()).to_string();
+        let mut record = Function::parse(space.as_str(), Some(id.as_str()), body.as_bytes())
+            .map_err(|why| ("function", why.to_string()))?;
+        record.fill_hops_max(None);
+        record.default_freeze();
+        if let Some(VersionCheck::Health(path) | VersionCheck::Responds(path)) = &self.check {
+            let call = Call {
+                target: path.clone(),
+                ..Call::default()
+            };
+            if !call.is_well_formed() {
+                let why = format!("the path is {path:?}, expected one such as /healthz");
+                return Err(("check", why));
+            }
+        }
+        let mut function = ReleasedFunction {
+            record,
+            version: None,
+            check: self.check.clone(),
+            command: self.release.clone(),
+            domains: Vec::new(),
+            subscriptions: Vec::new(),
+            schedules: Vec::new(),
+        };
+        if !self.release.is_empty() && function.command_record().is_none() {
+            let why = "a command is set, expected none: only containers without a zip archive and processes run one";
+            return Err(("release", why.to_owned()));
+        }
+        for name in &self.domains {
+            function.domains.push(Domain {
+                space: space.clone(),
+                name: name.clone(),
+                function_id: id.clone(),
+                alias: Some(live_alias()),
+                authorizer_id: self.authorizer_id.clone(),
+            });
+        }
+        for fields in &self.subscriptions {
+            let body = with_target(fields, id);
+            let mut subscription = Subscription::parse(space.as_str(), body.as_bytes())
+                .map_err(|why| ("subscriptions", why.to_string()))?;
+            subscription.fill_when_full(None);
+            function.subscriptions.push(subscription);
+        }
+        for fields in &self.schedules {
+            let mut named = fields.clone();
+            let derive = || Value::from(schedule_id(fields, id));
+            named.entry("scheduleId").or_insert_with(derive);
+            let body = with_target(&named, id);
+            let schedule = ScheduleRecord::parse(space.as_str(), None, body.as_bytes());
+            let schedule = schedule.map_err(|why| ("schedules", why.to_string()))?;
+            function.schedules.push(schedule);
+        }
+        Ok(function)
+    }
+}
+
+impl ReleasedFunction {
+    /// The record that runs the release command once; `None` without a command, or if the function cannot run one. The command
+    /// replaces the entry point of an image, which could ignore its arguments and start the server.
+    pub fn command_record(&self) -> Option<Function> {
+        if self.command.is_empty() {
+            return None;
+        }
+        let mut record = Function {
+            scaling: None,
+            delivery: None,
+            event_format: None,
+            ..self.record.clone()
+        };
+        match &mut record.provider {
+            Provider::Container(container) if container.package.is_none() => {
+                container.entrypoint.clone_from(&self.command);
+                container.command.clear();
+                container.port = None;
+                container.contract = Some(Contract::Stdio);
+            }
+            Provider::Process(process) => {
+                process.command.clone_from(&self.command);
+                process.contract = Some(Contract::Stdio);
+            }
+            _ => return None,
+        }
+        let limits = record.limits.get_or_insert_default();
+        limits.timeout_ms = Some(COMMAND_TIMEOUT_MS);
+        limits.concurrency = None;
+        Some(record)
+    }
+
+    /// The function's current record. It has no `scaling.min`, since the version in service keeps those instances.
+    pub fn current_record(&self) -> Function {
+        let mut record = self.record.clone();
+        if let Some(scaling) = &mut record.scaling {
+            scaling.min = None;
+        }
+        record
+    }
+}
+
+/// The JSON of a record that calls the version in service.
+fn with_target(fields: &Map<String, Value>, id: &FunctionId) -> String {
+    let mut fields = fields.clone();
+    fields.insert("functionId".to_owned(), id.as_str().into());
+    fields.insert("alias".to_owned(), LIVE_ALIAS.into());
+    Value::Object(fields).to_string()
+}
+
+/// Derives an id that stays the same while a schedule fires the same events at the same times.
+fn schedule_id(fields: &Map<String, Value>, function: &FunctionId) -> String {
+    let parts = ["cron", "timeZone", "every", "eventType", "data"].map(|name| fields.get(name));
+    let hash = Sha256::digest(serde_json::json!([function, parts]).to_string());
+    format!("{:.100}-{}", function.as_str(), hex::encode(&hash[..4]))
+}
+
+fn require_unique<R: Record>(
+    field: &'static str,
+    records: &[R],
+    keys: &mut BTreeSet<String>,
+) -> Result<(), FieldError> {
+    for record in records {
+        if !keys.insert(record.key()) {
+            let (noun, id) = (R::NOUN, record.id());
+            return Err((field, format!("{noun} \"{id}\" is named twice")));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn web(mut fields: Value) -> Result<ReleasedFunction, Invalid> {
+        if fields.get("function").is_none() {
+            let provider = json!({"image": "web", "port": 80, "command": ["serve"]});
+            fields["function"] =
+                json!({"type": "container", "provider": provider, "scaling": {"min": 2}});
+        }
+        let spec = json!({"functions": {"web": fields}});
+        let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
+        let mut functions = spec.records(&Space::default_space())?;
+        Ok(functions.remove("web").unwrap())
+    }
+
+    #[test]
+    fn errors_begin_with_their_field() {
+        let webhook = json!({"type": "http", "provider": {"url": "http://a.example"}});
+        for (fields, field) in [
+            (json!({"function": {"type": "container"}}), "function"),
+            (json!({"check": {"health": "healthz"}}), "check"),
+            (json!({"check": {"responds": "/a b"}}), "check"),
+            (json!({"function": webhook, "release": ["a"]}), "release"),
+            (json!({"domains": ["a.example", "A.example"]}), "domains"),
+            (json!({"subscriptions": [{}]}), "subscriptions"),
+            (json!({"schedules": [{"cron": "never"}]}), "schedules"),
+        ] {
+            let Invalid(why) = web(fields).unwrap_err();
+            let expected = format!("functions.web.{field}: ");
+            assert!(why.starts_with(&expected), "{why}");
+        }
+    }
+
+    #[test]
+    fn derived_schedule_id_ignores_order_and_settings() {
+        let ids = |schedules: Value| {
+            let function = web(json!({"schedules": schedules})).unwrap();
+            Vec::from_iter(function.schedules.iter().map(Record::id))
+        };
+        let before = ids(json!([{"every": "1h"}, {"every": "2h"}]));
+        let after = ids(json!([{"every": "2h", "enabled": false}, {"every": "1h"}]));
+        assert_eq!((&before[0], &before[1]), (&after[1], &after[0]));
+        let named = ids(json!([{"every": "1h", "scheduleId": "hourly"}]));
+        assert_eq!(named[0].as_str(), "hourly");
+    }
+
+    #[test]
+    fn command_replaces_the_entry_point_and_only_the_version_keeps_instances() {
+        let function = web(json!({"release": ["migrate", "up"]})).unwrap();
+        let command = function.command_record().unwrap();
+        assert_eq!(
+            json!(command)["provider"],
+            json!({"image": "web", "contract": "stdio", "entrypoint": ["migrate", "up"]})
+        );
+        let records = [&function.record, &function.current_record(), &command];
+        assert_eq!(records.map(|record| record.scaling().min), [2, 0, 0]);
+    }
+}

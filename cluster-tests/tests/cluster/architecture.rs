@@ -12,6 +12,7 @@ const GROUPS: &[&[&str]] = &[
     &["config", "http1"],
     &[
         "vault",
+        "log-store",
         "container-images",
         "zip-packages",
         "container-runtime",

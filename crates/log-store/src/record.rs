@@ -1,0 +1,69 @@
+//! The stored records. Each is a MessagePack array, so new fields go at the end, with a default.
+
+use protocol::{FunctionId, Space, Version};
+use serde::{Deserialize, Serialize};
+
+/// The status of a call whose caller left before the answer, as in nginx.
+pub const CALLER_LEFT: u16 = 499;
+
+/// The full name of a function.
+pub type FunctionKey = (Space, FunctionId);
+
+/// The kinds of records. Their numbers are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Kind {
+    Lines = 0,
+    Calls = 1,
+    /// Separate, so that successful calls do not displace them.
+    FailedCalls = 2,
+    Counts = 3,
+}
+
+/// One line of output.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Line<'a, Ids = Vec<&'a str>> {
+    /// When it was read, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Such as `stdout`.
+    pub stream: &'a str,
+    /// The instance that wrote it.
+    pub instance: &'a str,
+    /// The invocations that ran on the instance then.
+    pub invocations: Ids,
+    /// The text, without its line end.
+    pub text: &'a str,
+}
+
+/// A call that has ended.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Call<'a> {
+    /// When it began, in milliseconds since 1970.
+    pub started_at_ms: u64,
+    /// How long it took, in microseconds.
+    pub duration_us: u64,
+    /// The id of the invocation.
+    pub invocation: &'a str,
+    /// The published version that was called.
+    pub version: Option<Version>,
+    /// What caused it.
+    pub trigger: &'a str,
+    /// The method of an HTTP request.
+    #[serde(borrow)]
+    pub method: Option<&'a str>,
+    /// Its path, without the query.
+    #[serde(borrow)]
+    pub path: Option<&'a str>,
+    /// The status of the answer, if there was one.
+    pub status: Option<u16>,
+    /// Why it failed.
+    #[serde(borrow)]
+    pub error: Option<&'a str>,
+    /// The node where it ran or failed; empty if that is not known.
+    pub node: &'a str,
+}
+
+impl Call<'_> {
+    pub(crate) fn is_failure(&self) -> bool {
+        self.error.is_some() || self.status.is_some_and(|status| status >= 500)
+    }
+}

@@ -1,0 +1,262 @@
+use std::path::Path;
+use std::time::Duration;
+
+use protocol::Version;
+use support::clock::now_ms;
+use tokio::time::Instant;
+
+use crate::buffer::{Added, Batch, Buffers};
+use crate::file::{self, Change, Series};
+use crate::record::Kind;
+use crate::{Args, Call, Filter, FunctionKey, Functions, Line, LogStore, StatusFilter};
+
+fn start(dir: &Path) -> LogStore {
+    let args = Args {
+        path: dir.join("logs.redb"),
+        node: "n1".to_owned(),
+        age_max: Duration::from_secs(7 * 24 * 3600),
+        bytes_max: 1 << 30,
+    };
+    LogStore::start(args).unwrap()
+}
+
+fn key(space: &str, id: &str) -> FunctionKey {
+    (space.parse().unwrap(), id.parse().unwrap())
+}
+
+fn shop() -> Filter {
+    Filter::new("shop".parse().unwrap(), 100)
+}
+
+fn add_line(store: &LogStore, function: FunctionKey, at_ms: u64, text: &str) {
+    let invocation = format!("at-{at_ms}");
+    let line = Line {
+        at_ms,
+        stream: "stderr",
+        instance: "i1",
+        invocations: vec![invocation],
+        text,
+    };
+    store.add_line(function, &line);
+}
+
+async fn texts(store: &LogStore, filter: Filter) -> Vec<String> {
+    let found = store.lines(filter).await.unwrap();
+    assert!(!found.is_partial);
+    found.records.into_iter().map(|line| line.text).collect()
+}
+
+/// Has all functions but `deleted`, in release 7.
+#[derive(Debug)]
+struct Registered;
+
+impl Functions for Registered {
+    fn may_exist(&self, _: &str, id: &str) -> bool {
+        id != "deleted"
+    }
+
+    fn release(&self, _: &str, _: &str, _: Option<Version>) -> Option<u64> {
+        Some(7)
+    }
+}
+
+#[tokio::test]
+async fn lines_are_found_after_a_restart() {
+    let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
+    let store = start(dir.path());
+    add_line(&store, key("shop", "web"), now - 3, "GET /");
+    add_line(&store, key("shop", "report"), now - 2, "Traceback:");
+    add_line(&store, key("shop", "report"), now - 2, "KeyError");
+    add_line(&store, key("shop", "web"), now - 1, "no traceback");
+    add_line(&store, key("shop", "web"), 1, "expired traceback");
+    add_line(&store, key("shop2", "web"), now, "foreign traceback");
+    store.close().await;
+
+    let store = start(dir.path());
+    let mut filters = vec![shop(); 6];
+    filters[0].text = Some("TRACEBACK".to_owned());
+    filters[1].function = Some(key("shop", "report").1);
+    filters[2].invocation = Some(format!("at-{}", now - 3));
+    filters[3].until_ms = now - 3;
+    filters[4].since_ms = now - 1;
+    filters[5].limit = 2;
+    let expected = [
+        "Traceback:|no traceback",
+        "Traceback:|KeyError",
+        "GET /",
+        "GET /",
+        "no traceback",
+        "KeyError|no traceback",
+    ];
+    for (filter, expected) in filters.into_iter().zip(expected) {
+        assert_eq!(texts(&store, filter).await.join("|"), expected);
+    }
+}
+
+#[tokio::test]
+async fn calls_have_their_release_and_are_selected_by_status() {
+    let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
+    let store = start(dir.path());
+    store.set_functions(Box::new(Registered));
+    for (age, path, status) in [(3, "/a", 200), (2, "/b", 503), (1, "/c", 404)] {
+        let call = Call {
+            started_at_ms: now - age,
+            path: Some(path),
+            status: Some(status),
+            version: "3".parse().ok(),
+            ..Call::default()
+        };
+        store.add_call(key("shop", "web"), &call);
+        store.add_call(key("shop", "deleted"), &call);
+    }
+    for (status, expected) in [
+        (None, "/a/b/c"),
+        (Some(StatusFilter::Failed), "/b"),
+        (Some(StatusFilter::Is(404)), "/c"),
+    ] {
+        let calls = store.calls(Filter { status, ..shop() }).await.unwrap();
+        assert!(calls.records.iter().all(|call| call.release == Some(7)));
+        let paths = calls.records.into_iter().filter_map(|call| call.path);
+        assert_eq!(paths.collect::<String>(), expected);
+    }
+}
+
+#[tokio::test]
+async fn new_function_gets_nothing_of_a_forgotten_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, web) = (start(dir.path()), key("shop", "web"));
+    add_line(&store, web.clone(), now_ms(), "stored");
+    assert_eq!(texts(&store, shop()).await, ["stored"]);
+    add_line(&store, web.clone(), now_ms(), "waiting");
+    store.forget(&web.0, &web.1);
+    add_line(&store, web, now_ms(), "new");
+    assert_eq!(texts(&store, shop()).await, ["new"]);
+}
+
+#[tokio::test]
+async fn counts_of_node_and_space_are_summed_separately() {
+    let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
+    let store = start(dir.path());
+    store.add_counts(None, now, &100_u64);
+    store.add_counts(Some(key("shop", "web")), now - 10, &4_u64);
+    store.add_counts(Some(key("shop", "web")), now, &1_u64);
+    store.add_counts(Some(key("shop", "report")), now, &2_u64);
+    for (space, expected) in [(None, 100), (Some(shop().space), 3)] {
+        let add = |sum: &mut u64, _: u64, count: u64| *sum += count;
+        let sum = store.sum_counts((space, None), now, add).await;
+        assert_eq!(sum.unwrap(), expected);
+    }
+}
+
+#[tokio::test]
+async fn damaged_file_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("logs.redb"), vec![b'x'; 100_000]).unwrap();
+    let store = start(dir.path());
+    add_line(&store, key("shop", "web"), now_ms(), "new");
+    assert_eq!(texts(&store, shop()).await, ["new"]);
+}
+
+#[tokio::test]
+async fn file_that_cannot_be_written_fails_only_searches() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(&dir.path().join("missing"));
+    add_line(&store, key("shop", "web"), now_ms(), "kept");
+    let error = store.lines(shop()).await.unwrap_err().to_string();
+    assert!(error.contains("cannot be read"), "{error}");
+    std::fs::create_dir(dir.path().join("missing")).unwrap();
+    store.close().await;
+    let store = start(&dir.path().join("missing"));
+    assert_eq!(texts(&store, shop()).await, ["kept"]);
+}
+
+#[test]
+fn full_buffer_keeps_failures_and_quiet_functions() {
+    let (buffers, text) = (Buffers::default(), "x".repeat(1_000));
+    let add = |id: &str, kind: Kind| {
+        let key = (Some(key("shop", id)), kind, None);
+        buffers.add(key, 1, &text, kind == Kind::FailedCalls)
+    };
+    let fill = |kind: Kind| (0..10_000).position(|_| add("busy", kind) == Added::Dropped);
+    assert!(fill(Kind::Calls).unwrap() > 4_000);
+    assert!(fill(Kind::FailedCalls).unwrap() > 2_000);
+    assert_eq!(add("quiet", Kind::Calls), Added::Filling);
+    let pending = buffers.take().1.into_iter();
+    let batches = pending.flat_map(|(_, pending)| pending.into_batches(2));
+    assert_eq!(batches.map(|batch| batch.dropped).sum::<u64>(), 2);
+}
+
+#[test]
+fn largest_series_of_largest_space_loses_records_and_file_stops_growing() {
+    const BYTES_MAX: u64 = 1 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("logs.redb");
+    let (database, mut sizes) = file::open(&path).unwrap();
+    let series = |space: &str, id: &str| -> Series { (space.to_owned(), id.to_owned(), 0) };
+    let (other, quiet) = (series("one", "f"), series("two", "quiet"));
+    let loud = series("two", "loud");
+    for round in 1..=20_u64 {
+        let batch = Batch {
+            last_ms: round,
+            records: vec![0; 15_000],
+            len: 1,
+            dropped: 0,
+        };
+        let mut names = vec![loud.clone(); 50];
+        if round == 1 {
+            names.extend([other.clone(), quiet.clone()]);
+        }
+        let added = names.into_iter().zip(0_u64..);
+        let added = added.map(|(name, number)| (name, None, number, &batch));
+        let change = Change {
+            added: added.collect(),
+            bytes_max: BYTES_MAX,
+            ..Change::default()
+        };
+        file::commit(&database, &mut sizes, &change).unwrap();
+    }
+    assert_eq!(sizes.values().sum::<u64>(), BYTES_MAX);
+    assert_eq!((sizes[&other], sizes[&quiet]), (16_384, 16_384));
+    let len = std::fs::metadata(&path).unwrap().len();
+    assert!(len < 10 * BYTES_MAX, "{len} bytes after 16 MB were written");
+
+    let expiry = Change {
+        expired_ms: Some(19),
+        bytes_max: BYTES_MAX,
+        ..Change::default()
+    };
+    file::commit(&database, &mut sizes, &expiry).unwrap();
+    drop(database);
+    let stored: Vec<_> = file::open(&path).unwrap().1.into_iter().collect();
+    assert_eq!(stored, [(loud, 50 * 16_384)]);
+}
+
+#[tokio::test]
+async fn long_search_in_a_million_lines_takes_under_a_second() {
+    // A debug build shows only that the search is right.
+    let count: u64 = if cfg!(debug_assertions) {
+        100_000
+    } else {
+        1_000_000
+    };
+    let (dir, first_ms) = (tempfile::tempdir().unwrap(), now_ms() - count);
+    let (store, web) = (start(dir.path()), key("shop", "web"));
+    add_line(&store, web.clone(), first_ms, "KeyError: 'currency'");
+    for number in 1..count {
+        let text = format!("INFO: 203.0.113.7:51234 - \"GET /products/{number} HTTP/1.1\" 200 OK");
+        add_line(&store, web.clone(), first_ms + number, &text);
+        if number.is_multiple_of(10_000) {
+            // A search waits for the writer, so that no line is dropped.
+            store.lines(shop()).await.unwrap();
+        }
+    }
+    store.close().await;
+    let store = start(dir.path());
+    store.lines(shop()).await.unwrap();
+    let (text, began) = (Some("keyerror".to_owned()), Instant::now());
+    let found = store.lines(Filter { text, ..shop() }).await.unwrap();
+    let took = began.elapsed();
+    println!("search in {count} lines: {took:?}");
+    assert_eq!((found.records.len(), found.dropped), (1, 0));
+    assert!(cfg!(debug_assertions) || took < Duration::from_secs(1));
+}

@@ -1,0 +1,308 @@
+//! The thread that owns the file: it writes the buffers about once a second, and recovers from faults of the disk.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use metrics::Gauge;
+use support::Backoff;
+use support::clock::now_ms;
+use support::failure_log::FailureLog;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::buffer::{Batch, Key, Pending};
+use crate::file::{self, Change, Series, Sizes};
+use crate::record::{FunctionKey, Kind};
+use crate::store::{Error, Shared};
+
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// The wait after a failure or when a buffer fills, which limits the commits per second.
+const EARLY_WRITE_DELAY: Duration = Duration::from_millis(100);
+/// How often expired records and those of deleted functions are removed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(3600);
+/// What the file may take besides one and a half times its limit before it is compacted.
+const SLACK_BYTES: u64 = 16 << 20;
+
+/// A request to the writer.
+#[derive(Debug)]
+pub(crate) enum Request {
+    WriteSoon,
+    /// The answer says whether the file has all records now. An error means that it must not be searched.
+    Flush(oneshot::Sender<Result<bool, Error>>),
+    Close(oneshot::Sender<()>),
+}
+
+/// Why the file cannot be used.
+#[derive(Debug)]
+struct Fault {
+    why: String,
+    /// Whether only a new file helps.
+    is_damage: bool,
+}
+
+pub(crate) struct Writer {
+    shared: Arc<Shared>,
+    sizes: Sizes,
+    next_number: u64,
+    sweep_at: Instant,
+    compact_at: Instant,
+    retry_at: Instant,
+    backoff: Backoff,
+    failures: FailureLog,
+    last_fault: String,
+    stored_bytes: Gauge,
+}
+
+impl Writer {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let now = Instant::now();
+        Self {
+            next_number: shared.first_number,
+            shared,
+            sizes: Sizes::new(),
+            sweep_at: now + SWEEP_INTERVAL,
+            compact_at: now,
+            retry_at: now,
+            backoff: Backoff::capped(Duration::from_secs(1), Duration::from_secs(60)),
+            failures: FailureLog::default(),
+            last_fault: String::new(),
+            stored_bytes: metrics::gauge!("hearth_log_store_bytes"),
+        }
+    }
+
+    /// Runs until it is asked to close, or nobody can ask any more.
+    pub(crate) fn run(mut self, requests: &Receiver<Request>) {
+        let mut write_at = Instant::now();
+        let closed = loop {
+            let wait = write_at.saturating_duration_since(Instant::now());
+            let reply = match requests.recv_timeout(wait) {
+                Ok(Request::WriteSoon) => {
+                    write_at = write_at.min(Instant::now() + EARLY_WRITE_DELAY);
+                    continue;
+                }
+                Ok(Request::Flush(reply)) => Some(reply),
+                Err(RecvTimeoutError::Timeout) => None,
+                Ok(Request::Close(reply)) => break Some(reply),
+                Err(RecvTimeoutError::Disconnected) => break None,
+            };
+            let written = self.write_unless_paused();
+            write_at = Instant::now() + WRITE_INTERVAL;
+            if let Some(reply) = reply {
+                // An error means that the search has given up.
+                let _ = reply.send(written);
+            }
+        };
+        if let Err(Fault { why, .. }) = self.write() {
+            tracing::warn!(error = why, "the last logs and calls were not written");
+        }
+        self.close();
+        if let Some(reply) = closed {
+            let _ = reply.send(());
+        }
+    }
+
+    fn write_unless_paused(&mut self) -> Result<bool, Error> {
+        if Instant::now() >= self.retry_at {
+            let Err(fault) = self.write() else {
+                if self.failures.reset(Instant::now()).is_some() {
+                    tracing::info!("logs and calls are written again");
+                }
+                self.backoff.reset();
+                return Ok(true);
+            };
+            self.recover(fault);
+        }
+        if self.is_open() && !self.shared.buffers.has_forgotten() {
+            Ok(false)
+        } else {
+            Err(Error::Unavailable(self.last_fault.clone()))
+        }
+    }
+
+    fn write(&mut self) -> Result<(), Fault> {
+        if !self.is_open() {
+            self.open()?;
+        }
+        self.shared.is_write_requested.store(false, Relaxed);
+        let (forgotten, pending) = self.shared.buffers.take();
+        // Each batch passes here once, before the disk can fail: the place to export it. Those of `Kind::Lines` are `Vec<Line>`.
+        let batches = self.batches(pending);
+        let is_sweep = Instant::now() >= self.sweep_at;
+        if forgotten.is_empty() && batches.is_empty() && !is_sweep {
+            return Ok(());
+        }
+        let change = self.change(&forgotten, &batches, is_sweep);
+        let (shared, sizes) = (&self.shared, &mut self.sizes);
+        let committed = guarded(|| match &*shared.database.read() {
+            Some(database) => file::commit(database, sizes, &change),
+            None => Ok(()),
+        });
+        if let Err(fault) = committed {
+            self.shared.buffers.forget_again(forgotten);
+            for (key, batch) in batches {
+                self.shared.count_dropped(key.1, batch.len);
+                let dropped = batch.len + batch.dropped;
+                self.shared.buffers.add_dropped(key, dropped);
+            }
+            return Err(fault);
+        }
+        self.report_size();
+        if is_sweep {
+            self.sweep_at = Instant::now() + SWEEP_INTERVAL;
+            self.compact_if_large()?;
+        }
+        Ok(())
+    }
+
+    /// Leaves out the records of calls that ended after their function was deleted.
+    fn batches(&self, pending: Vec<(Key, Pending)>) -> Vec<(Key, Batch)> {
+        let (mut batches, now_ms) = (Vec::new(), now_ms());
+        for (key, pending) in pending {
+            let (space, function) = names(&key);
+            if self.shared.exists(space, function) {
+                let cut = pending.into_batches(now_ms).into_iter();
+                batches.extend(cut.map(|batch| (key.clone(), batch)));
+            }
+        }
+        batches
+    }
+
+    fn change<'a>(
+        &mut self,
+        forgotten: &[FunctionKey],
+        batches: &'a [(Key, Batch)],
+        is_sweep: bool,
+    ) -> Change<'a> {
+        let mut change = Change {
+            expired_ms: is_sweep.then(|| self.shared.expired_ms()),
+            bytes_max: self.shared.args.bytes_max,
+            ..Change::default()
+        };
+        for (space, function) in forgotten {
+            let series = |kind: u8| (space.to_string(), function.to_string(), kind);
+            let stored = self.sizes.range(series(0)..=series(u8::MAX));
+            change.removed.extend(stored.map(|(key, _)| key.clone()));
+        }
+        if is_sweep {
+            let all = self.sizes.keys();
+            let deleted = all.filter(|series| !self.shared.exists(&series.0, &series.1));
+            change.removed.extend(deleted.cloned());
+        }
+        for (key, batch) in batches {
+            let (space, function) = names(key);
+            let series: Series = (space.to_owned(), function.to_owned(), key.1 as u8);
+            let has_release = matches!(key.1, Kind::Calls | Kind::FailedCalls);
+            let functions = self.shared.functions.get().filter(|_| has_release);
+            let release = functions.and_then(|all| all.release(space, function, key.2));
+            change
+                .added
+                .push((series, release, self.next_number, batch));
+            self.next_number += 1;
+        }
+        change
+    }
+
+    /// The database reuses free pages, but keeps them: after the limit was lowered, only this returns them.
+    fn compact_if_large(&mut self) -> Result<(), Fault> {
+        let args = &self.shared.args;
+        let used = std::fs::metadata(&args.path).map_or(0, |file| file.blocks() * 512);
+        let allowed = (args.bytes_max / 2).saturating_mul(3);
+        if used <= allowed.saturating_add(SLACK_BYTES) || Instant::now() < self.compact_at {
+            return Ok(());
+        }
+        self.compact_at = Instant::now() + COMPACTION_INTERVAL;
+        guarded(|| {
+            if let Some(database) = &mut *self.shared.database.write() {
+                database.compact()?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Pauses writes. The database accepts none after a failed one, so it is opened again, which also lets searches go on.
+    fn recover(&mut self, fault: Fault) {
+        if self.failures.record(Instant::now()).is_some() {
+            let file = self.shared.args.path.display();
+            tracing::warn!(%file, error = fault.why, "cannot write logs and calls, retrying");
+        }
+        if self.is_open() {
+            self.close();
+            if fault.is_damage {
+                self.remove_damaged(&fault);
+            }
+            // The next write tries again, and reports why.
+            let _ = self.open();
+        }
+        self.retry_at = Instant::now() + self.backoff.next_pause();
+        self.last_fault = fault.why;
+    }
+
+    fn open(&mut self) -> Result<(), Fault> {
+        let path = &self.shared.args.path;
+        let (database, sizes) = match guarded(|| file::open(path)) {
+            Err(fault) if fault.is_damage => {
+                self.remove_damaged(&fault);
+                guarded(|| file::open(path))?
+            }
+            opened => opened?,
+        };
+        *self.shared.database.write() = Some(database);
+        self.sizes = sizes;
+        self.report_size();
+        Ok(())
+    }
+
+    fn close(&self) {
+        let database = self.shared.database.write().take();
+        // The next open repairs a file that was not closed.
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(database)));
+    }
+
+    fn remove_damaged(&self, fault: &Fault) {
+        let path = &self.shared.args.path;
+        let is_removed = std::fs::remove_file(path).is_ok();
+        let file = path.display();
+        tracing::warn!(%file, error = fault.why, is_removed, "file of logs and calls is damaged, starting a new one");
+    }
+
+    fn is_open(&self) -> bool {
+        self.shared.database.read().is_some()
+    }
+
+    fn report_size(&self) {
+        let bytes: u64 = self.sizes.values().sum();
+        self.stored_bytes.set(bytes as f64);
+    }
+}
+
+fn names(key: &Key) -> (&str, &str) {
+    let function = key.0.as_ref();
+    function.map_or(("", ""), |(space, id)| (space.as_str(), id.as_str()))
+}
+
+/// Runs an operation of the database, which may panic on a damaged file.
+fn guarded<T>(operation: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, Fault> {
+    let result = catch_unwind(AssertUnwindSafe(operation)).map_err(|_| Fault {
+        why: "the database panicked".to_owned(),
+        is_damage: true,
+    })?;
+    result.map_err(|error| Fault {
+        why: error.to_string(),
+        is_damage: match &error {
+            redb::Error::Io(error) => matches!(
+                error.kind(),
+                ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+            ),
+            redb::Error::Corrupted(_)
+            | redb::Error::UpgradeRequired(_)
+            | redb::Error::TableTypeMismatch { .. } => true,
+            _ => false,
+        },
+    })
+}

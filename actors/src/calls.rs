@@ -14,6 +14,10 @@ use support::clock::now_ms;
 use crate::invoker::{Completed, Failed};
 
 pub mod buckets;
+mod list;
+
+pub(crate) use list::RegisteredFunctions;
+pub use list::{HttpRequest, ListedCall, Trigger};
 
 /// The most functions that are counted one by one. Further ones share a meter.
 pub const FUNCTIONS_MAX: usize = 1_000;

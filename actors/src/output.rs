@@ -1,11 +1,13 @@
 //! Reads a function's output from every node.
 
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use catalog::Reader;
 use cluster::PeerClient;
 use futures_util::stream::{BoxStream, SelectAll, StreamExt};
+use log_store::LogStore;
 use protocol::{FunctionId, Space};
 use providers::Outputs;
 
@@ -19,6 +21,14 @@ pub struct ClusterOutput {
     client: Arc<dyn PeerClient>,
 }
 
+/// The output of a function on the nodes that answer.
+pub struct Output {
+    /// One JSON object a line.
+    pub lines: BoxStream<'static, std::io::Result<Bytes>>,
+    /// The names of the other nodes.
+    pub missing_nodes: Vec<String>,
+}
+
 impl ClusterOutput {
     /// Creates the reader of a node.
     pub fn new(outputs: Outputs, routes: Reader<RouteTable>, client: Arc<dyn PeerClient>) -> Self {
@@ -27,6 +37,16 @@ impl ClusterOutput {
             routes,
             client,
         }
+    }
+
+    /// This node's log store.
+    pub fn disk(&self) -> &LogStore {
+        self.outputs.disk()
+    }
+
+    /// Loads a function's last lines from before this node's start, for [`Self::read_here`].
+    pub(crate) async fn restore(&self, space: &Space, id: &FunctionId) {
+        self.outputs.restore(space, id).await;
     }
 
     /// Reads a function's output on this node only.
@@ -40,15 +60,15 @@ impl ClusterOutput {
     }
 
     /// Reads the output on all nodes that answer, one JSON object a line; with `follow` it goes on until dropped.
-    pub async fn read(
-        &self,
-        space: &Space,
-        id: &FunctionId,
-        follow: bool,
-    ) -> BoxStream<'static, std::io::Result<Bytes>> {
+    pub async fn read(&self, space: &Space, id: &FunctionId, follow: bool) -> Output {
+        self.restore(space, id).await;
         let mut outputs = SelectAll::new();
         outputs.push(self.read_here(space, id, follow));
         let routes = self.routes.get();
+        let mut missing_nodes = routes.dead_names();
+        let unusable = routes.peers.values().filter(|route| !route.is_usable());
+        let unusable: Vec<String> = unusable.map(|route| route.peer.name.clone()).collect();
+        missing_nodes.extend(unusable);
         // All peers are asked at once, so that a slow one does not delay the others.
         let calls =
             routes
@@ -71,10 +91,21 @@ impl ClusterOutput {
                 ),
                 Err(error) => {
                     tracing::info!(peer = %route.peer.name, %error, "reading function output from a peer failed");
+                    missing_nodes.push(route.peer.name.clone());
                 }
             }
         }
-        outputs.boxed()
+        missing_nodes.sort();
+        Output {
+            lines: outputs.boxed(),
+            missing_nodes,
+        }
+    }
+}
+
+impl fmt::Debug for Output {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Output")
     }
 }
 

@@ -77,6 +77,11 @@ impl PeerQueries {
         futures_util::future::join_all(calls).await
     }
 
+    /// The names of the nodes that are down, which [`Self::ask_all`] does not ask.
+    pub fn dead_nodes(&self) -> Vec<String> {
+        self.routes.load().dead_names()
+    }
+
     /// The names of the nodes that offer sign-up off loopback, as far as they answer.
     pub async fn nodes_exposing_sign_up(&self, own_name: &str) -> Vec<String> {
         let answers = self.ask_all(&SIGN_UP_QUERY.into(), SIGN_UP_TIMEOUT).await;

@@ -73,6 +73,7 @@ impl PeerHandler for Serving {
         function_id: &FunctionId,
         follow: bool,
     ) -> BoxStream<'static, std::io::Result<Bytes>> {
+        self.output.restore(space, function_id).await;
         self.output.read_here(space, function_id, follow)
     }
 }

@@ -87,6 +87,7 @@ nav:
       - operate/upgrade.md
       - operate/backup.md
       - operate/console.md
+      - operate/logs.md
       - operate/monitoring.md
       - operate/troubleshooting.md
   - Reference:

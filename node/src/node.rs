@@ -245,6 +245,7 @@ impl NodeHandle {
         self.stop.cancel();
         self.tracker.close();
         let _ = tokio::time::timeout_at(deadline, self.tracker.wait()).await;
+        self.running.control.output.disk().close().await;
         tracing::info!(node = %self.settings.node.name, "stopped");
     }
 }

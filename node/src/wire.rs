@@ -17,6 +17,7 @@ use config::store::{History, embedded::EmbeddedStore, etcd::EtcdStore};
 use config::{Settings, Store};
 use gateway::UnknownCaller;
 use limits::Limits;
+use log_store::LogStore;
 use plugins::Hooks;
 use protocol::peer::PROTOCOL_VERSION;
 use providers::{AnswerLimits, Launch, Outputs};
@@ -299,7 +300,18 @@ impl Backends<'_> {
             path: journal_path,
             why: error.to_string(),
         })?;
-        let outputs = Outputs::new(&settings.logs, &settings.node.name);
+        let logs_path = data_dir.join("logs.redb");
+        let disk = LogStore::start(log_store::Args {
+            path: logs_path.clone(),
+            node: settings.node.name.clone(),
+            age_max: settings.logs.disk_age_max,
+            bytes_max: settings.logs.disk_max.as_u64(),
+        });
+        let disk = disk.map_err(|error| StartError::DataDir {
+            path: logs_path,
+            why: error.to_string(),
+        })?;
+        let outputs = Outputs::with_disk(&settings.logs, &settings.node.name, disk);
         let secrets = SecretDirs::open(&settings.secrets.dir, self.identity.node_id());
         let answer_limits = AnswerLimits::new(&settings.limits);
         let packages = self.packages(tracker, stop)?;

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{Attempt, Completed, Failed, Invoker, Mode, Request, refusal};
+use crate::calls::Trigger;
 use crate::router::PeerRoute;
 
 /// Begins the query by which a peer asks to start a job. The ticket follows, and the answer is `true` or `false`.
@@ -39,6 +40,11 @@ pub trait StartGate: Send + Sync {
     /// Whether the caller has waited for the rate and concurrency limits. Otherwise they may refuse the job, like any call.
     fn is_admitted(&self) -> bool {
         true
+    }
+
+    /// What caused the job, for the list of calls.
+    fn trigger(&self) -> Trigger<'static> {
+        Trigger::Invoke
     }
 }
 

@@ -119,6 +119,13 @@ impl RouteTable {
         }
     }
 
+    /// The names of the nodes that are down and not yet forgotten, unless a peer has the name now.
+    pub(crate) fn dead_names(&self) -> Vec<String> {
+        let mut names: Vec<_> = self.dead.iter().map(|it| it.state.name.clone()).collect();
+        names.retain(|name| self.peers.values().all(|route| route.peer.name != *name));
+        names
+    }
+
     /// Names the other nodes that lack a feature. A dead one counts, since it may be restarting.
     pub(crate) fn nodes_without(&self, feature: Feature) -> Vec<String> {
         let alive = self.peers.values().map(|route| (&route.state, ""));

@@ -22,7 +22,7 @@ use vault::Vault;
 use super::actor_table::{ActorTable, Depths, Name};
 use super::handoff::Handoff;
 use super::{Args, Handle, Supervisor};
-use crate::calls::CallMeters;
+use crate::calls::{CallMeters, RegisteredFunctions};
 use crate::condition::Condition;
 use crate::control::Control;
 use crate::executor::pool_checks::PoolChecks;
@@ -263,6 +263,8 @@ impl Startup {
         )
         .with_blobs(parts.packages.as_ref(), self.registry.reader());
         let output = ClusterOutput::new(parts.outputs.clone(), routes.reader(), Arc::clone(client));
+        let functions = RegisteredFunctions(self.registry.reader());
+        output.disk().set_functions(Box::new(functions));
         let catalog = self.catalog(&images);
         let backup =
             Backup::new(Arc::clone(&parts.store), parts.vault.clone()).with_nodes_of(&catalog);

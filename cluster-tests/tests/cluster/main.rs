@@ -25,6 +25,7 @@ mod executions;
 mod hostile;
 mod jobs;
 mod limits;
+mod logs;
 mod machines;
 mod many_records;
 mod membership;

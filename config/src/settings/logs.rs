@@ -1,5 +1,7 @@
 //! `[logs]`: logs of the node and output of functions.
 
+use std::time::Duration;
+
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +16,10 @@ section! {
         pub level: String = "info".into(),
         /// Log format: `text` or `json`.
         pub format: LogFormat = LogFormat::Text,
-        /// Maximum output that this node keeps per function. Beyond it, the oldest lines are removed.
+        /// Maximum output that this node keeps in memory per function, for reads without a search. Beyond it, the oldest lines are removed.
         #[serde(with = "size")]
         pub function_max: ByteSize = ByteSize::mib(1),
-        /// Maximum output that this node keeps of all functions. Beyond it, the space with the most output loses lines, first of the function that was not read for the longest time.
+        /// Maximum output that this node keeps in memory of all functions. Beyond it, the space with the most output loses lines, first of the function that was not read for the longest time.
         #[serde(with = "size")]
         pub total_max: ByteSize = ByteSize::mib(64),
         /// Maximum length of a line. The rest of a longer line is cut.
@@ -26,6 +28,12 @@ section! {
         /// Maximum output per second that this node reads from the instances of one space. Beyond it, their writes wait. Each read counts as at least 2 KiB, and each line that is kept as 1 KiB more, plus four times its length.
         #[serde(with = "size")]
         pub space_rate: ByteSize = ByteSize::mib(128),
+        /// How long this node keeps output, calls and the counts of charts on its disk.
+        #[serde(with = "humantime_serde")]
+        pub disk_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
+        /// Maximum size of these records on this node's disk. Beyond it, the space with the most loses records, first the oldest of its function with the most.
+        #[serde(with = "size")]
+        pub disk_max: ByteSize = ByteSize::gib(1),
     }
 }
 
@@ -46,7 +54,7 @@ impl Setting for LogFormat {
 
 impl LogsSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("logs", self: function_max, total_max, line_max, space_rate);
+        above_zero!("logs", self: function_max, total_max, line_max, space_rate, disk_age_max, disk_max);
         let level =
             "a level (error, warn, info, debug, trace) or directives such as info,cluster=debug";
         require(

@@ -11,6 +11,7 @@ use crate::api::{self, Endpoint, Nodes};
 use crate::backup::{self, ExportArgs, ImportArgs};
 use crate::build::{self, BuildArgs};
 use crate::certificate::{self, CertificateCommand};
+use crate::calls::{self, CallsArgs};
 use crate::cluster::{self, ClusterArgs};
 use crate::console::{Console, with_process_streams};
 use crate::context::{self, ContextCommand, Refresh};
@@ -82,6 +83,10 @@ pub enum Command {
     /// Print the output of a function; short for `function logs`
     #[command(after_help = EXIT_CODES)]
     Logs(LogsArgs),
+
+    /// List the last calls of functions, with status and duration
+    #[command(after_help = EXIT_CODES)]
+    Calls(CallsArgs),
 
     /// Delete a function; short for `function delete`
     #[command(after_help = EXIT_CODES)]
@@ -441,6 +446,7 @@ async fn perform(
         Command::Invoke(args) => function::invoke::run(options, args, console).await,
         Command::List => function::list::run(options, console).await,
         Command::Logs(args) => function::logs::run(options, args, console).await,
+        Command::Calls(args) => calls::run(options, args, console).await,
         Command::Delete(args) => function::delete(options, args, console).await,
         Command::Emit(args) => emit::run(options, args, console).await,
         Command::Version(command) => version::run(options, command, console).await,

@@ -10,6 +10,7 @@ mod backup;
 mod build;
 mod bulk;
 mod certificate;
+mod calls;
 mod cluster;
 mod command;
 mod command_groups;

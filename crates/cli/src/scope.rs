@@ -35,9 +35,9 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "event-type create", "event-type list", "event-type get", "event-type delete",
         "execution list", "execution get", "execution wait", "execution cancel", "execution retry",
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
-        "image list", "image delete",
         "domain add", "domain list", "domain remove",
         "certificate list", "certificate upload", "certificate remove", "certificate retry",
+        "image list", "image delete", "calls",
         "secret set", "secret list", "secret delete", "key create", "admin join", "admin leave", "space get", "space set",
     ]),
     (SpaceUse::Narrows, &[

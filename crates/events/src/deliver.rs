@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::calls::Trigger;
 use actors::invoker::{Completed, Request, StartGate};
 use async_trait::async_trait;
 use protocol::destination::{EventName, InvocationEnded};
@@ -462,6 +463,13 @@ impl StartGate for EventGate<'_> {
 
     fn is_stored(&self) -> bool {
         self.0.must_store()
+    }
+
+    fn trigger(&self) -> Trigger<'static> {
+        match &self.0.leased.delivery.origin {
+            Origin::Subscription(id) if id.schedule_id().is_some() => Trigger::Schedule,
+            _ => Trigger::Event,
+        }
     }
 }
 

@@ -4,12 +4,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::Control;
+use actors::calls::{HttpRequest, ListedCall, Trigger};
 use actors::invoker::{Completed, Failed, Request, StartGate};
 use async_trait::async_trait;
 use catalog::quotas::Admitted;
 use catalog::{Quotas, Registry};
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Phases};
+use protocol::invocation::Body;
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Phases, Reply};
 use queue::Leased;
+use serde::Deserialize;
 use tokio::time::Instant;
 
 /// How long a job waits for a limit at a time. Then it returns to the front of the queue, where its age and its function are checked.
@@ -36,6 +40,18 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     /// [`Failed`], with the code for the caller.
     async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>>;
 
+    /// Like [`Node::invoke`], for a visitor's request: the list of calls gets its method and path.
+    ///
+    /// # Errors
+    /// As [`Node::invoke`].
+    async fn invoke_http(
+        &self,
+        request: Request,
+        _http: HttpRequest<'_>,
+    ) -> Result<Completed, Box<Failed>> {
+        self.invoke(request).await
+    }
+
     /// Runs a queued event, invocation or SQS batch, once it has a slot and the gate lets it start.
     ///
     /// # Errors
@@ -55,7 +71,7 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
 }
 
 #[async_trait]
-impl Node for actors::Control {
+impl Node for Control {
     fn registry(&self) -> Arc<Registry> {
         self.registry.get()
     }
@@ -65,13 +81,15 @@ impl Node for actors::Control {
     }
 
     async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
-        let meter = self.calls.of(&request.space, &request.function_id);
-        let (id, version) = (request.id.clone(), request.version);
-        let outcome = self.invoker.invoke(request).await;
-        if let Some(meter) = meter {
-            meter.record(id, version, &outcome);
-        }
-        outcome
+        invoke_counted(self, request, Trigger::Invoke).await
+    }
+
+    async fn invoke_http(
+        &self,
+        request: Request,
+        http: HttpRequest<'_>,
+    ) -> Result<Completed, Box<Failed>> {
+        invoke_counted(self, request, Trigger::Http(http)).await
     }
 
     async fn invoke_job(
@@ -80,14 +98,21 @@ impl Node for actors::Control {
         gate: &dyn StartGate,
     ) -> Result<Completed, Box<Failed>> {
         let meter = self.calls.of(&request.space, &request.function_id);
+        let disk = self.output.disk();
+        let meter = meter.map(|it| (it, ListedCall::begin(disk, &request, gate.trigger())));
         let (id, version) = (request.id.clone(), request.version);
         let outcome = self.invoker.invoke_job(request, gate).await;
         // A job that has to wait is no failed call.
         let is_waiting = outcome
             .as_ref()
             .is_err_and(|failed| queue::delivery::is_capacity_refusal(&failed.failure));
-        if let Some(meter) = meter.filter(|_| !is_waiting) {
-            meter.record(id, version, &outcome);
+        match meter {
+            Some((_, listed)) if is_waiting => listed.discard(),
+            Some((meter, listed)) => {
+                meter.record(id, version, &outcome);
+                list(listed, &outcome, false);
+            }
+            None => {}
         }
         outcome
     }
@@ -95,6 +120,53 @@ impl Node for actors::Control {
     fn quotas(&self) -> Option<&Quotas> {
         self.quotas.as_ref()
     }
+}
+
+/// Runs a function, and counts and lists the call if the function is registered.
+async fn invoke_counted(
+    control: &Control,
+    request: Request,
+    trigger: Trigger<'_>,
+) -> Result<Completed, Box<Failed>> {
+    let meter = control.calls.of(&request.space, &request.function_id);
+    let disk = control.output.disk();
+    let meter = meter.map(|it| (it, ListedCall::begin(disk, &request, trigger)));
+    let (id, version) = (request.id.clone(), request.version);
+    let outcome = control.invoker.invoke(request).await;
+    if let Some((meter, listed)) = meter {
+        meter.record(id, version, &outcome);
+        let is_in_body = matches!(trigger, Trigger::Http(http) if http.has_status_in_body);
+        list(listed, &outcome, is_in_body);
+    }
+    outcome
+}
+
+fn list(
+    listed: ListedCall<'_>,
+    outcome: &Result<Completed, Box<Failed>>,
+    has_status_in_body: bool,
+) {
+    match outcome {
+        Ok(Completed { reply, node, .. }) => {
+            let in_body = has_status_in_body.then(|| status_in_body(reply)).flatten();
+            listed.answered(in_body.unwrap_or(reply.status), node);
+        }
+        Err(failed) => listed.failed(&failed.failure),
+    }
+}
+
+/// The `statusCode` of an answer in the form of Event Gateway or of AWS's gateways.
+fn status_in_body(reply: &Reply) -> Option<u16> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Answer {
+        status_code: u16,
+    }
+    let Body::Whole(body) = &reply.body else {
+        return None;
+    };
+    let answer = serde_json::from_slice::<Answer>(body).ok()?;
+    Some(answer.status_code)
 }
 
 /// Checks that a function's reserved concurrency is not 0.

@@ -41,6 +41,7 @@ mod findings;
 mod functions;
 mod health;
 mod images;
+mod logs;
 mod machines;
 mod meters;
 mod named;
@@ -98,6 +99,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .merge(spaceless::routes())
         .merge(dead_letter_search::routes())
         .merge(activity::routes())
+        .merge(logs::routes())
         .merge(event_steps::routes())
         .merge(access::routes());
     match debug_kill {
@@ -163,7 +165,7 @@ fn all_records() -> OpenApiRouter<Arc<Shared>> {
             functions::replace,
             functions::delete
         ))
-        .routes(routes!(functions::logs))
+        .routes(routes!(logs::read_function_logs))
         .routes(routes!(scaling::read))
         .merge(records::routes::<Subscription>())
         .merge(records::routes::<EventTypeRecord>())

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use actors::output::Output;
 use actors::view::Readiness;
 use async_trait::async_trait;
-use bytes::Bytes;
 use catalog::{Backup, Catalog};
-use futures_util::stream::BoxStream;
 use protocol::{FunctionId, Space, api};
 
 /// The node behind the edge, with what it needs beyond events: [`actors::Control`] in a running node, a scripted one in tests.
@@ -22,12 +21,7 @@ pub trait Node: events::Node {
     fn backup(&self) -> &Backup;
 
     /// The output of a function, one JSON object a line. With `follow`, the stream continues until it is dropped.
-    async fn output(
-        &self,
-        space: &Space,
-        id: &FunctionId,
-        follow: bool,
-    ) -> BoxStream<'static, std::io::Result<Bytes>>;
+    async fn output(&self, space: &Space, id: &FunctionId, follow: bool) -> Output;
 
     /// How each node scales a function.
     async fn scaling(&self, space: &Space, id: &FunctionId) -> Vec<api::NodeScaling>;
@@ -65,12 +59,7 @@ impl Node for actors::Control {
         &self.backup
     }
 
-    async fn output(
-        &self,
-        space: &Space,
-        id: &FunctionId,
-        follow: bool,
-    ) -> BoxStream<'static, std::io::Result<Bytes>> {
+    async fn output(&self, space: &Space, id: &FunctionId, follow: bool) -> Output {
         self.output.read(space, id, follow).await
     }
 

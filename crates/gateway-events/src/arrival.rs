@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use actors::calls::HttpRequest;
 use bytes::Bytes;
 use gateway_core::{Error, Shared, body, headers};
 use http::header;
@@ -38,6 +39,15 @@ impl Arrival {
     /// What led to the request, if a function sent it.
     pub(crate) fn chain(&self) -> Option<Arc<Chain>> {
         self.parts.extensions.get().cloned()
+    }
+
+    /// The request, for the list of calls.
+    pub(crate) fn listed(&self, has_status_in_body: bool) -> HttpRequest<'_> {
+        HttpRequest {
+            method: self.parts.method.as_str(),
+            path: self.parts.uri.path(),
+            has_status_in_body,
+        }
     }
 
     /// The media type of the body, if the client named one.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use actors::calls::HttpRequest;
 use actors::invoker::{self, Completed, Failed};
 use gateway_core::{Error, Shared, spans};
 use http::HeaderMap;
@@ -44,9 +45,18 @@ impl FunctionCall<'_> {
     /// # Errors
     /// The error for the client; the cause is in the log.
     pub(crate) async fn run(&self, encoded: Encoded) -> Result<Completed, Error> {
+        self.run_for(encoded, None).await
+    }
+
+    /// Like [`Self::run`]; `http` is the visitor's request, for the list of calls.
+    pub(crate) async fn run_for(
+        &self,
+        encoded: Encoded,
+        http: Option<HttpRequest<'_>>,
+    ) -> Result<Completed, Error> {
         let emitter = &self.shared.emitter;
         emitter.invoking(self.space, self.function_id, self.event);
-        let outcome = self.invoke(encoded).await;
+        let outcome = self.invoke_for(encoded, http).await;
         match outcome.as_ref().map(|completed| &completed.reply.body) {
             Ok(Body::Stream(_)) => {}
             Ok(Body::Whole(result)) => {
@@ -70,6 +80,14 @@ impl FunctionCall<'_> {
 
     /// Calls the function without notifying anybody.
     pub(crate) async fn invoke(&self, encoded: Encoded) -> Result<Completed, Box<Failed>> {
+        self.invoke_for(encoded, None).await
+    }
+
+    async fn invoke_for(
+        &self,
+        encoded: Encoded,
+        http: Option<HttpRequest<'_>>,
+    ) -> Result<Completed, Box<Failed>> {
         let begun = Instant::now();
         let mut request = invoker::Request {
             id: self.id.clone(),
@@ -86,12 +104,13 @@ impl FunctionCall<'_> {
             begun: self.begun,
         };
         let span = spans::open_span(self.shared, &mut request, self.fields);
+        let invoking = match http {
+            Some(http) => self.shared.node.invoke_http(request, http),
+            None => self.shared.node.invoke(request),
+        };
         let mut outcome = match span.is_none() {
-            true => self.shared.node.invoke(request).await,
-            false => {
-                let invoking = self.shared.node.invoke(request);
-                invoking.instrument(span.clone()).await
-            }
+            true => invoking.await,
+            false => invoking.instrument(span.clone()).await,
         };
         match &mut outcome {
             Ok(completed) => streamed::report_stream_end(completed, self, begun, &span),

@@ -65,7 +65,7 @@ pub(crate) fn is_wanted(fields: &HeaderMap) -> Result<bool, Error> {
 pub(crate) async fn read(context: &Context, function: &FunctionId) -> String {
     let wait = context.shared.lambda.log_wait;
     let lines = context.shared.node.output(&context.space, function, true);
-    let mut lines = lines.await;
+    let mut lines = lines.await.lines;
     let (started_at, mut tail) = (Instant::now(), Tail::default());
     loop {
         let latest = started_at + wait * WAITS_MAX;

@@ -1,5 +1,6 @@
 //! Bodies of the monitoring routes of the config API.
 
+use log_store::FoundCall;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -21,4 +22,18 @@ pub struct MissingNode {
     pub node: String,
     /// Why.
     pub error: String,
+}
+
+/// The calls of a space, from all nodes.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CallList {
+    /// The calls, newest first.
+    pub calls: Vec<FoundCall>,
+    /// Whether there are older ones: ask again with `untilMs`.
+    pub truncated: bool,
+    /// The number of calls around these that nodes could not record.
+    pub dropped: u64,
+    /// The nodes whose calls are missing, in whole or in part.
+    pub missing_nodes: Vec<String>,
 }

@@ -6,15 +6,17 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use actors::calls::{FAILURES_MAX, FailedCall, FunctionKey, Sample};
 use serde::{Deserialize, Serialize};
 
-use crate::api::{CallFailure, CallHistory, HistoryRange};
+use crate::api::{CallFailure, CallHistory, HistoryRange, MissingNode};
 use crate::query::Parts;
 use crate::{Monitor, Scope};
 
 mod counts;
+mod saved;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use counts::{Counts, round};
+pub(crate) use saved::Unsaved;
 
 const STEPS: u64 = 60;
 /// The short steps that count as now, besides the one that has not ended.
@@ -49,6 +51,9 @@ pub(crate) struct HistoryPart {
     /// Calls per second, by step.
     steps: BTreeMap<u64, Counts>,
     failures: Vec<CallFailure>,
+    /// Why the steps on its disk are missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 impl History {
@@ -109,7 +114,7 @@ impl History {
         for series in selected {
             let ring = match range {
                 HistoryRange::Recent => &series.recent,
-                HistoryRange::Hour => &series.hour,
+                _ => &series.hour,
             };
             for (step, counts) in &ring.0 {
                 let seconds = self.samples_since(step * step_ms).min(step_ms / 1_000);
@@ -170,12 +175,30 @@ impl HistoryRange {
         match self {
             Self::Recent => 5_000,
             Self::Hour => 60_000,
+            Self::Day => 900_000,
+            Self::Week => 3_600_000,
         }
+    }
+
+    fn steps(self) -> u64 {
+        match self {
+            Self::Recent | Self::Hour => STEPS,
+            Self::Day => 96,
+            Self::Week => 168,
+        }
+    }
+
+    /// Whether it is read from the log store.
+    pub(crate) fn is_saved(self) -> bool {
+        matches!(self, Self::Day | Self::Week)
     }
 }
 
 impl Monitor {
-    pub(crate) fn history_here(&self, scope: &Scope, range: HistoryRange) -> HistoryPart {
+    pub(crate) async fn history_here(&self, scope: &Scope, range: HistoryRange) -> HistoryPart {
+        if range.is_saved() {
+            return self.saved_history(scope, range).await;
+        }
         self.sampled.lock().history.part(scope, range)
     }
 }
@@ -189,7 +212,7 @@ pub(crate) fn merge(parts: Parts<HistoryPart>, range: HistoryRange) -> CallHisto
         .min()
         .unwrap_or_default()
         .max(own.saturating_sub(1));
-    let first = last.saturating_sub(STEPS - 1);
+    let first = last.saturating_sub(range.steps() - 1);
     let sum = |step| {
         let mut sum = Counts::default();
         let counts = parts
@@ -200,6 +223,13 @@ pub(crate) fn merge(parts: Parts<HistoryPart>, range: HistoryRange) -> CallHisto
         sum.to_rates()
     };
     let steps = (first..=last).map(sum).collect();
+    let mut missing = parts.missing;
+    for (node, part) in &parts.answers {
+        if let Some(error) = part.error.clone() {
+            let node = node.clone();
+            missing.push(MissingNode { node, error });
+        }
+    }
     let mut failures: Vec<_> = parts
         .answers
         .into_iter()
@@ -212,7 +242,7 @@ pub(crate) fn merge(parts: Parts<HistoryPart>, range: HistoryRange) -> CallHisto
         step_ms: range.step_ms(),
         steps,
         failures,
-        missing: parts.missing,
+        missing,
     }
 }
 

@@ -81,9 +81,7 @@ impl Monitor {
                 scope: scope.clone(),
                 range,
             };
-            let parts = self
-                .gather(query, async { self.history_here(scope, range) })
-                .await;
+            let parts = self.gather(query, self.history_here(scope, range)).await;
             encode(&history::merge(parts, range))
         };
         self.live

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::Control;
-use actors::calls::FunctionKey;
+use actors::calls::{FunctionKey, Sample};
 use events::Emitter;
 use parking_lot::Mutex;
 use protocol::{FunctionId, Space};
@@ -16,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::doctor::{Doctor, DoctorArgs};
 use crate::export::Exporter;
-use crate::history::History;
+use crate::history::{History, Unsaved};
 use crate::live::Live;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,8 +44,12 @@ pub struct Monitor {
 #[derive(Debug, Default)]
 pub(crate) struct Sampled {
     pub(crate) history: History,
+    pub(crate) unsaved: Unsaved,
     pub(crate) backlogs: Vec<Backlog>,
 }
+
+/// Saves the last counts when the sampler ends.
+struct SaveOnDrop<'a>(&'a Monitor);
 
 /// The part of the cluster that a report covers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -82,6 +86,7 @@ impl Monitor {
 
     /// Moves the node's counts into the history and the metrics, until the future is dropped.
     pub async fn run_sampler(self: Arc<Self>) {
+        let _save = SaveOnDrop(&self);
         let mut exporter = Exporter::default();
         let mut interval = tokio::time::interval(SAMPLE_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -90,7 +95,7 @@ impl Monitor {
             interval.tick().await;
             let samples = self.control.calls.take();
             exporter.count_calls(&samples);
-            self.sampled.lock().history.add(now_ms(), samples);
+            self.add_samples(samples);
             let queue = self.emitter.queue();
             if round - last_sum > queue.stats().waiting / DELIVERIES_PER_SAMPLE {
                 last_sum = round;
@@ -102,11 +107,30 @@ impl Monitor {
                 let mut sampled = self.sampled.lock();
                 exporter.set_gauges(&placements, &sampled.backlogs);
                 let registry = self.control.registry.get();
+                let is_registered = |key: &FunctionKey| registry.function(&key.0, &key.1).is_some();
+                sampled.unsaved.retain(is_registered);
                 let history = &mut sampled.history;
-                history.sweep(|(space, id)| registry.function(space, id).is_some());
+                history.sweep(is_registered);
                 self.control.calls.retain(|key| history.has(key));
             }
         }
+    }
+
+    fn add_samples(&self, samples: Vec<(Option<FunctionKey>, Sample)>) {
+        let (at_ms, disk) = (now_ms(), self.control.output.disk());
+        let mut sampled = self.sampled.lock();
+        sampled.unsaved.add(disk, at_ms, &samples);
+        sampled.history.add(at_ms, samples);
+    }
+}
+
+impl Drop for SaveOnDrop<'_> {
+    fn drop(&mut self) {
+        let Monitor {
+            control, sampled, ..
+        } = self.0;
+        self.0.add_samples(control.calls.take());
+        sampled.lock().unsaved.save(control.output.disk());
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use actors::queries::QueryHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
+use log_store::{Filter, SEARCH_TIME_MAX};
 use protocol::Space;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,8 @@ pub(crate) enum Query {
     },
     Findings,
     Probe,
+    Lines(Filter),
+    Calls(Filter),
 }
 
 /// The answers of the nodes.
@@ -60,6 +63,8 @@ impl Monitor {
                 dead_letters::TIME_MAX * 2 + TIMEOUT
             }
             Query::Findings => doctor::TIME_MAX + TIMEOUT,
+            Query::Lines(_) | Query::Calls(_) => SEARCH_TIME_MAX + TIMEOUT,
+            Query::History { range, .. } if range.is_saved() => SEARCH_TIME_MAX + TIMEOUT,
             _ => TIMEOUT,
         };
         let query = encode(&query);
@@ -85,7 +90,7 @@ impl QueryHandler for Monitor {
     async fn answer(&self, query: Bytes) -> Option<Bytes> {
         Some(match serde_json::from_slice(&query).ok()? {
             Query::Activity => encode(&self.node_report()),
-            Query::History { scope, range } => encode(&self.history_here(&scope, range)),
+            Query::History { scope, range } => encode(&self.history_here(&scope, range).await),
             Query::EventSteps { space, id } => {
                 encode(&self.event_steps_here(&space, id.as_deref()))
             }
@@ -97,6 +102,8 @@ impl QueryHandler for Monitor {
             }
             Query::Findings => encode(&self.findings_here().await),
             Query::Probe => encode(&self.doctor.answer_probe()),
+            Query::Lines(filter) => encode(&self.lines_here(filter).await),
+            Query::Calls(filter) => encode(&self.calls_here(filter).await),
         })
     }
 }

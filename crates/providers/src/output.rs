@@ -1,5 +1,5 @@
 //! What functions write to stdout and stderr: stored by function, bounded, readable while it grows. The node adds lines about what
-//! ended an instance or an invocation.
+//! ended an instance or an invocation. The last lines are in memory, and all are passed to the log store.
 
 mod instance_log;
 mod pace;
@@ -10,11 +10,13 @@ mod writer;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::LogsSettings;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use log_store::{Filter, FoundLine, LogStore};
 use parking_lot::Mutex;
 use protocol::{Function, FunctionId, InstanceId, InvocationId, Space};
 use serde::{Deserialize, Serialize};
@@ -58,6 +60,7 @@ struct Shared {
     function_bytes_max: usize,
     paces: Paces,
     store: Mutex<OutputStore>,
+    disk: LogStore,
 }
 
 /// A [`Line`] that borrows its parts, to be stored.
@@ -73,10 +76,17 @@ struct Entry<'a, Id> {
 
 /// The usual size of a line as JSON, without its text.
 const ENVELOPE_BYTES: usize = 176;
+/// How long a reader waits for the lines from before the node's start.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Outputs {
     /// Makes an empty store with the limits of the settings; `node` is the node's name.
     pub fn new(settings: &LogsSettings, node: &str) -> Self {
+        Self::with_disk(settings, node, LogStore::default())
+    }
+
+    /// Like [`Self::new`], and also keeps the lines on the disk.
+    pub fn with_disk(settings: &LogsSettings, node: &str, disk: LogStore) -> Self {
         let bytes = |size: bytesize::ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
         let function_bytes_max = bytes(settings.function_max);
         Self {
@@ -89,7 +99,31 @@ impl Outputs {
                     function_bytes_max,
                     bytes(settings.total_max),
                 )),
+                disk,
             }),
+        }
+    }
+
+    /// The node's log store.
+    pub fn disk(&self) -> &LogStore {
+        &self.shared.disk
+    }
+
+    /// Puts a function's last lines from before the node's start in front of those in memory, once and as far as they fit. If the
+    /// disk cannot be read now, the next call tries again.
+    pub async fn restore(&self, space: &Space, function_id: &FunctionId) {
+        let epoch = self.shared.store.lock().lacks_earlier(space, function_id);
+        let Some(epoch) = epoch else { return };
+        let limit = self.shared.function_bytes_max / ENVELOPE_BYTES + 1;
+        let filter = Filter {
+            function: Some(function_id.clone()),
+            ..Filter::new(space.clone(), limit)
+        };
+        let reading = self.shared.disk.earlier_lines(filter);
+        if let Ok(Ok(found)) = tokio::time::timeout(RESTORE_TIMEOUT, reading).await {
+            let lines = found.iter().map(render_found).collect();
+            let mut store = self.shared.store.lock();
+            store.prepend(space, function_id, epoch, lines);
         }
     }
 
@@ -109,10 +143,19 @@ impl Outputs {
     ) -> usize {
         let line = render(entry);
         let bytes = line.len();
-        self.shared
-            .store
-            .lock()
-            .push(space, function_id, epoch, line);
+        // Locked until the disk has the line too, so that a function is forgotten in both places at once.
+        let mut store = self.shared.store.lock();
+        if store.push(space, function_id, epoch, line) {
+            let line = log_store::Line {
+                at_ms: entry.at_ms,
+                stream: entry.stream,
+                instance: entry.instance,
+                invocations: entry.invocations,
+                text: entry.text,
+            };
+            let function = (space.clone(), function_id.clone());
+            self.shared.disk.add_line(function, &line);
+        }
         bytes
     }
 
@@ -158,9 +201,11 @@ impl Outputs {
         stored.chain(live).boxed()
     }
 
-    /// Drops the stored output of a function, and all that its instances write from now on; followers end.
+    /// Drops the stored output and calls of a function, and all that its instances write from now on; followers end.
     pub fn forget(&self, space: &Space, function_id: &FunctionId) {
-        self.shared.store.lock().forget(space, function_id);
+        let mut store = self.shared.store.lock();
+        store.forget(space, function_id);
+        self.shared.disk.forget(space, function_id);
     }
 
     /// The text without line ends, and cut at the limit of a line.
@@ -206,6 +251,17 @@ async fn next_line(follower: &mut Follower, outputs: &Outputs) -> Option<Bytes> 
             None => follower.live.changed().await.ok()?,
         }
     }
+}
+
+fn render_found(line: &FoundLine) -> Bytes {
+    render(&Entry {
+        at_ms: line.at_ms,
+        node: &line.node,
+        stream: &line.stream,
+        instance: &line.instance,
+        invocations: line.invocations.as_slice(),
+        text: &line.text,
+    })
 }
 
 fn render(entry: &Entry<'_, impl Serialize>) -> Bytes {

@@ -8,6 +8,7 @@ use protocol::time::{duration_ms, unix_ms};
 use protocol::{FunctionId, InvocationId};
 use reqwest::Response;
 use serde::Deserialize;
+use url::form_urlencoded;
 
 use crate::api::{Api, Call};
 use crate::console::Console;
@@ -23,23 +24,35 @@ const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 const DATE_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Arguments of `hearth function logs`.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct LogsArgs {
-    /// ID of the function
-    #[arg(value_name = "ID", value_parser = super::function_id)]
-    id: FunctionId,
+    /// ID of the function; without it, all functions of the space are searched
+    #[arg(
+        value_name = "ID",
+        value_parser = super::function_id,
+        required_unless_present_any = ["search", "since", "until", "invocation"]
+    )]
+    id: Option<FunctionId>,
 
     /// Continue to print new lines, until interrupted
-    #[arg(long, short)]
+    #[arg(long, short, requires = "id")]
     follow: bool,
 
     /// Print only the last N stored lines; with `--follow`, continue with new ones
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
 
-    /// Print only lines of the last DURATION, such as `30s`, `10m` or `2h`
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    since: Option<Duration>,
+    /// Print only lines with this text, whatever its case
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+
+    /// Print only lines from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    since: Option<u64>,
+
+    /// Print only lines up to this time, given like `--since`
+    #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "follow")]
+    until: Option<u64>,
 
     /// Print only output from the time of this invocation; for an execution, use its ID
     #[arg(long, value_name = "ID")]
@@ -53,7 +66,11 @@ struct Line {
     node: String,
     stream: String,
     instance: String,
+    #[serde(default)]
+    invocations: Vec<String>,
     text: String,
+    /// Only in the result of a search.
+    function_id: Option<String>,
 }
 
 /// The text of a stored line.
@@ -71,8 +88,10 @@ struct LineReader<'a> {
     response: Option<Response>,
     /// How long to wait for more data.
     limit: Duration,
-    /// Older lines are skipped.
-    since_ms: u64,
+    /// Lines that do not match are skipped: a node of an earlier version ignores some parameters.
+    args: &'a LogsArgs,
+    /// What the response lacks.
+    warnings: Vec<String>,
     pending: BytesMut,
 }
 
@@ -85,25 +104,76 @@ pub(crate) async fn run(
     args: &LogsArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let since_ms = args.since.map_or(0, |age| {
-        unix_ms(SystemTime::now()).saturating_sub(duration_ms(age))
-    });
     let api = Api::config(options)?;
-    let mut lines = LineReader::open(&api, options, args, args.follow, since_ms).await?;
-    if args.tail.is_none() && !args.follow {
-        return print_by_time(&mut lines, options, console).await;
+    let mut lines = LineReader::open(&api, options, args, &args.query()).await?;
+    let warnings = std::mem::take(&mut lines.warnings);
+    if args.follow {
+        warn(&warnings, console)?;
     }
     if let Some(len_max) = args.tail {
+        // Without a query, the nodes send the same stored lines as with `follow`.
         let stored = match args.follow {
-            true => Some(LineReader::open(&api, options, args, false, since_ms).await?),
+            true => Some(LineReader::open(&api, options, args, "").await?),
             false => None,
         };
         for line in tail::read(&mut lines, stored, len_max).await? {
-            print(&line, options, console)?;
+            print(&line, options, args, console)?;
         }
     }
+    if !args.follow {
+        print_by_time(&mut lines, options, console).await?;
+        return warn(&warnings, console);
+    }
     while let Some(line) = lines.next().await? {
-        print(&line, options, console)?;
+        print(&line, options, args, console)?;
+    }
+    Ok(())
+}
+
+/// Parses an age or a time, into milliseconds since 1970.
+///
+/// # Errors
+/// When it is neither.
+pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
+    if let Ok(time) = humantime::parse_rfc3339_weak(text) {
+        return Ok(unix_ms(time));
+    }
+    let age = duration(text)
+        .map_err(|why| format!("{why}, or a time in UTC such as 2027-01-31T03:00:00Z"))?;
+    Ok(unix_ms(SystemTime::now()).saturating_sub(duration_ms(age)))
+}
+
+/// Encodes the parameters that have a value.
+pub(crate) fn query(parameters: &[(&str, Option<String>)]) -> String {
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    for (name, value) in parameters {
+        if let Some(value) = value {
+            query.append_pair(name, value);
+        }
+    }
+    query.finish()
+}
+
+/// A time in UTC, with milliseconds.
+pub(crate) fn shown_time(at_ms: u64) -> String {
+    if at_ms > DATE_MS_MAX {
+        return at_ms.to_string();
+    }
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string()
+}
+
+/// The warning about nodes whose records are missing.
+pub(crate) fn missing_nodes_warning(names: &str) -> String {
+    format!("no answer, or only a part, from these nodes: {names}")
+}
+
+/// Prints warnings to standard error.
+///
+/// # Errors
+/// When they cannot be printed.
+pub(crate) fn warn(warnings: &[String], console: &mut Console<'_>) -> Result<(), Failure> {
+    for warning in warnings {
+        writeln!(console.err, "hearth: {warning}")?;
     }
     Ok(())
 }
@@ -124,7 +194,7 @@ async fn print_by_time(
     };
     stored.sort_by_cached_key(|line| at_ms(line));
     for line in &stored {
-        print(line, options, console)?;
+        print(line, options, lines.args, console)?;
     }
     ended
 }
@@ -139,14 +209,11 @@ pub(crate) async fn last(
     len_max: usize,
 ) -> Result<Vec<LineText>, Failure> {
     let args = LogsArgs {
-        id: id.clone(),
-        follow: false,
-        tail: Some(len_max),
-        since: None,
-        invocation: None,
+        id: Some(id.clone()),
+        ..LogsArgs::default()
     };
     let api = Api::config(options)?;
-    let mut lines = LineReader::open(&api, options, &args, false, 0).await?;
+    let mut lines = LineReader::open(&api, options, &args, "").await?;
     let lines = tail::read(&mut lines, None, len_max).await?;
     let mut texts = Vec::new();
     for line in lines {
@@ -165,40 +232,61 @@ pub(crate) async fn last(
     Ok(texts)
 }
 
+impl LogsArgs {
+    fn query(&self) -> String {
+        let invocation = self.invocation.as_ref();
+        query(&[
+            ("follow", self.follow.then(|| "true".to_owned())),
+            ("invocation", invocation.map(ToString::to_string)),
+            ("search", self.search.clone()),
+            ("sinceMs", self.since.map(|at_ms| at_ms.to_string())),
+            ("untilMs", self.until.map(|at_ms| at_ms.to_string())),
+        ])
+    }
+
+    /// Whether a line is wanted. One in an unknown format is, so that no output is lost.
+    fn selects(&self, line: &str) -> bool {
+        let Ok(line) = serde_json::from_str::<Line>(line) else {
+            return true;
+        };
+        let period = self.since.unwrap_or(0)..=self.until.unwrap_or(u64::MAX);
+        let has_id = |id: &InvocationId| line.invocations.iter().any(|it| it == id.as_str());
+        let has_text = |text: &str| {
+            let lowercase = line.text.to_ascii_lowercase();
+            lowercase.contains(&text.to_ascii_lowercase())
+        };
+        period.contains(&line.at_ms)
+            && self.invocation.as_ref().is_none_or(has_id)
+            && self.search.as_deref().is_none_or(has_text)
+    }
+}
+
 impl<'a> LineReader<'a> {
-    /// Requests the stored lines, and with `follow` also the new ones.
+    /// Requests lines with this query.
     async fn open(
         api: &'a Api,
         options: &Options,
-        args: &LogsArgs,
-        follow: bool,
-        since_ms: u64,
+        args: &'a LogsArgs,
+        query: &str,
     ) -> Result<Self, Failure> {
-        let path = [
-            "v1",
-            "spaces",
-            options.space.as_str(),
-            "functions",
-            args.id.as_str(),
-            "logs",
-        ];
-        let invocation = args.invocation.as_ref();
-        let wanted = [
-            follow.then(|| "follow=true".to_owned()),
-            invocation.map(|id| format!("invocation={id}")),
-        ];
-        let query: Vec<_> = wanted.into_iter().flatten().collect();
-        let query = query.join("&");
+        let mut path = vec!["v1", "spaces", options.space.as_str()];
+        if let Some(id) = &args.id {
+            path.extend(["functions", id.as_str()]);
+        }
+        path.push("logs");
         let mut call = Call::get(&path);
         if !query.is_empty() {
-            call = call.query(&query);
+            call = call.query(query);
         }
+        let response = api.open(call).await?;
+        let follows = args.follow && !query.is_empty();
         Ok(Self {
             api,
-            response: Some(api.open(call).await?),
+            warnings: warnings(&response),
+            response: Some(response),
             // With `--follow`, a function may write nothing for any time. Without it, all lines come at once.
-            limit: if follow { Duration::MAX } else { api.limit() },
-            since_ms,
+            limit: if follows { Duration::MAX } else { api.limit() },
+            args,
             pending: BytesMut::new(),
         })
     }
@@ -210,7 +298,7 @@ impl<'a> LineReader<'a> {
     async fn next(&mut self) -> Result<Option<String>, Failure> {
         loop {
             while let Some(line) = self.take_line() {
-                if !line.is_empty() && at_ms(&line) >= self.since_ms {
+                if !line.is_empty() && self.args.selects(&line) {
                     return Ok(Some(line));
                 }
             }
@@ -239,11 +327,31 @@ impl<'a> LineReader<'a> {
     }
 }
 
-fn print(line: &str, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+/// What a response lacks, according to its headers.
+fn warnings(response: &Response) -> Vec<String> {
+    let header = |name: &str| {
+        let value = response.headers().get(name)?;
+        Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
+    };
+    let older = "older lines match too: narrow the search, or continue with --until";
+    let warnings = [
+        header("x-hearth-truncated").map(|_| older.to_owned()),
+        header("x-hearth-dropped").map(|count| format!("{count} lines could not be stored")),
+        header("x-hearth-missing-nodes").map(|names| missing_nodes_warning(&names)),
+    ];
+    warnings.into_iter().flatten().collect()
+}
+
+fn print(
+    line: &str,
+    options: &Options,
+    args: &LogsArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
     if options.json {
         writeln!(console.out, "{line}")?;
     } else {
-        writeln!(console.out, "{}", shown(line))?;
+        writeln!(console.out, "{}", shown(line, args.id.is_none()))?;
     }
     Ok(console.out.flush()?)
 }
@@ -254,23 +362,24 @@ fn at_ms(line: &str) -> u64 {
 }
 
 /// The line in readable form. A line in an unknown format is returned unchanged, so that no output is lost.
-fn shown(line: &str) -> String {
+fn shown(line: &str, with_function: bool) -> String {
     let Ok(Line {
         at_ms,
         node,
         stream,
         instance,
         text,
+        function_id,
+        ..
     }) = serde_json::from_str(line)
     else {
         return line.to_owned();
     };
-    let at = if at_ms <= DATE_MS_MAX {
-        humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string()
-    } else {
-        at_ms.to_string()
+    let (at, instance) = (shown_time(at_ms), short_id(&instance));
+    let prefix = match function_id.filter(|_| with_function) {
+        Some(id) => format!("{at} {id} {node} {instance} {stream}: "),
+        None => format!("{at} {node} {instance} {stream}: "),
     };
-    let prefix = format!("{at} {node} {} {stream}: ", short_id(&instance));
     // Lambda's runtimes join the lines of one message, such as a traceback, with carriage returns.
     let text = text.replace('\r', &format!("\n{prefix}"));
     format!("{prefix}{text}")

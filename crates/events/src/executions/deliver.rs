@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use actors::calls::Trigger;
 use actors::invoker::{Completed, Failed, Request, StartGate};
 use async_trait::async_trait;
 use protocol::execution::Status;
@@ -30,6 +31,10 @@ struct RunGate<'a> {
 
 #[async_trait]
 impl StartGate for RunGate<'_> {
+    fn trigger(&self) -> Trigger<'static> {
+        Trigger::Execution
+    }
+
     async fn start(&self) -> Result<(), Failure> {
         self.attempt.start().await?;
         match self

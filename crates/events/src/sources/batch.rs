@@ -4,9 +4,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::invoker::OpenGate;
+use actors::calls::Trigger;
+use actors::invoker::StartGate;
+use async_trait::async_trait;
 use futures_util::{StreamExt, future, stream};
-use protocol::{Effect, ErrorCode};
+use protocol::{Effect, ErrorCode, Failure};
 use support::Backoff;
 use tokio::time::Instant;
 
@@ -213,7 +215,7 @@ impl Batch {
         let mut backoff = RETRY_BACKOFF;
         loop {
             let request = self.target.request(payload.clone());
-            let failure = match node.invoke_job(request, &OpenGate).await {
+            let failure = match node.invoke_job(request, &BatchGate).await {
                 Ok(completed) if self.target.mapping.reports_item_failures => {
                     return message::failed_ids(completed.reply.body.expect_whole(), messages);
                 }
@@ -236,5 +238,27 @@ impl Batch {
                 return Err(failure.message);
             }
         }
+    }
+}
+
+/// The gate of a batch, which has no attempts in a queue of the node and has not waited for limits.
+struct BatchGate;
+
+#[async_trait]
+impl StartGate for BatchGate {
+    async fn start(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn is_stored(&self) -> bool {
+        false
+    }
+
+    fn is_admitted(&self) -> bool {
+        false
+    }
+
+    fn trigger(&self) -> Trigger<'static> {
+        Trigger::Sqs
     }
 }

@@ -88,7 +88,7 @@ async fn show_space_activity(
     Ok(json(shared.monitor()?.activity(&scope).await))
 }
 
-/// Show the calls of the cluster over the last hour.
+/// Show the calls of the cluster over time, up to 7 days.
 #[utoipa::path(
     get,
     path = "/v1/cluster/history",
@@ -107,7 +107,7 @@ async fn show_cluster_history(
     ))
 }
 
-/// Show the calls of a space or a function over the last hour.
+/// Show the calls of a space or a function over time, up to 7 days.
 #[utoipa::path(
     get,
     path = "/v1/spaces/{space}/history",

@@ -1,20 +1,16 @@
-//! Function records in Event Gateway's shape, and the logs of functions.
+//! Function records in Event Gateway's shape.
 
 use std::fmt::Display;
 use std::sync::Arc;
 
 use accounts::Caller;
 use axum::Extension;
-use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use futures_util::StreamExt;
-use gateway_core::{Error, Query, Segments, Shared};
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use gateway_core::{Error, Segments, Shared};
+use http::{HeaderMap, StatusCode};
 use protocol::api::{self, Errors, Functions};
 use protocol::{Function, FunctionId, Space};
-use serde::Deserialize;
-use utoipa::IntoParams;
 
 use super::filter::MetadataFilter;
 use super::{JsonLine, gone, read_body, refused, tags, with_warning};
@@ -146,76 +142,6 @@ pub(super) async fn delete(
     Ok(gone())
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct LogsQuery {
-    /// Whether the response continues with new lines as they are written.
-    #[serde(default)]
-    follow: bool,
-    /// Only lines that were written while this invocation ran.
-    invocation: Option<String>,
-}
-
-/// The part of a line that lists the invocations it may belong to.
-#[derive(Deserialize)]
-struct LineOf<'a> {
-    #[serde(default, borrow)]
-    invocations: Vec<std::borrow::Cow<'a, str>>,
-}
-
-/// Read the logs of a function, one JSON object per line.
-#[utoipa::path(
-    get,
-    operation_id = "read_function_logs",
-    path = "/v1/spaces/{space}/functions/{id}/logs",
-    tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), LogsQuery),
-    responses(
-        (status = 200, description = "The lines", body = String, content_type = "application/x-ndjson"),
-        (status = 404, description = "There is no such function", body = Errors),
-    ),
-)]
-pub(super) async fn logs(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
-    Query(query): Query<LogsQuery>,
-) -> Result<Response, Error> {
-    let function = shared.catalog().get::<Function>(&space, &id).await?.record;
-    let lines = shared
-        .node
-        .output(&function.space, &function.function_id, query.follow)
-        .await;
-    let lines = lines.map(move |chunk| {
-        let chunk = chunk?;
-        Ok::<_, std::io::Error>(match &query.invocation {
-            Some(id) => lines_of_invocation(&chunk, id),
-            None => chunk,
-        })
-    });
-    let lines = match query.follow {
-        // The stream never ends by itself, and would delay a drain.
-        true => lines
-            .take_until(shared.closing.clone().cancelled_owned())
-            .left_stream(),
-        false => lines.right_stream(),
-    };
-    let content_type = HeaderValue::from_static("application/x-ndjson");
-    Ok((
-        [(header::CONTENT_TYPE, content_type)],
-        Body::from_stream(lines),
-    )
-        .into_response())
-}
-
-/// Selects the whole lines that were written while this invocation ran.
-fn lines_of_invocation(lines: &[u8], id: &str) -> Bytes {
-    let selected = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| {
-        let line = serde_json::from_slice::<LineOf<'_>>(line);
-        line.is_ok_and(|line| line.invocations.iter().any(|invocation| invocation == id))
-    });
-    selected.collect::<Vec<_>>().concat().into()
-}
-
 /// The function, and the unknown fields that are ignored.
 fn parse(
     space: &str,
@@ -224,28 +150,4 @@ fn parse(
 ) -> Result<(Function, Vec<impl Display>), Error> {
     let parsed = Function::parse_with_unknown(space, id, body);
     parsed.map_err(|why| refused(Error::invalid_function(&why), body))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lines_of_one_invocation_are_found_among_others() {
-        let lines = [
-            r#"{"text":"one","invocations":["a"]}"#,
-            r#"{"text":"\"a\"","invocations":["b"]}"#,
-            r#"{"text":"both","invocations":["b","a"]}"#,
-            r#"{"text":"of the node"}"#,
-            "broken",
-        ];
-        let all = lines.map(|line| format!("{line}\n")).concat();
-        let expected = format!("{}\n{}\n", lines[0], lines[2]);
-        assert_eq!(
-            lines_of_invocation(all.as_bytes(), "a"),
-            expected.as_bytes()
-        );
-        assert_eq!(lines_of_invocation(all.as_bytes(), "c"), "");
-        assert_eq!(lines_of_invocation(b"", "a"), "");
-    }
 }

@@ -13,7 +13,7 @@ use utoipa::openapi::Paths;
 const METADATA: &str = "metadata.KEY";
 
 /// The parameters that select records on some route. Others stay ignored, as clients add their own, for example against caches.
-const SELECTORS: [&str; 8] = [
+const SELECTORS: [&str; 11] = [
     "space",
     "function",
     "status",
@@ -21,6 +21,9 @@ const SELECTORS: [&str; 8] = [
     "until",
     "code",
     "invocation",
+    "search",
+    "sinceMs",
+    "untilMs",
     METADATA,
 ];
 

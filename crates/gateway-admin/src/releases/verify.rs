@@ -125,7 +125,7 @@ impl NodeVerifier {
 
     async fn lines(&self, function: &Function) -> Vec<Line> {
         let (space, id) = (&function.space, &function.function_id);
-        let mut chunks = self.0.node.output(space, id, false).await;
+        let mut chunks = self.0.node.output(space, id, false).await.lines;
         let mut lines = Vec::new();
         while let Some(Ok(chunk)) = chunks.next().await {
             let texts = chunk.split(|byte| *byte == b'\n');

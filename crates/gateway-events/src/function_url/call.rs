@@ -73,7 +73,7 @@ pub(super) async fn run(
             _ => Call::default(),
         },
     };
-    let mut completed = call.run(encoded).await?;
+    let mut completed = call.run_for(encoded, Some(arrival.listed(true))).await?;
     let mut response = respond(&call, &mut completed).await?;
     shared.describe(response.headers_mut(), &completed);
     qualified::set_version_header(response.headers_mut(), version);

@@ -66,7 +66,8 @@ pub(super) async fn run(
         // The response to HEAD has no body to stream.
         encoded.call.may_stream = arrival.parts.method != Method::HEAD;
     }
-    let completed = call.run(encoded).await;
+    let http = arrival.listed(answers != AnswerFormat::Own);
+    let completed = call.run_for(encoded, Some(http)).await;
     Ok((completed.map_err(|error| answers.failed(error))?, answers))
 }
 

@@ -308,6 +308,7 @@ async fn output_is_streamed_line_by_line() {
         (200, "{\"line\":\"f one\"}\n{\"line\":\"two\"}\n")
     );
     assert_eq!(answer.header("content-type"), Some("application/x-ndjson"));
+    assert_eq!(answer.header("x-hearth-missing-nodes"), Some("n2"));
     answer.has_common_headers();
     assert_eq!(
         sandbox
@@ -320,6 +321,17 @@ async fn output_is_streamed_line_by_line() {
         let answer = sandbox.admin(Call::get(&format!("{logs}{query}"))).await;
         assert_eq!(answer.status, 400, "{query}");
         assert!(answer.text().contains("follow"), "{answer:?}");
+    }
+    for (path, field) in [
+        (format!("{logs}?follow=true&untilMs=5"), "untilMs"),
+        (format!("{logs}?search="), "search"),
+        (format!("{logs}?sinceMs=2&untilMs=1"), "sinceMs"),
+        ("/v1/spaces/default/logs?limit=0".to_owned(), "limit"),
+        ("/v1/spaces/default/calls?status=ok".to_owned(), "status"),
+    ] {
+        let answer = sandbox.admin(Call::get(&path)).await;
+        assert_eq!(answer.status, 400, "{path}");
+        assert!(answer.text().contains(field), "{answer:?}");
     }
     let unknown = sandbox
         .admin(Call::get("/v1/spaces/default/functions/g/logs"))

@@ -143,6 +143,10 @@ pub enum HistoryRange {
     /// An hour, in steps of a minute.
     #[default]
     Hour,
+    /// 24 hours, in steps of 15 minutes.
+    Day,
+    /// 7 days, in steps of an hour.
+    Week,
 }
 
 /// The calls over time.

@@ -27,8 +27,10 @@ struct FunctionOutput {
     lines: VecDeque<Bytes>,
     bytes: usize,
     read_at: u64,
-    /// The number of lines that were ever added.
+    /// The position after the last line.
     added: u64,
+    /// Whether lines from before the node's start still belong in front of these.
+    lacks_earlier: bool,
     /// Wakes the followers, if there are any.
     live: Option<watch::Sender<()>>,
 }
@@ -38,7 +40,7 @@ struct FunctionOutput {
 pub(super) struct Follower {
     key: (Space, FunctionId),
     epoch: Epoch,
-    /// The number of lines before its next one.
+    /// The position of its next line.
     position: u64,
     /// Changes with each line, and is closed when the function is forgotten.
     pub(super) live: watch::Receiver<()>,
@@ -60,6 +62,8 @@ pub(super) struct Epoch(u64);
 const LINE_OVERHEAD_BYTES: usize = 48;
 /// How much is dropped at a time when the total is over its limit, so that the search for the output to shorten is rare.
 const DROP_BYTES: usize = 64 * 1024;
+/// The position of the first line that is added. Restored lines get those before it.
+const FIRST_POSITION: u64 = 1 << 32;
 
 impl OutputStore {
     pub(super) fn new(function_bytes_max: usize, total_bytes_max: usize) -> Self {
@@ -77,17 +81,57 @@ impl OutputStore {
         self.output((space.clone(), function_id.clone())).epoch
     }
 
+    /// The epoch of an output that [`Self::prepend`] would add to.
+    pub(super) fn lacks_earlier(
+        &mut self,
+        space: &Space,
+        function_id: &FunctionId,
+    ) -> Option<Epoch> {
+        let output = self.output((space.clone(), function_id.clone()));
+        output.lacks_earlier.then_some(output.epoch)
+    }
+
+    /// Adds the last of these lines in front of the others.
+    pub(super) fn prepend(
+        &mut self,
+        space: &Space,
+        function_id: &FunctionId,
+        epoch: Epoch,
+        lines: Vec<Bytes>,
+    ) {
+        let key = (space.clone(), function_id.clone());
+        let output = self.functions.get_mut(&key);
+        let Some(output) = output.filter(|it| it.epoch == epoch && it.lacks_earlier) else {
+            return;
+        };
+        self.reads += 1;
+        (output.lacks_earlier, output.read_at) = (false, self.reads);
+        for line in lines.into_iter().rev() {
+            let bytes = cost(&line);
+            if output.bytes + bytes > self.function_bytes_max {
+                break;
+            }
+            output.lines.push_front(line);
+            output.bytes += bytes;
+            self.bytes += bytes;
+        }
+        while self.bytes > self.total_bytes_max {
+            self.shrink();
+        }
+    }
+
+    /// Returns false if the function was forgotten.
     pub(super) fn push(
         &mut self,
         space: &Space,
         function_id: &FunctionId,
         epoch: Epoch,
         line: Bytes,
-    ) {
+    ) -> bool {
         let key = (space.clone(), function_id.clone());
         let Some(output) = (self.functions.get_mut(&key)).filter(|output| output.epoch == epoch)
         else {
-            return;
+            return false;
         };
         if let Some(live) = &output.live
             && live.send(()).is_err()
@@ -105,6 +149,7 @@ impl OutputStore {
         while self.bytes > self.total_bytes_max {
             self.shrink();
         }
+        true
     }
 
     pub(super) fn read(
@@ -164,7 +209,8 @@ impl OutputStore {
                 lines: VecDeque::new(),
                 bytes: 0,
                 read_at,
-                added: 0,
+                added: FIRST_POSITION,
+                lacks_earlier: true,
                 live: None,
             }
         })
@@ -195,6 +241,7 @@ impl OutputStore {
 
 impl FunctionOutput {
     fn drop_oldest(&mut self) -> usize {
+        self.lacks_earlier = false;
         let bytes = self.lines.pop_front().map_or(0, |line| cost(&line));
         self.bytes -= bytes;
         bytes

@@ -269,3 +269,37 @@ async fn space_with_most_output_loses_lines_over_the_total_limit() {
     }
     assert_eq!(texts(&read_lines(&outputs, &quiet)), ["kept"]);
 }
+
+#[tokio::test]
+async fn lines_from_before_a_restart_are_restored_once() {
+    let (dir, function) = (tempfile::tempdir().unwrap(), function("f"));
+    let (space, id) = (&function.space, &function.function_id);
+    let start = || {
+        let disk = LogStore::start(log_store::Args {
+            path: dir.path().join("logs.redb"),
+            node: "n1".to_owned(),
+            age_max: Duration::from_secs(3600),
+            bytes_max: 1 << 20,
+        });
+        Outputs::with_disk(&LogsSettings::default(), "n1", disk.unwrap())
+    };
+    let outputs = start();
+    outputs.add_notice(&function, None, None, "before");
+    outputs.disk().close().await;
+
+    let outputs = start();
+    let mut follower = outputs.read(space, id, true);
+    outputs.add_notice(&function, None, None, "after");
+    // Waits until the file is open.
+    let all = outputs.disk().lines(Filter::new(space.clone(), 9)).await;
+    assert_eq!(all.unwrap().records.len(), 2);
+    for _ in 0..2 {
+        outputs.restore(space, id).await;
+        assert_eq!(texts(&read_lines(&outputs, &function)), ["before", "after"]);
+    }
+    let line: Line = serde_json::from_slice(&follower.next().await.unwrap().unwrap()).unwrap();
+    assert_eq!(line.text, "after");
+    outputs.forget(space, id);
+    outputs.restore(space, id).await;
+    assert!(read_lines(&outputs, &function).is_empty());
+}

@@ -171,6 +171,16 @@ pub const METERS: &[Meter] = &[
         &[("outcome", &["ok", "failed"])],
         "orders of certificates that this node has finished",
     ),
+    counter(
+        "hearth_log_records_dropped_total",
+        &[("kind", &["line", "call", "failed_call", "counts"])],
+        "records that this node did not write to its log store, as the disk was too slow or failed",
+    ),
+    gauge(
+        "hearth_log_store_bytes",
+        &[],
+        "size of the records in this node's log store; at `logs.disk_max` old ones are removed",
+    ),
     gauge("hearth_processors", &[], "processors of this node"),
     gauge(
         "hearth_processor_pressure",

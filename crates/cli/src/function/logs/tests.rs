@@ -167,7 +167,31 @@ fn carriage_return_begins_a_new_line() {
         r#"{"at_ms":0,"node":"n","stream":"stdout","instance":"i","text":"Traceback:\r  raise E"}"#;
     let prefix = "1970-01-01T00:00:00.000Z n i stdout:";
     assert_eq!(
-        super::shown(line),
+        super::shown(line, false),
         format!("{prefix} Traceback:\n{prefix}   raise E")
     );
+}
+
+#[test]
+fn search_of_a_space_shows_functions_and_names_missing_nodes() {
+    let line = r#"{"at_ms":0,"node":"n1","stream":"stderr","instance":"i","text":"KeyError: a b","function_id":"report"}"#;
+    // A node of an earlier version would send lines that do not match.
+    let body = format!(
+        "{line}\n{}",
+        lines(&[(1, "n1", "other"), (2_000, "n1", "KeyError: late")])
+    );
+    let server = Server::new(&[("200 OK", &["x-hearth-missing-nodes: n2"], &body)]);
+    let outcome = server.run("logs --search keyerror: --until 1970-01-01T00:00:01Z");
+    assert_eq!(
+        outcome.out,
+        "1970-01-01T00:00:00.000Z report n1 i stderr: KeyError: a b\n"
+    );
+    assert!(outcome.err.ends_with("nodes: n2\n"), "{}", outcome.err);
+    assert_eq!(
+        server.request().line,
+        "GET /v1/spaces/default/logs?search=keyerror%3A&untilMs=1000"
+    );
+    for line in ["logs", "logs --search x --follow", "logs f -f --until 1h"] {
+        assert!(parse(line).is_err(), "{line}");
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use actors::invoker::{Completed, Failed, Request};
+use actors::output::Output;
 use actors::view::Readiness;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use catalog::{Backup, Capabilities, Catalog, Quotas, Registry};
 use config::Store;
 use config::store::MemoryStore;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use gateway::Node;
 use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
@@ -212,21 +213,20 @@ impl Node for ScriptedNode {
         &self.0.backup
     }
 
-    async fn output(
-        &self,
-        _: &Space,
-        id: &FunctionId,
-        follow: bool,
-    ) -> BoxStream<'static, std::io::Result<Bytes>> {
+    async fn output(&self, _: &Space, id: &FunctionId, follow: bool) -> Output {
         let lines = [
             format!("{{\"line\":\"{id} one\"}}\n"),
             "{\"line\":\"two\"}\n".to_owned(),
         ];
         let lines = stream::iter(lines.map(|line| Ok(Bytes::from(line))));
-        if follow {
+        let lines = if follow {
             lines.chain(stream::pending()).boxed()
         } else {
             lines.boxed()
+        };
+        Output {
+            lines,
+            missing_nodes: vec!["n2".to_owned()],
         }
     }
 

@@ -1,0 +1,157 @@
+//! Adds each call to the list on the disk of the node where it enters the cluster.
+
+use catalog::{Reader, Registry};
+use log_store::{CALLER_LEFT, Call, Functions, LogStore};
+use protocol::{Failure, InvocationId, Version};
+use providers::output::now_us;
+
+use super::FunctionKey;
+use crate::invoker::Request;
+
+/// The most bytes that are kept of a method, and of a path.
+const METHOD_BYTES_MAX: usize = 16;
+const PATH_BYTES_MAX: usize = 256;
+/// The most characters that are kept of an error's message.
+const MESSAGE_CHARS_MAX: usize = 300;
+
+/// What caused a call.
+#[derive(Debug, Clone, Copy)]
+pub enum Trigger<'a> {
+    /// A request to a domain, a route or a function URL.
+    Http(HttpRequest<'a>),
+    /// A synchronous call by the function's name, or that of an authorizer.
+    Invoke,
+    /// An asynchronous invocation.
+    Execution,
+    /// A queued event.
+    Event,
+    /// A schedule.
+    Schedule,
+    /// A batch of SQS messages.
+    Sqs,
+}
+
+/// The request of a function's visitor.
+#[derive(Debug, Clone, Copy)]
+pub struct HttpRequest<'a> {
+    /// Its method.
+    pub method: &'a str,
+    /// Its path. A query is cut off, as it often has secrets.
+    pub path: &'a str,
+    /// Whether the function answers with JSON whose `statusCode` the visitor gets.
+    pub has_status_in_body: bool,
+}
+
+/// A call that has begun. If it is dropped, it is listed as one whose caller has left.
+#[derive(Debug)]
+pub struct ListedCall<'a> {
+    disk: &'a LogStore,
+    /// `None` once it has ended.
+    function: Option<FunctionKey>,
+    id: InvocationId,
+    version: Option<Version>,
+    trigger: Trigger<'a>,
+    started_us: u64,
+}
+
+/// Answers the log store from the registry.
+#[derive(Debug)]
+pub(crate) struct RegisteredFunctions(pub(crate) Reader<Registry>);
+
+impl<'a> ListedCall<'a> {
+    /// Begins a call now.
+    pub fn begin(disk: &'a LogStore, request: &Request, trigger: Trigger<'a>) -> Self {
+        Self {
+            disk,
+            function: Some((request.space.clone(), request.function_id.clone())),
+            id: request.id.clone(),
+            version: request.version,
+            trigger,
+            started_us: now_us(),
+        }
+    }
+
+    /// Lists it as answered; `node` is where it ran.
+    pub fn answered(mut self, status: u16, node: &str) {
+        self.add(Some(status), None, node);
+    }
+
+    /// Lists it as failed.
+    pub fn failed(mut self, failure: &Failure) {
+        let message = failure.message.chars().take(MESSAGE_CHARS_MAX);
+        let mut error = format!("{}: ", failure.code);
+        error.extend(message.map(|it| if it.is_control() { ' ' } else { it }));
+        let status = failure.answered.as_ref().map(|answered| answered.status);
+        let node = failure.node.as_deref().unwrap_or_default();
+        self.add(status, Some(&error), node);
+    }
+
+    /// Does not list it.
+    pub fn discard(mut self) {
+        self.function = None;
+    }
+
+    fn add(&mut self, status: Option<u16>, error: Option<&str>, node: &str) {
+        let Some(function) = self.function.take() else {
+            return;
+        };
+        let (trigger, http) = match self.trigger {
+            Trigger::Http(http) => ("http", Some(http)),
+            Trigger::Invoke => ("invoke", None),
+            Trigger::Execution => ("execution", None),
+            Trigger::Event => ("event", None),
+            Trigger::Schedule => ("schedule", None),
+            Trigger::Sqs => ("sqs", None),
+        };
+        let call = Call {
+            started_at_ms: self.started_us / 1_000,
+            duration_us: now_us().saturating_sub(self.started_us),
+            invocation: self.id.as_str(),
+            version: self.version,
+            trigger,
+            method: http.map(|http| cut(http.method, METHOD_BYTES_MAX)),
+            path: http.map(|http| listed_path(http.path)),
+            status,
+            error,
+            node,
+        };
+        self.disk.add_call(function, &call);
+    }
+}
+
+impl Drop for ListedCall<'_> {
+    fn drop(&mut self) {
+        self.add(Some(CALLER_LEFT), None, "");
+    }
+}
+
+impl Functions for RegisteredFunctions {
+    fn may_exist(&self, space: &str, id: &str) -> bool {
+        let registry = self.0.load();
+        !registry.is_loaded || registry.functions.get(space, id).is_some()
+    }
+
+    fn release(&self, space: &str, id: &str, version: Option<Version>) -> Option<u64> {
+        self.0.load().release_of(space, id, version)
+    }
+}
+
+fn listed_path(target: &str) -> &str {
+    let path = target.split_once('?').map_or(target, |(path, _)| path);
+    cut(path, PATH_BYTES_MAX)
+}
+
+fn cut(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_is_listed_without_query_and_within_its_limit() {
+        assert_eq!(listed_path("/pay?token=secret"), "/pay");
+        assert_eq!(listed_path(&format!("/{}", "é".repeat(200))).len(), 255);
+    }
+}

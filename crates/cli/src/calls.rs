@@ -1,0 +1,158 @@
+//! `hearth calls`.
+
+use clap::Args;
+use protocol::FunctionId;
+use serde::Deserialize;
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::function::logs::{missing_nodes_warning, query, shown_time, time_ms, warn};
+use crate::options::Options;
+use crate::table::table;
+
+/// Arguments of `hearth calls`.
+#[derive(Debug, Clone, Args)]
+pub struct CallsArgs {
+    /// ID of the function; without it, the calls of all functions of the space are listed
+    #[arg(value_name = "ID", value_parser = crate::function::function_id)]
+    id: Option<FunctionId>,
+
+    /// List only calls that ended like this: `failed`, or a status such as `404`
+    #[arg(long, value_name = "STATUS")]
+    status: Option<String>,
+
+    /// List only calls with this text in their path, error or invocation ID
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+
+    /// List only calls from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    since: Option<u64>,
+
+    /// List only calls up to this time, given like `--since`
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    until: Option<u64>,
+
+    /// List the newest N calls, at most 1000; by default 100
+    #[arg(long, value_name = "N")]
+    limit: Option<usize>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct CallList {
+    calls: Vec<ListedCall>,
+    truncated: bool,
+    dropped: u64,
+    missing_nodes: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedCall {
+    invocation_id: String,
+    function_id: String,
+    release: Option<u64>,
+    trigger: String,
+    method: Option<String>,
+    path: Option<String>,
+    status: Option<u16>,
+    error: Option<String>,
+    started_at_ms: u64,
+    duration_us: u64,
+}
+
+/// Prints the calls, newest first.
+///
+/// # Errors
+/// When the request fails, or the output cannot be printed.
+pub(crate) async fn run(
+    options: &Options,
+    args: &CallsArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let query = query(&[
+        ("function", args.id.as_ref().map(ToString::to_string)),
+        ("status", args.status.clone()),
+        ("search", args.search.clone()),
+        ("sinceMs", args.since.map(|at_ms| at_ms.to_string())),
+        ("untilMs", args.until.map(|at_ms| at_ms.to_string())),
+        ("limit", args.limit.map(|limit| limit.to_string())),
+    ]);
+    let path = ["v1", "spaces", options.space.as_str(), "calls"];
+    let mut call = Call::get(&path);
+    if !query.is_empty() {
+        call = call.query(&query);
+    }
+    let answer = Api::config(options)?.call(call).await?.accept()?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let list: CallList = answer.json()?;
+    let heading = [
+        "STARTED",
+        "FUNCTION",
+        "RELEASE",
+        "TRIGGER",
+        "STATUS",
+        "DURATION",
+        "INVOCATION",
+        "ERROR",
+    ];
+    console.text(&table(heading, list.calls.into_iter().map(row)))?;
+    let mut warnings = Vec::new();
+    if list.truncated {
+        warnings.push("there are older calls: raise --limit, or continue with --until".to_owned());
+    }
+    if list.dropped > 0 {
+        warnings.push(format!("{} calls could not be recorded", list.dropped));
+    }
+    if !list.missing_nodes.is_empty() {
+        warnings.push(missing_nodes_warning(&list.missing_nodes.join(", ")));
+    }
+    warn(&warnings, console)
+}
+
+fn row(call: ListedCall) -> [String; 8] {
+    let none = || "-".to_owned();
+    let trigger = match (call.method, call.path) {
+        // A visitor chooses the path.
+        (Some(method), Some(path)) => format!("{method} {path}").replace(char::is_control, "?"),
+        _ => call.trigger,
+    };
+    let (millis, micros) = (call.duration_us / 1_000, call.duration_us % 1_000);
+    [
+        shown_time(call.started_at_ms),
+        call.function_id,
+        call.release.map_or_else(none, |number| number.to_string()),
+        trigger,
+        call.status.map_or_else(none, |status| status.to_string()),
+        format!("{millis}.{}ms", micros / 100),
+        call.invocation_id,
+        call.error.unwrap_or_default(),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Server;
+
+    #[test]
+    fn calls_are_listed_with_what_is_missing() {
+        let list = r#"{"calls":[{"invocationId":"a1","functionId":"web","release":4,"trigger":"http","method":"GET","path":"/cart",
+            "status":500,"startedAtMs":0,"durationUs":1250,"node":"n1"}],"truncated":false,"dropped":3,"missingNodes":["n2"]}"#;
+        let server = Server::new(&[("200 OK", &[], list)]);
+        let outcome = server.run("calls web --status failed");
+        assert_eq!(
+            server.request().line,
+            "GET /v1/spaces/default/calls?function=web&status=failed"
+        );
+        let row = outcome.out.lines().last().unwrap().split_whitespace();
+        assert_eq!(
+            row.collect::<Vec<_>>().join(" "),
+            "1970-01-01T00:00:00.000Z web 4 GET /cart 500 1.2ms a1"
+        );
+        assert!(outcome.err.contains("3 calls") && outcome.err.ends_with("nodes: n2\n"));
+    }
+}

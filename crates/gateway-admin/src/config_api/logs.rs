@@ -1,0 +1,328 @@
+//! The output of functions and the list of calls, from all nodes.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use gateway_core::{Error, Query, Segments, Shared};
+use http::{HeaderValue, header};
+use monitor::api::CallList;
+use monitor::{Filter, StatusFilter};
+use protocol::api::Errors;
+use protocol::{Function, FunctionId, Space};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::JsonLine;
+
+const LINES_MAX: usize = 10_000;
+const CALLS_DEFAULT: usize = 100;
+const CALLS_MAX: usize = 1_000;
+const SEARCH_BYTES_MAX: usize = 256;
+
+#[derive(Default, Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+pub(super) struct LogsQuery {
+    /// Whether the response has the lines in the nodes' memory, and continues with new ones. Not with `untilMs` or `limit`.
+    #[serde(default)]
+    follow: bool,
+    /// Only lines that were written while this invocation ran.
+    invocation: Option<String>,
+    /// Only lines with this text, whatever the case of its ASCII letters.
+    search: Option<String>,
+    /// Only lines from this time on, in milliseconds since 1970.
+    since_ms: Option<u64>,
+    /// Only lines up to this time.
+    until_ms: Option<u64>,
+    /// The most lines, from 1 to 10000, which is the default. The newest are returned.
+    limit: Option<usize>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct SpaceLogsQuery {
+    /// Only lines that were written while this invocation ran.
+    invocation: Option<String>,
+    /// Only lines with this text, whatever the case of its ASCII letters.
+    search: Option<String>,
+    /// Only lines from this time on, in milliseconds since 1970.
+    since_ms: Option<u64>,
+    /// Only lines up to this time.
+    until_ms: Option<u64>,
+    /// The most lines, from 1 to 10000, which is the default. The newest are returned.
+    limit: Option<usize>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct CallsQuery {
+    /// Only calls of this function.
+    function: Option<FunctionId>,
+    /// `failed` for calls with an error or a status of 500 or more, or one status.
+    status: Option<String>,
+    /// Only calls with this text in their path, error or invocation id, whatever the case of its ASCII letters.
+    search: Option<String>,
+    /// Only calls that began from this time on, in milliseconds since 1970.
+    since_ms: Option<u64>,
+    /// Only calls that began up to this time.
+    until_ms: Option<u64>,
+    /// The most calls, from 1 to 1000; by default 100.
+    limit: Option<usize>,
+}
+
+/// The parts of a line by which it is selected.
+#[derive(Deserialize)]
+struct LineOf<'a> {
+    #[serde(default)]
+    at_ms: u64,
+    #[serde(default, borrow)]
+    invocations: Vec<Cow<'a, str>>,
+    #[serde(default, borrow)]
+    text: Cow<'a, str>,
+}
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+    OpenApiRouter::new()
+        .routes(routes!(search_space_logs))
+        .routes(routes!(list_calls))
+}
+
+/// Read the logs of a function, one JSON object per line.
+///
+/// Without parameters, and with `follow`, these are the last lines of each node. Otherwise all that is on their disks is searched.
+#[utoipa::path(
+    get,
+    operation_id = "read_function_logs",
+    path = "/v1/spaces/{space}/functions/{id}/logs",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), LogsQuery),
+    responses(
+        (status = 200, description = "The lines", body = String, content_type = "application/x-ndjson", headers(
+            ("x-hearth-missing-nodes" = Option<String>, description = "The nodes whose lines are missing, in whole or in part, separated by commas"),
+            ("x-hearth-truncated" = Option<String>, description = "`true` if older lines match too"),
+            ("x-hearth-dropped" = Option<String>, description = "The number of lines of that period that nodes could not store")
+        )),
+        (status = 404, description = "There is no such function", body = Errors),
+    ),
+)]
+pub(super) async fn read_function_logs(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+    Query(query): Query<LogsQuery>,
+) -> Result<Response, Error> {
+    let function = shared.catalog().get::<Function>(&space, &id).await?.record;
+    let (space, id) = (&function.space, &function.function_id);
+    let (follow, is_narrowed) = (query.follow, query.is_narrowed());
+    if follow && (query.until_ms.is_some() || query.limit.is_some()) {
+        let why = "follow=true continues without an end, expected neither untilMs nor limit";
+        return Err(Error::invalid(why));
+    }
+    let filter = query.into_filter(space.clone(), Some(id.clone()), LINES_MAX)?;
+    if is_narrowed && !follow {
+        return search(&shared, filter).await;
+    }
+    let output = shared.node.output(space, id, follow).await;
+    let lines = output.lines.map(move |chunk| {
+        let chunk = chunk?;
+        let selected = is_narrowed.then(|| selected_lines(&chunk, &filter));
+        Ok::<_, std::io::Error>(selected.unwrap_or(chunk))
+    });
+    let lines = match follow {
+        // The stream never ends by itself, and would delay a drain.
+        true => lines
+            .take_until(shared.closing.clone().cancelled_owned())
+            .left_stream(),
+        false => lines.right_stream(),
+    };
+    Ok(respond(Body::from_stream(lines), &output.missing_nodes))
+}
+
+/// Search the logs of all functions of a space; one JSON object per line, oldest first.
+#[utoipa::path(
+    get,
+    operation_id = "search_space_logs",
+    path = "/v1/spaces/{space}/logs",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), SpaceLogsQuery),
+    responses(
+        (status = 200, description = "The lines", body = String, content_type = "application/x-ndjson", headers(
+            ("x-hearth-missing-nodes" = Option<String>, description = "The nodes whose lines are missing, in whole or in part, separated by commas"),
+            ("x-hearth-truncated" = Option<String>, description = "`true` if older lines match too"),
+            ("x-hearth-dropped" = Option<String>, description = "The number of lines of that period that nodes could not store")
+        )),
+    ),
+)]
+async fn search_space_logs(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<Space>,
+    Query(query): Query<SpaceLogsQuery>,
+) -> Result<Response, Error> {
+    let query = LogsQuery {
+        follow: false,
+        invocation: query.invocation,
+        search: query.search,
+        since_ms: query.since_ms,
+        until_ms: query.until_ms,
+        limit: query.limit,
+    };
+    let filter = query.into_filter(space, None, LINES_MAX)?;
+    search(&shared, filter).await
+}
+
+/// List the calls of a space, newest first.
+#[utoipa::path(
+    get,
+    operation_id = "list_calls",
+    path = "/v1/spaces/{space}/calls",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), CallsQuery),
+    responses((status = 200, description = "The calls", body = CallList)),
+)]
+async fn list_calls(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<Space>,
+    Query(query): Query<CallsQuery>,
+) -> Result<JsonLine<CallList>, Error> {
+    let common = LogsQuery {
+        search: query.search,
+        since_ms: query.since_ms,
+        until_ms: query.until_ms,
+        limit: query.limit.or(Some(CALLS_DEFAULT)),
+        ..LogsQuery::default()
+    };
+    let mut filter = common.into_filter(space, query.function, CALLS_MAX)?;
+    filter.status = query.status.as_deref().map(status_filter).transpose()?;
+    Ok(JsonLine(shared.monitor()?.list_calls(filter).await))
+}
+
+impl LogsQuery {
+    fn is_narrowed(&self) -> bool {
+        self.invocation.is_some()
+            || self.search.is_some()
+            || self.since_ms.is_some()
+            || self.until_ms.is_some()
+            || self.limit.is_some()
+    }
+
+    fn into_filter(
+        self,
+        space: Space,
+        function: Option<FunctionId>,
+        limit_max: usize,
+    ) -> Result<Filter, Error> {
+        let limit = self.limit.unwrap_or(limit_max);
+        if !(1..=limit_max).contains(&limit) {
+            let why = format!("limit is {limit}, expected 1 to {limit_max}");
+            return Err(Error::invalid(why));
+        }
+        if let Some(len) = self.search.as_ref().map(String::len)
+            && !(1..=SEARCH_BYTES_MAX).contains(&len)
+        {
+            let why = format!("search has {len} bytes, expected 1 to {SEARCH_BYTES_MAX}");
+            return Err(Error::invalid(why));
+        }
+        let since_ms = self.since_ms.unwrap_or(0);
+        let until_ms = self.until_ms.unwrap_or(u64::MAX);
+        if since_ms > until_ms {
+            let why = format!("sinceMs is {since_ms}, expected at most untilMs, {until_ms}");
+            return Err(Error::invalid(why));
+        }
+        Ok(Filter {
+            function,
+            since_ms,
+            until_ms,
+            text: self.search,
+            invocation: self.invocation,
+            ..Filter::new(space, limit)
+        })
+    }
+}
+
+fn status_filter(text: &str) -> Result<StatusFilter, Error> {
+    match text.parse::<u16>() {
+        Ok(status @ 100..=999) => Ok(StatusFilter::Is(status)),
+        _ if text == "failed" => Ok(StatusFilter::Failed),
+        _ => Err(Error::invalid(format!(
+            "status is {text:?}, expected failed or a status such as 404"
+        ))),
+    }
+}
+
+async fn search(shared: &Shared, filter: Filter) -> Result<Response, Error> {
+    let found = shared.monitor()?.search_lines(filter).await;
+    let mut body = Vec::new();
+    for line in &found.records {
+        serde_json::to_writer(&mut body, line).expect("a line has only texts and numbers");
+        body.push(b'\n');
+    }
+    let mut response = respond(Body::from(body), &found.missing_nodes);
+    let fields = response.headers_mut();
+    if found.is_truncated {
+        fields.insert("x-hearth-truncated", HeaderValue::from_static("true"));
+    }
+    if found.dropped > 0 {
+        fields.insert("x-hearth-dropped", HeaderValue::from(found.dropped));
+    }
+    Ok(response)
+}
+
+fn respond(lines: Body, missing_nodes: &[String]) -> Response {
+    let content_type = HeaderValue::from_static("application/x-ndjson");
+    let mut response = ([(header::CONTENT_TYPE, content_type)], lines).into_response();
+    if !missing_nodes.is_empty() {
+        let names = missing_nodes.join(", ").replace(char::is_control, "?");
+        let names = HeaderValue::from_str(&names).expect("the text has no control characters");
+        let fields = response.headers_mut();
+        fields.insert("x-hearth-missing-nodes", names);
+    }
+    response
+}
+
+/// Selects the whole lines that pass a filter. It is applied here, as peers of earlier versions would ignore it.
+fn selected_lines(lines: &[u8], filter: &Filter) -> Bytes {
+    let wanted = filter.text.as_deref().map(str::to_ascii_lowercase);
+    let (wanted, invocation) = (wanted.as_deref(), filter.invocation.as_deref());
+    let selected = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| {
+        serde_json::from_slice::<LineOf<'_>>(line).is_ok_and(|line| {
+            line.at_ms >= filter.since_ms
+                && invocation.is_none_or(|id| line.invocations.iter().any(|it| it == id))
+                && wanted.is_none_or(|text| line.text.to_ascii_lowercase().contains(text))
+        })
+    });
+    selected.collect::<Vec<_>>().concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn followed_lines_are_selected_by_invocation_and_text() {
+        let lines = [
+            r#"{"text":"one","invocations":["a"]}"#,
+            r#"{"text":"\"a\"","invocations":["b"]}"#,
+            r#"{"text":"Both","invocations":["b","a"]}"#,
+            r#"{"text":"of the node"}"#,
+            "broken",
+        ];
+        let all = lines.map(|line| format!("{line}\n")).concat();
+        let select = |invocation: Option<&str>, text: Option<&str>| {
+            let mut filter = Filter::new(Space::default_space(), 1);
+            filter.invocation = invocation.map(str::to_owned);
+            filter.text = text.map(str::to_owned);
+            selected_lines(all.as_bytes(), &filter)
+        };
+        let expected = format!("{}\n{}\n", lines[0], lines[2]);
+        assert_eq!(select(Some("a"), None), expected.as_bytes());
+        assert_eq!(select(None, Some("bOTH")), format!("{}\n", lines[2]));
+        assert_eq!(select(Some("c"), None), "");
+    }
+}

@@ -19,6 +19,9 @@ type Records = BTreeMap<String, Value>;
 /// The field of `key::Record::sealed_secret`.
 pub const SEALED_SECRET: &str = "sealedSecret";
 
+/// The field of `user::Record::viewer_spaces`.
+pub const VIEWER_SPACES: &str = "viewerSpaces";
+
 /// Why the users of a document cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum EmailConflict {

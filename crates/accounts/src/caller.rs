@@ -79,6 +79,8 @@ pub(crate) struct Account {
     pub(crate) role: Role,
     /// The spaces it is a member of, besides its own.
     pub(crate) spaces: BTreeSet<Space>,
+    /// The spaces it is a viewer of.
+    pub(crate) viewer_spaces: BTreeSet<Space>,
     pub(crate) credential: Credential,
 }
 
@@ -119,7 +121,17 @@ impl Caller {
             CallerKind::Instance(home) => home == space,
             CallerKind::Account(account) => account.can_access_space(space),
         };
-        scope != Scope::Admin && is_of_space && self.has_scope(scope)
+        let is_granted = match scope {
+            Scope::Read => true,
+            Scope::Admin => false,
+            _ => !self.is_viewer(space),
+        };
+        is_granted && is_of_space && self.has_scope(scope)
+    }
+
+    /// Whether the caller's user may only read in a space, whatever scopes its credential has.
+    pub fn is_viewer(&self, space: &Space) -> bool {
+        matches!(&self.0, CallerKind::Account(account) if account.viewer_spaces.contains(space) && !account.is_member(space))
     }
 
     /// Whether the caller is an administrator.
@@ -182,11 +194,12 @@ impl Caller {
         }
     }
 
-    /// The spaces it is a member of, its own among them; admins are in every space without being listed.
+    /// The spaces it is a member or a viewer of, its own among them; admins are in every space without being listed.
     pub fn spaces(&self) -> impl Iterator<Item = &Space> {
         let account = self.map_account(|account| account);
         account.into_iter().flat_map(|account| {
             let all = std::iter::once(&account.own_space).chain(&account.spaces);
+            let all = all.chain(&account.viewer_spaces);
             all.filter(|space| account.can_access_space(space))
         })
     }
@@ -218,11 +231,14 @@ impl Account {
         }
     }
 
+    fn is_member(&self, space: &Space) -> bool {
+        self.role == Role::Admin || self.own_space == *space || self.spaces.contains(space)
+    }
+
     /// Whether both the user and the credential have access to the space. Admins have access to all spaces, unless their key is
     /// limited to some.
     fn can_access_space(&self, space: &Space) -> bool {
-        let is_member =
-            self.role == Role::Admin || self.own_space == *space || self.spaces.contains(space);
+        let has_joined = self.is_member(space) || self.viewer_spaces.contains(space);
         let is_allowed = match &self.credential {
             Credential::Key {
                 spaces: Some(spaces),
@@ -230,7 +246,7 @@ impl Account {
             } => spaces.contains(space),
             _ => true,
         };
-        is_member && is_allowed
+        has_joined && is_allowed
     }
 }
 
@@ -246,6 +262,7 @@ mod tests {
             email: "a@b.example".to_owned(),
             role,
             spaces: BTreeSet::from([space("team")]),
+            viewer_spaces: BTreeSet::from([space("viewed")]),
             credential,
         })
     }
@@ -284,7 +301,25 @@ mod tests {
         }
         check(&member, "team", Scope::Admin, false);
         assert!(!member.is_admin());
-        assert_eq!(member.spaces().count(), 2);
+        assert_eq!(member.spaces().count(), 3);
+    }
+
+    #[test]
+    fn viewer_only_reads_with_every_credential() {
+        for credential in [
+            session(),
+            key(&Scope::ALL, None),
+            key(&Scope::ALL, Some(&["viewed"])),
+        ] {
+            let viewer = caller(Role::Member, credential);
+            assert!(viewer.is_viewer(&space("viewed")) && !viewer.is_viewer(&space("team")));
+            for scope in Scope::ALL {
+                check(&viewer, "viewed", scope, scope == Scope::Read);
+            }
+        }
+        let writer = caller(Role::Member, key(&[Scope::Write], None));
+        check(&writer, "viewed", Scope::Read, false);
+        assert!(!caller(Role::Admin, session()).is_viewer(&space("viewed")));
     }
 
     #[test]

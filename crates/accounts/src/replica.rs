@@ -61,6 +61,8 @@ pub(crate) struct Member {
     pub(crate) email: String,
     pub(crate) role: Role,
     pub(crate) spaces: BTreeSet<Space>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) viewer_spaces: BTreeSet<Space>,
     pub(crate) state: UserState,
     #[serde(default)]
     pub(crate) limits: UserLimits,
@@ -72,6 +74,7 @@ impl From<user::Record> for Member {
             email: record.email,
             role: record.role,
             spaces: record.spaces,
+            viewer_spaces: record.viewer_spaces,
             state: record.state,
             limits: record.limits,
         }

@@ -65,6 +65,7 @@ impl Accounts {
             password,
             role,
             spaces: Default::default(),
+            viewer_spaces: Default::default(),
             state: UserState::Active,
             created_at_ms: now_ms(),
             limits: UserLimits::default(),
@@ -195,18 +196,39 @@ impl Accounts {
     /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn join_space(&self, id: &UserId, space: &Space) -> Result<User, Error> {
         self.change_user(id, &[], |record| {
+            record.viewer_spaces.remove(space);
             record.spaces.insert(space.clone());
         })
         .await
     }
 
-    /// Removes a user from the members of a space.
+    /// Makes a user a viewer of a space, also if it was a member.
+    ///
+    /// # Errors
+    /// [`Error::Field`] for its own space, [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
+    pub async fn join_space_as_viewer(&self, id: &UserId, space: &Space) -> Result<User, Error> {
+        if *space == id.own_space() {
+            return Err(Error::Field {
+                field: "space",
+                value: space.to_string(),
+                expected: "another space than the user's own",
+            });
+        }
+        self.change_user(id, &[], |record| {
+            record.spaces.remove(space);
+            record.viewer_spaces.insert(space.clone());
+        })
+        .await
+    }
+
+    /// Removes a user from the members and the viewers of a space.
     ///
     /// # Errors
     /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn leave_space(&self, id: &UserId, space: &Space) -> Result<User, Error> {
         self.change_user(id, &[], |record| {
             record.spaces.remove(space);
+            record.viewer_spaces.remove(space);
         })
         .await
     }

@@ -309,6 +309,7 @@ fn caller(user: &UserId, member: &Member, credential: Credential) -> Caller {
         own_space: user.own_space(),
         role: member.role,
         spaces: member.spaces.clone(),
+        viewer_spaces: member.viewer_spaces.clone(),
         credential,
     })
 }

@@ -32,7 +32,7 @@ pub enum AdminCommand {
     #[command(after_help = recover::AFTER_HELP)]
     Recover(recover::RecoverArgs),
 
-    /// List all users; with --space, only the members of that space
+    /// List all users; with --space, only the members and viewers of that space
     Users,
 
     /// Create a user
@@ -50,10 +50,10 @@ pub enum AdminCommand {
     /// Delete a user and all of the user's functions
     DeleteUser(UserArgs),
 
-    /// Add a user to the members of the space
-    Join(UserArgs),
+    /// Add a user to the members or the viewers of the space
+    Join(JoinArgs),
 
-    /// Remove a user from the members of the space
+    /// Remove a user from the members and the viewers of the space
     Leave(UserArgs),
 }
 
@@ -121,6 +121,18 @@ pub struct SetLimitsArgs {
     limits: LimitArgs,
 }
 
+/// Arguments of `hearth admin join`.
+#[derive(Debug, Clone, Args)]
+pub struct JoinArgs {
+    /// Email address or ID of the user
+    #[arg(value_name = "USER")]
+    user: String,
+
+    /// Let the user read the space, but neither change nor call anything in it
+    #[arg(long)]
+    viewer: bool,
+}
+
 /// Arguments that name one user.
 #[derive(Debug, Clone, Args)]
 pub struct UserArgs {
@@ -180,14 +192,19 @@ pub(crate) async fn run(
         }
         AdminCommand::Join(args) => {
             let id = user_id(options, &args.user).await?;
-            let path = member(options, &id);
+            let (list, role) = if args.viewer {
+                ("viewers", " as a viewer")
+            } else {
+                ("members", "")
+            };
+            let path = ["v1", "spaces", space.as_str(), list, &id];
             let answer = send(options, Method::PUT, &path, None).await?;
-            let done = format!("added {} to space {space}", args.user);
+            let done = format!("added {} to space {space}{role}", args.user);
             show(options, &answer, &done, console)
         }
         AdminCommand::Leave(args) => {
             let id = user_id(options, &args.user).await?;
-            let path = member(options, &id);
+            let path = ["v1", "spaces", space.as_str(), "members", &id];
             let answer = send(options, Method::DELETE, &path, None).await?;
             let done = format!("removed {} from space {space}", args.user);
             show(options, &answer, &done, console)
@@ -271,9 +288,9 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
     let mut users = all_users(options).await?;
     if let Some(space) = options.explicit_space() {
         users.retain(|user| {
-            let mut spaces = user["spaces"].as_array().into_iter().flatten();
+            let spaces = [spaces_of(user, "spaces"), spaces_of(user, "viewerSpaces")].concat();
             let own = format!("u-{}", text(&user["id"]));
-            space.as_str() == own || spaces.any(|joined| joined == space.as_str())
+            space.as_str() == own || spaces.iter().any(|joined| joined == space.as_str())
         });
     }
     if options.json {
@@ -284,21 +301,25 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
         return Ok(());
     }
     let rows = users.iter().map(|user| {
-        let spaces = user["spaces"].as_array().into_iter().flatten();
+        let mut spaces = spaces_of(user, "spaces");
+        let viewed = spaces_of(user, "viewerSpaces");
+        spaces.extend(viewed.iter().map(|space| format!("{space}(viewer)")));
         [
             text(&user["id"]),
             text(&user["email"]),
             text(&user["role"]),
             text(&user["state"]),
-            spaces.map(text).collect::<Vec<_>>().join(","),
+            spaces.join(","),
         ]
     });
     let heading = ["USER", "EMAIL", "ROLE", "STATE", "SPACES"];
     Ok(console.text(&table(heading, rows))?)
 }
 
-fn member<'a>(options: &'a Options, user: &'a str) -> [&'a str; 5] {
-    ["v1", "spaces", options.space.as_str(), "members", user]
+/// The names in a list of spaces of a user.
+fn spaces_of(user: &Value, field: &str) -> Vec<String> {
+    let spaces = user[field].as_array().into_iter().flatten();
+    spaces.map(text).collect()
 }
 
 async fn send(
@@ -338,6 +359,10 @@ mod tests {
             (
                 "leave USER --space team",
                 "DELETE /v1/spaces/team/members/7",
+            ),
+            (
+                "join USER --space team --viewer",
+                "PUT /v1/spaces/team/viewers/7",
             ),
             ("set-role USER admin", "PATCH /v1/users/7"),
             ("set-password USER --password-file -", "PATCH /v1/users/7"),

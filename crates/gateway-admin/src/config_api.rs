@@ -138,6 +138,7 @@ fn accounts() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(users::read, users::change, users::delete))
         .routes(routes!(spaces::read, spaces::change))
         .routes(routes!(users::join, users::leave))
+        .routes(routes!(users::join_as_viewer))
 }
 
 /// The routes of this node's dead letters.

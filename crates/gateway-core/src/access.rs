@@ -14,6 +14,7 @@ use crate::headers;
 pub fn may(caller: &Caller, space: &Space, scope: Scope) -> Result<(), Error> {
     match caller.can_access(space, scope) {
         true => Ok(()),
+        false if scope != Scope::Read && caller.is_viewer(space) => Err(Error::viewer(space)),
         false => Err(Error::not_allowed(space, scope)),
     }
 }

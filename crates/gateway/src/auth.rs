@@ -34,6 +34,7 @@ use crate::listener::Listener;
 mod guard;
 mod host;
 mod instances;
+pub(crate) mod management;
 mod required_access;
 mod signed;
 

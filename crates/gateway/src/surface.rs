@@ -24,8 +24,10 @@ use crate::sender::Sender;
 use crate::tls::Acceptor;
 
 mod cors;
+mod json;
 mod meters;
 mod upgrade;
+mod viewers;
 mod webhook;
 
 use meters::ListenerMeters;
@@ -145,6 +147,7 @@ impl Surface {
             }
             Ok(Destination::Lambda(call)) => {
                 let (caller, body) = *call;
+                parts.extensions.insert(caller.caller.clone());
                 sender.name_client(&mut parts);
                 Box::pin(self.route(
                     &id,
@@ -330,9 +333,25 @@ impl Surface {
         response
     }
 
-    /// Sends a request through the router, as all but the warm path need. The client is in the request's extensions.
+    /// Sends a request through the router, as all but the warm path need. Client and caller are in the request's extensions.
     async fn route(&self, id: &InvocationId, request: Request<Body>) -> Response<AnswerBody> {
-        let shape = self.shape(request.uri().path());
+        let (parts, body) = request.into_parts();
+        let shape = self.shape(parts.uri.path());
+        let is_viewer = viewers::is_viewer(&parts);
+        let request = Request::from_parts(parts, body);
+        let mut response = self.call_router(id, request, shape).await;
+        if is_viewer && let Err(error) = viewers::hide_credentials(&mut response).await {
+            return self.render(&error, id, shape);
+        }
+        response
+    }
+
+    async fn call_router(
+        &self,
+        id: &InvocationId,
+        request: Request<Body>,
+        shape: Shape,
+    ) -> Response<AnswerBody> {
         let Ok(mut response) = self.router.clone().oneshot(request).await;
         let Some(error) = response.extensions_mut().remove::<Error>() else {
             for (name, value) in headers::OF_DOCUMENTS {

@@ -136,6 +136,9 @@ pub struct User {
     pub role: Role,
     /// The spaces it is a member of, besides its own.
     pub spaces: BTreeSet<Space>,
+    /// The spaces in which it reads and changes nothing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub viewer_spaces: BTreeSet<Space>,
     /// Whether the user is active.
     pub state: UserState,
     /// When the user was created, in milliseconds since 1970.
@@ -160,6 +163,9 @@ pub(crate) struct Record {
     pub(crate) role: Role,
     #[serde(default)]
     pub(crate) spaces: BTreeSet<Space>,
+    /// Apart from `spaces`, so that a node that knows no viewers grants them nothing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) viewer_spaces: BTreeSet<Space>,
     #[serde(default)]
     pub(crate) state: UserState,
     pub(crate) created_at_ms: Millis,
@@ -178,6 +184,7 @@ impl Record {
             email: self.email.clone(),
             role: self.role,
             spaces: self.spaces.clone(),
+            viewer_spaces: self.viewer_spaces.clone(),
             state: self.state,
             created_at_ms: self.created_at_ms,
             limits: self.limits,

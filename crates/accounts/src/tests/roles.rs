@@ -48,6 +48,33 @@ async fn role_and_space_changes_apply_immediately() {
     assert!(check(&other.accounts, &token).await.unwrap().is_admin());
 }
 
+#[tokio::test]
+async fn viewer_is_stored_apart_from_members() {
+    let store = store();
+    let node = node(&store, settings()).await;
+    let accounts = &node.accounts;
+    let id = sign_up(accounts, EMAIL).await.id;
+    let token = login(accounts, EMAIL).await.token;
+    let team = "team".parse().unwrap();
+    let rights = async || {
+        let caller = check(accounts, &token).await.unwrap();
+        [Scope::Read, Scope::Write].map(|scope| caller.can_access(&team, scope))
+    };
+    accounts.join_space(&id, &team).await.unwrap();
+    assert_eq!(rights().await, [true, true]);
+    accounts.join_space_as_viewer(&id, &team).await.unwrap();
+    assert_eq!(rights().await, [true, false]);
+    // A node of an earlier version reads only `spaces`.
+    let stored = store.get(&id.record_key()).await.unwrap().unwrap();
+    let stored: serde_json::Value = serde_json::from_slice(&stored.value).unwrap();
+    assert_eq!(stored["spaces"], serde_json::json!([]));
+    assert_eq!(stored[crate::backup::VIEWER_SPACES][0], "team");
+    accounts.leave_space(&id, &team).await.unwrap();
+    assert_eq!(rights().await, [false, false]);
+    let own = accounts.join_space_as_viewer(&id, &id.own_space()).await;
+    assert!(matches!(own, Err(Error::Field { field: "space", .. })));
+}
+
 /// Waits until there is a one-time token.
 async fn offered(store: &Arc<dyn Store>) {
     let offered = async {

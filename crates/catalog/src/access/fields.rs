@@ -107,7 +107,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("subscription::Subscription", SYSTEM_EVENTS, "event"),
     ("subscription::Subscription", Harmless, "space subscription_id mode function_id method path cors authorizer_id metadata filter"),
     ("subscription::Subscription", Harmless, "alias delivery"),
-    ("user::Record", ACCOUNT, "role spaces limits"),
+    ("user::Record", ACCOUNT, "role spaces viewer_spaces limits"),
     ("user::Record", Harmless, "email password state created_at_ms rest"),
     ("version::Alias", Harmless, "space function_id name description target previous"),
     ("version::Canary", Harmless, "header value version"),

@@ -70,7 +70,9 @@ impl Kind {
             guards: |_| Vec::new(),
             features: |value| {
                 let secret = value.get(accounts::backup::SEALED_SECRET);
-                Vec::from_iter(secret.map(|_| Feature::ImportedAccessKey))
+                let viewed = value.get(accounts::backup::VIEWER_SPACES);
+                let features = secret.map(|_| Feature::ImportedAccessKey).into_iter();
+                features.chain(viewed.map(|_| Feature::Viewers)).collect()
             },
         }
     }

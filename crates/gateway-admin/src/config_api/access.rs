@@ -20,6 +20,7 @@ const PAGE_LEN: usize = 1_000;
 
 /// What a caller may see.
 #[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 struct CallerAccess {
     /// Whether it is an admin. Without auth, every caller is.
     admin: bool,
@@ -28,6 +29,9 @@ struct CallerAccess {
     email: Option<String>,
     /// The spaces that it may read: those that have records, and those that it is a member of.
     spaces: BTreeSet<Space>,
+    /// Those of `spaces` in which it is a viewer.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    viewer_spaces: BTreeSet<Space>,
 }
 
 /// The members of a space.
@@ -35,6 +39,9 @@ struct CallerAccess {
 struct SpaceMembers {
     /// The users that were added to it, by id.
     members: Vec<SpaceMember>,
+    /// The users that were added as viewers, by id.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    viewers: Vec<SpaceMember>,
 }
 
 /// A member of a space.
@@ -71,7 +78,9 @@ async fn show_access(
         .spaces()
         .into_iter()
         .chain(caller.spaces().cloned());
+    let viewed = caller.spaces().filter(|space| caller.is_viewer(space));
     JsonLine(CallerAccess {
+        viewer_spaces: viewed.cloned().collect(),
         admin: caller.is_admin(),
         email: caller.email().map(str::to_owned),
         spaces: known
@@ -80,7 +89,7 @@ async fn show_access(
     })
 }
 
-/// List the members of a space.
+/// List the members and the viewers of a space.
 #[utoipa::path(
     get,
     path = "/v1/spaces/{space}/members",
@@ -94,20 +103,26 @@ async fn list_members(
     Segments(space): Segments<Space>,
 ) -> Result<JsonLine<SpaceMembers>, Error> {
     let accounts = shared.accounts()?;
-    let (mut members, mut after) = (Vec::new(), None);
+    let (mut members, mut viewers, mut after) = (Vec::new(), Vec::new(), None);
     loop {
         let users = accounts.users(after.as_ref(), PAGE_LEN).await?;
         after = users.get(PAGE_LEN - 1).map(|last| last.id.clone());
-        let joined = users
-            .into_iter()
-            .filter(|user| user.spaces.contains(&space));
-        members.extend(joined.map(|user| SpaceMember {
-            id: user.id,
-            email: user.email,
-            role: user.role,
-        }));
+        for user in users {
+            let list = if user.spaces.contains(&space) {
+                &mut members
+            } else if user.viewer_spaces.contains(&space) {
+                &mut viewers
+            } else {
+                continue;
+            };
+            list.push(SpaceMember {
+                id: user.id,
+                email: user.email,
+                role: user.role,
+            });
+        }
         if after.is_none() {
-            return Ok(JsonLine(SpaceMembers { members }));
+            return Ok(JsonLine(SpaceMembers { members, viewers }));
         }
     }
 }

@@ -10,7 +10,7 @@ use config::settings::Secret;
 use gateway_core::{Error, Query, Segments, Shared};
 use http::StatusCode;
 use protocol::api::Errors;
-use protocol::{Space, UserLimits};
+use protocol::{Feature, Space, UserLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -227,6 +227,31 @@ pub(super) async fn join(
     Ok(JsonLine(shared.accounts()?.join_space(&id, &space).await?))
 }
 
+/// Make a user a viewer of a space, who reads and changes nothing.
+///
+/// A member becomes a viewer too. `DELETE /v1/spaces/{space}/members/{id}` removes a viewer.
+// Not an option of `join`: a node of an earlier version would ignore that, and add a member.
+#[utoipa::path(
+    put,
+    path = "/v1/spaces/{space}/viewers/{id}",
+    operation_id = "join_space_as_viewer",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = UserId, Path, description = "The user's id")),
+    responses(
+        (status = 200, description = "The user", body = User),
+        (status = 404, description = "There is no such user", body = Errors),
+        (status = 409, description = "The user is being deleted, or a node is of an earlier version", body = Errors),
+    ),
+)]
+pub(super) async fn join_as_viewer(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(Space, UserId)>,
+) -> Result<JsonLine<User>, Error> {
+    shared.catalog().require_features([Feature::Viewers])?;
+    let user = shared.accounts()?.join_space_as_viewer(&id, &space).await?;
+    Ok(JsonLine(user))
+}
+
 /// Remove a user from a space.
 #[utoipa::path(
     delete,
@@ -235,7 +260,7 @@ pub(super) async fn join(
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = UserId, Path, description = "The user's id")),
     responses(
-        (status = 204, description = "The user is not a member of the space"),
+        (status = 204, description = "The user is neither a member nor a viewer of the space"),
         (status = 404, description = "There is no such user", body = Errors),
         (status = 409, description = "The user is being deleted", body = Errors),
     ),

@@ -86,6 +86,14 @@ impl Error {
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
+    /// The call is for members of the space, and the caller is a viewer.
+    pub fn viewer(space: &Space) -> Self {
+        let message = format!(
+            "the caller may not do this in space {space}: it is a viewer, expected a member"
+        );
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
     /// The request has no token of a running instance.
     pub fn unknown_instance() -> Self {
         let message = "only instances of this node's functions may call here: send HEARTH_TOKEN as Authorization: Bearer TOKEN";

@@ -207,6 +207,11 @@ pub(super) fn check(required: &RequiredAccess, caller: &Caller) -> Result<(), Er
         RequiredAccess::Admin if caller.is_admin() => Ok(()),
         RequiredAccess::Admin => Err(Error::admin_needed()),
         RequiredAccess::Space(space, scope) => may(caller, space, *scope),
+        RequiredAccess::Query(space) if caller.can_access(space, Scope::Write) => Ok(()),
+        RequiredAccess::Code(space) if caller.is_viewer(space) => Err(Error::viewer(space)),
+        RequiredAccess::Query(space) | RequiredAccess::Code(space) => {
+            may(caller, space, Scope::Read)
+        }
         RequiredAccess::Any(scope) if caller.has_scope(*scope) => Ok(()),
         RequiredAccess::Any(scope) => Err(Error::scope_needed(*scope)),
         RequiredAccess::Account(_) | RequiredAccess::Session if caller.user_id().is_none() => {

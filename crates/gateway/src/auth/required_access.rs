@@ -9,6 +9,9 @@ use protocol::Space;
 use crate::console;
 use crate::listener::Listener;
 
+/// The paths below a space at which a `POST` changes nothing. Viewers may send it, and the audit log leaves it out.
+pub(super) const QUERIES: [&str; 1] = ["events/match"];
+
 /// The access that a caller must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RequiredAccess {
@@ -20,6 +23,10 @@ pub(super) enum RequiredAccess {
     Any(Scope),
     /// Membership of this space, and a credential with this scope.
     Space(Space, Scope),
+    /// The right to read or to write in this space, for a `POST` that changes nothing.
+    Query(Space),
+    /// The right to read in this space, as a member: code may contain credentials, which viewers must not get.
+    Code(Space),
     /// A user account, also without auth, and a credential with this scope.
     Account(Scope),
     /// The token of a session, also without auth: API keys cannot manage accounts.
@@ -119,7 +126,14 @@ fn space_access(method: &Method, path: &str) -> Option<RequiredAccess> {
     let Ok(space) = space.parse::<Space>() else {
         return Some(RequiredAccess::Admin);
     };
-    let members_may_write = below.is_some_and(|below| !is_under(below, "members"));
+    let is_below = |root: &str| below.is_some_and(|below| is_under(below, root));
+    if *method == Method::POST && below.is_some_and(|below| QUERIES.contains(&below)) {
+        return Some(RequiredAccess::Query(space));
+    }
+    if is_read(method) && (is_below("archives") || is_below("blobs")) {
+        return Some(RequiredAccess::Code(space));
+    }
+    let members_may_write = below.is_some() && !is_below("members") && !is_below("viewers");
     Some(match is_read(method) || members_may_write {
         true => RequiredAccess::Space(space, scope(method)),
         false => RequiredAccess::Admin,
@@ -276,6 +290,17 @@ mod tests {
         requires("DELETE /v1/spaces/team/", RequiredAccess::Admin);
         requires("GET /v1/spaces/team/members", space("team", Scope::Read));
         requires("PUT /v1/spaces/team/members/7", RequiredAccess::Admin);
+        requires("PUT /v1/spaces/team/viewers/7", RequiredAccess::Admin);
+        let team = || "team".parse::<Space>().unwrap();
+        requires(
+            "POST /v1/spaces/team/events/match",
+            RequiredAccess::Query(team()),
+        );
+        requires("GET /v1/spaces/team/blobs/7", RequiredAccess::Code(team()));
+        requires(
+            "GET /v1/spaces/team/archives/7",
+            RequiredAccess::Code(team()),
+        );
         requires("GET /v1/spaces/team/functions", space("team", Scope::Read));
         requires("HEAD /v1/spaces/team/functions", space("team", Scope::Read));
         requires(

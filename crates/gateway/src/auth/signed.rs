@@ -98,6 +98,11 @@ impl Guard {
         if self.shared.requires_token {
             let access = RequiredAccess::of(Listener::Functions, &parts.method, parts.uri.path());
             check(&access, &caller)?;
+            // Also for an operation whose handler checks too little.
+            let space = caller.home_space();
+            if caller.is_viewer(&space) && access != RequiredAccess::Any(Scope::Read) {
+                return Err(Error::viewer(&space));
+            }
         }
         Ok((caller, region))
     }

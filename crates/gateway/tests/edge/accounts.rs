@@ -18,6 +18,7 @@ use vault::Vault;
 use crate::support::{Answer, Call, PATIENCE, Sandbox};
 
 mod shares;
+mod viewers;
 
 const PASSWORD: &str = "password123";
 const OPERATOR: &str = "0123456789abcdef";

@@ -1,0 +1,66 @@
+//! What viewers read. `auth_matrix.rs` of the cluster tests checks that every changing operation refuses them.
+
+use config::settings::AuthMode;
+use serde_json::json;
+
+use super::{OPERATOR, Scene, check};
+use crate::support::Call;
+
+#[tokio::test]
+async fn viewer_reads_records_without_their_credentials() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let ports = scene.sandbox.addresses;
+    let (member, viewer) = (
+        scene.member.1.token.expose(),
+        scene.stranger.1.token.expose(),
+    );
+    let config = async |call: Call, token: &str, status: u16| {
+        check(ports.config, call, token, status, "config API").await
+    };
+    let path = format!("/v1/spaces/team/viewers/{}", scene.stranger.0.id);
+    config(Call::new("PUT", &path), member, 403).await;
+    config(Call::new("PUT", &path), OPERATOR, 200).await;
+    let provider = json!({"url": "http://a.example/s3cret", "headers": {"x-key": "s3cret"}});
+    let record = json!({"functionId": "f", "type": "http", "provider": provider});
+    let create = || Call::post("/v1/spaces/team/functions", record.to_string());
+    let refused = config(create(), viewer, 403).await;
+    assert!(refused.text().contains("is a viewer"), "{refused:?}");
+    config(create(), member, 201).await;
+    let publish = Call::post("/v1/spaces/team/functions/f/versions", "");
+    config(publish, member, 201).await;
+
+    for below in ["", "/f", "/f/versions", "/f/versions/1"] {
+        let path = format!("/v1/spaces/team/functions{below}");
+        let whole = config(Call::get(&path), member, 200).await;
+        assert!(whole.text().contains("s3cret"), "{whole:?}");
+        let shown = config(Call::get(&path), viewer, 200).await.json();
+        let shown = shown.to_string();
+        assert!(
+            shown.contains("x-key") && !shown.contains("s3cret"),
+            "{shown}"
+        );
+    }
+    let probe = Call::post("/v1/spaces/team/events/match", r#"{"eventType":"a.b"}"#);
+    config(probe, viewer, 200).await;
+    let archive = format!("/v1/spaces/team/archives/{}", "0".repeat(64));
+    config(Call::get(&archive), viewer, 403).await;
+    let access = config(Call::get("/v1/access"), viewer, 200).await.json();
+    assert_eq!(access["viewerSpaces"], json!(["team"]));
+    let users = config(Call::get("/v1/spaces/team/members"), viewer, 200).await;
+    assert_eq!(users.json()["viewers"][0]["email"], "stranger@example.com");
+
+    let key = json!({"name": "k", "scopes": ["read", "write", "invoke"], "spaces": ["team"]});
+    let key = Call::post("/api/v1/keys", key.to_string());
+    let key = check(ports.functions, key, viewer, 201, "key").await.json();
+    let key = key["key"].as_str().unwrap();
+    let lambda = "/2015-03-31/functions/f";
+    check(ports.functions, Call::get(lambda), key, 200, "read").await;
+    check(
+        ports.functions,
+        Call::new("DELETE", lambda),
+        key,
+        403,
+        "delete",
+    )
+    .await;
+}

@@ -1,5 +1,6 @@
 //! Calls every operation of docs/openapi.json without a credential and with each kind of invalid one: all are refused, on all
-//! ports. The file has every route, as others are not served, so a new one is tested automatically.
+//! ports. The file has every route, as others are not served, so a new one is tested automatically. A viewer is refused by all
+//! operations that change or call something.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -109,6 +110,13 @@ impl Operation {
             "functions" if self.name == "invoke" => Some(403),
             _ => None,
         }
+    }
+
+    /// The status for a viewer of the named space; `None` if the operation only reads, or concerns the viewer's own account.
+    fn status_for_viewer(&self) -> Option<u16> {
+        let is_read =
+            self.method == Method::GET && self.tag != "events" || self.name == "match_event";
+        (!self.is_open && !is_read && self.tag != "users").then_some(403)
     }
 }
 
@@ -228,6 +236,20 @@ async fn every_operation_refuses_invalid_credentials() {
         .call(Method::DELETE, "/api/v1/users/me", &deleted, &Value::Null)
         .await;
     assert_eq!(status, 200);
+    let (session, id) = person.sign_up("viewer@example.com").await;
+    let key = json!({"name": "all", "scopes": ["invoke", "emit", "read", "write"], "spaces": [other.space]});
+    let (_, key) = person
+        .call(Method::POST, "/api/v1/keys", &session, &key)
+        .await;
+    let viewer = key["key"].as_str().expect("a key");
+    // Through the node that is called below, which knows the change when it answers.
+    let url = last.config_url(&format!("/v1/spaces/{}/viewers/{id}", other.space));
+    let joined = last
+        .request(Method::PUT, &url)
+        .send()
+        .await
+        .expect("it answers");
+    assert_eq!(joined.status(), 200);
     let refused = [
         ("no credential", String::new()),
         ("expired", expired.clone()),
@@ -265,7 +287,10 @@ async fn every_operation_refuses_invalid_credentials() {
             stranger.as_str(),
             operation.status_for_other_user(),
         )]);
-        for (case, credential, expected) in cases {
+        let of_viewer = operation
+            .status_for_viewer()
+            .map(|status| ("a viewer's", viewer, Some(status)));
+        for (case, credential, expected) in cases.chain(of_viewer) {
             let mut request = sandbox.client().request(operation.method.clone(), &url);
             if !credential.is_empty() {
                 request = request.bearer_auth(credential);

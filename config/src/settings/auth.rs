@@ -60,6 +60,11 @@ section! {
         /// Interval at which a node removes what deleted users left: deletions that another node did not complete, and records from requests that were authorised before the deletion.
         #[serde(with = "humantime_serde")]
         pub deletion_interval: Duration = Duration::from_secs(5),
+        /// Time for which the audit log keeps an entry.
+        #[serde(with = "humantime_serde")]
+        pub audit_max_age: Duration = Duration::from_secs(90 * 24 * 3600),
+        /// Maximum entries of the audit log, at most 200,000. Beyond it, the user with most entries in one space loses the oldest.
+        pub audit_entries_max: usize = 20_000,
     }
 }
 
@@ -96,12 +101,21 @@ impl Setting for SignUp {
 /// Maximum sessions or keys per user. One transaction deletes all of them, and etcd allows 128 writes per transaction.
 const OWNED_MAX: usize = 50;
 
+/// A node reads the whole audit log to trim it.
+const AUDIT_ENTRIES_MAX: usize = 200_000;
+
 impl AuthSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("auth", self: token_ttl, refresh_ttl, signing_key_age, tokens_cached_max, asks_max);
         above_zero!("auth", self: sessions_per_user_max, keys_per_user_max, hashes_max, hashes_waiting_max);
         above_zero!("auth", self: login_failures_max, login_delay, login_delay_max, login_memory, login_subjects_max);
-        above_zero!("auth", self: sweep_interval, deletion_interval);
+        above_zero!("auth", self: sweep_interval, deletion_interval, audit_max_age, audit_entries_max);
+        require(
+            self.audit_entries_max <= AUDIT_ENTRIES_MAX,
+            "auth.audit_entries_max",
+            self.audit_entries_max,
+            "at most 200000",
+        )?;
         for (key, value) in [
             ("auth.sessions_per_user_max", self.sessions_per_user_max),
             ("auth.keys_per_user_max", self.keys_per_user_max),

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use vault::Vault;
 
+use crate::audit::AuditLog;
 use crate::cache::Cache;
 use crate::follow::{self, SyncProgress};
 use crate::password::Passwords;
@@ -71,6 +72,7 @@ pub(crate) struct Inner {
     /// Permits to look credentials up in the store.
     pub(crate) store_lookups: Semaphore,
     pub(crate) vault: Vault,
+    audit: AuditLog,
 }
 
 /// The result of checking a credential.
@@ -112,6 +114,7 @@ impl Accounts {
         } = args;
         let accounts = Self {
             inner: Arc::new(Inner {
+                audit: AuditLog::new(Arc::clone(&store), &settings, Arc::clone(&node)),
                 replica: RwLock::default(),
                 sync_progress: watch::Sender::default(),
                 cache: Cache::new(settings.tokens_cached_max),
@@ -127,9 +130,15 @@ impl Accounts {
             }),
         };
         follow::start(&accounts, data_dir, &tracker, &stop).await;
+        tracker.spawn(accounts.audit().clone().run(stop.clone()));
         let sweep = sweep::run_maintenance(accounts.clone());
         tracker.spawn(stop.run_until_cancelled_owned(sweep));
         accounts
+    }
+
+    /// The log of who changed what.
+    pub fn audit(&self) -> &AuditLog {
+        &self.inner.audit
     }
 
     /// How long ago this node last heard of revocations.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use protocol::Space;
 use serde::{Deserialize, Serialize};
 
+use crate::audit::{ActorKind, AuditActor};
 use crate::records::user::{Role, UserId};
 
 /// A permission in a space.
@@ -91,6 +92,8 @@ pub(crate) enum Credential {
     Session(String),
     /// An API key, with the scopes and spaces to which it is limited.
     Key {
+        id: String,
+        name: String,
         scopes: BTreeSet<Scope>,
         spaces: Option<BTreeSet<Space>>,
     },
@@ -204,6 +207,25 @@ impl Caller {
         })
     }
 
+    /// The caller as the audit log names it.
+    pub(crate) fn actor(&self) -> AuditActor {
+        let (kind, key) = match &self.0 {
+            CallerKind::Operator => (ActorKind::AdminToken, None),
+            CallerKind::Instance(_) => (ActorKind::Function, None),
+            CallerKind::Account(account) => match &account.credential {
+                Credential::Session(_) => (ActorKind::Session, None),
+                Credential::Key { id, name, .. } => (ActorKind::Key, Some((id, name))),
+            },
+        };
+        AuditActor {
+            kind,
+            user_id: self.user_id().cloned(),
+            email: self.email().map(str::to_owned),
+            key_id: key.map(|(id, _)| id.clone()),
+            key_name: key.map(|(_, name)| name.clone()),
+        }
+    }
+
     /// The session of the caller's token.
     pub(crate) fn session(&self) -> Option<&str> {
         match &self.0 {
@@ -277,6 +299,8 @@ mod tests {
 
     fn key(scopes: &[Scope], spaces: Option<&[&str]>) -> Credential {
         Credential::Key {
+            id: "7".to_owned(),
+            name: "k".to_owned(),
             scopes: scopes.iter().copied().collect(),
             spaces: spaces.map(|names| names.iter().map(|name| space(name)).collect()),
         }

@@ -1,6 +1,7 @@
 //! Who calls and what they may: users, sessions, tokens, API keys and the settings of spaces, in the config store.
 
 mod accounts;
+pub mod audit;
 pub mod backup;
 mod cache;
 mod caller;

@@ -261,7 +261,7 @@ fn check_key(
     }
     let member = member(replica, &key.user)?;
     Ok(VerifiedCredential {
-        caller: caller(&key.user, member, credential(record)),
+        caller: caller(&key.user, member, credential(key.id, record)),
         expires_at_ms,
         is_current: Arc::clone(&entry.is_current),
     })
@@ -282,13 +282,15 @@ fn check_access_key(
     }
     let member = member(replica, &key.user)?;
     Ok(ValidAccessKey {
-        caller: caller(&key.user, member, credential(record)),
+        caller: caller(&key.user, member, credential(&key.id, record)),
         sealed_secret: record.sealed_secret.clone(),
     })
 }
 
-fn credential(record: &key::Record) -> Credential {
+fn credential(id: &str, record: &key::Record) -> Credential {
     Credential::Key {
+        id: id.to_owned(),
+        name: record.name.clone(),
         scopes: record.scopes.clone(),
         spaces: record.spaces.clone(),
     }

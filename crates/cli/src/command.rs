@@ -8,6 +8,7 @@ use protocol::Space;
 use crate::admin::{self, AdminCommand};
 use crate::alias::{self, AliasArgs, AliasCommand};
 use crate::api::{self, Endpoint, Nodes};
+use crate::audit::{self, AuditArgs};
 use crate::backup::{self, ExportArgs, ImportArgs};
 use crate::build::{self, BuildArgs};
 use crate::certificate::{self, CertificateCommand};
@@ -162,6 +163,10 @@ pub enum Command {
     /// Create the first admin, and manage users
     #[command(subcommand, after_help = EXIT_CODES)]
     Admin(AdminCommand),
+
+    /// List who changed what in the space, newest first
+    #[command(after_help = EXIT_CODES)]
+    Audit(AuditArgs),
 
     /// List spaces, and set their limits and who may emit their events
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -467,6 +472,7 @@ async fn perform(
         Command::User(command) => user::run(options, command, console).await,
         Command::Key(command) => key::run(options, command, console).await,
         Command::Admin(command) => admin::run(options, command, console).await,
+        Command::Audit(args) => audit::run(options, args, console).await,
         Command::Space(command) => space::run(options, command, console).await,
         Command::Image(command) => image::run(options, command, console).await,
         Command::Migrate(command) => Box::pin(migrate::run(options, command, console)).await,

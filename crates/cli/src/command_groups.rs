@@ -38,7 +38,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Versions and rollouts", &["version", "alias", "rollback"]),
     (
         "Access",
-        &["login", "logout", "user", "key", "space", "admin"],
+        &["login", "logout", "user", "key", "space", "admin", "audit"],
     ),
     (
         "Operate a cluster",

@@ -260,7 +260,7 @@ fn status(text: &str) -> Result<Status, String> {
     })
 }
 
-fn format_time(since_1970_ms: u64) -> String {
+pub(crate) fn format_time(since_1970_ms: u64) -> String {
     let moment = UNIX_EPOCH.checked_add(Duration::from_millis(since_1970_ms));
     let is_told = |moment: &SystemTime| *moment < UNIX_EPOCH + Duration::from_secs(253_402_300_800);
     match moment.filter(is_told) {

@@ -6,6 +6,7 @@
 mod admin;
 mod alias;
 mod api;
+mod audit;
 mod backup;
 mod build;
 mod bulk;

@@ -25,6 +25,7 @@ mod aliases;
 mod applications;
 mod archives;
 mod attention;
+mod audit;
 mod backup;
 mod blobs;
 mod certificates;
@@ -91,6 +92,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(findings::list))
         .routes(routes!(archives::download, archives::upload))
         .merge(accounts())
+        .merge(audit::routes())
         .merge(all_records())
         .merge(versions())
         .merge(applications::routes())

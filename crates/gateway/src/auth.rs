@@ -261,7 +261,7 @@ impl Guard {
     /// The body is read before the caller is known, because the signature covers it.
     async fn admit_lambda(
         &self,
-        parts: &Parts,
+        parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
     ) -> Result<Destination<'_>, Error> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accounts::Caller;
 use actors::view::Readiness;
 use axum::Router;
 use axum::body::Body;
@@ -23,6 +24,7 @@ use crate::open_files::OpenFiles;
 use crate::sender::Sender;
 use crate::tls::Acceptor;
 
+mod audit;
 mod cors;
 mod json;
 mod meters;
@@ -30,6 +32,7 @@ mod upgrade;
 mod viewers;
 mod webhook;
 
+use audit::PendingEntry;
 use meters::ListenerMeters;
 use upgrade::unserved_upgrade;
 
@@ -147,7 +150,6 @@ impl Surface {
             }
             Ok(Destination::Lambda(call)) => {
                 let (caller, body) = *call;
-                parts.extensions.insert(caller.caller.clone());
                 sender.name_client(&mut parts);
                 Box::pin(self.route(
                     &id,
@@ -190,7 +192,9 @@ impl Surface {
                     Entrance::Instance(.., api) => api.shape(),
                     _ => self.shape(parts.uri.path()),
                 };
-                self.render(&error, &id, shape)
+                let response = self.render(&error, &id, shape);
+                self.audit_refusal(&mut parts, sender, response.status());
+                response
             }
         };
         if let Some(rate_limit_status) = &admission.quota.rate_limit_status {
@@ -338,8 +342,12 @@ impl Surface {
         let (parts, body) = request.into_parts();
         let shape = self.shape(parts.uri.path());
         let is_viewer = viewers::is_viewer(&parts);
+        let entry = PendingEntry::begin(&self.shared, self.listener, &parts);
         let request = Request::from_parts(parts, body);
         let mut response = self.call_router(id, request, shape).await;
+        if let Some(entry) = entry {
+            entry.finish(&mut response).await;
+        }
         if is_viewer && let Err(error) = viewers::hide_credentials(&mut response).await {
             return self.render(&error, id, shape);
         }
@@ -373,6 +381,16 @@ impl Surface {
             answer.headers_mut().insert(header::ALLOW, allow);
         }
         answer
+    }
+
+    /// Records a change that the guard has refused to a caller that it knows.
+    fn audit_refusal(&self, parts: &mut Parts, sender: &Sender, status: StatusCode) {
+        if parts.extensions.get::<Caller>().is_some() {
+            sender.name_client(parts);
+            if let Some(entry) = PendingEntry::begin(&self.shared, self.listener, parts) {
+                entry.refuse(status);
+            }
+        }
     }
 
     /// The error format of the API that a path belongs to.

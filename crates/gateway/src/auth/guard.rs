@@ -120,7 +120,11 @@ impl Guard {
             return Ok(is_off.then(Caller::operator));
         }
         let caller = self.caller(&parts.headers).await?;
-        check(&access, &caller)?;
+        if let Err(error) = check(&access, &caller) {
+            // For the audit log.
+            parts.extensions.insert(caller);
+            return Err(error);
+        }
         Ok(Some(caller))
     }
 

@@ -1,7 +1,38 @@
 //! What a request to the management APIs concerns, by its method and path alone.
 
 use accounts::Caller;
+use http::Method;
 use protocol::Space;
+
+use super::required_access::QUERIES;
+use crate::listener::Listener;
+
+/// Whether a request may change something. All do, except reads, invocations, events, and the steps of a session.
+pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool {
+    let is_managing = matches!(
+        listener,
+        Listener::Config | Listener::Functions | Listener::Inner
+    );
+    if !is_managing || method.is_safe() {
+        return false;
+    }
+    let (is_post, is_lambda) = (*method == Method::POST, gateway_lambda::is_path(path));
+    match segments(path)[..] {
+        [
+            _,
+            "functions",
+            _,
+            "invocations" | "response-streaming-invocations",
+        ] if is_lambda => !is_post,
+        ["api", "v1", "functions", _, ..]
+        | ["api", "v1", "users", "login" | "refresh" | "logout"] => !is_post,
+        ["v1", "spaces", _, ref below @ ..] => {
+            !(is_post && QUERIES.contains(&below.join("/").as_str()))
+        }
+        ["v1" | "api", ..] => true,
+        _ => is_lambda || listener == Listener::Config,
+    }
+}
 
 /// The space that a request acts in; `None` if it concerns the cluster or an account.
 pub(crate) fn space_of(path: &str, caller: &Caller) -> Option<Space> {
@@ -17,5 +48,36 @@ pub(crate) fn space_of(path: &str, caller: &Caller) -> Option<Space> {
 }
 
 fn segments(path: &str) -> Vec<&str> {
-    path.split('/').skip(1).collect()
+    path.trim_end_matches('/').split('/').skip(1).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_but_reads_and_calls_are_changes() {
+        use Listener::{Config, Events, Functions};
+        for (listener, line, expected) in [
+            (Config, "GET /v1/users", false),
+            (Config, "PATCH /v1/users/7", true),
+            (Config, "POST /v1/spaces/team/added-later", true),
+            (Config, "POST /v1/spaces/team/events/match", false),
+            (Config, "POST /debug/actors/router/kill", true),
+            (Events, "POST /v1/spaces/team/functions", false),
+            (Functions, "POST /api/v1/functions", true),
+            (Functions, "POST /api/v1/functions/f", false),
+            (Functions, "DELETE /api/v1/functions/f", true),
+            (Functions, "POST /api/v1/users", true),
+            (Functions, "POST /api/v1/users/login", false),
+            (Functions, "POST /v1/spaces/team/executions/7/retry", true),
+            (Functions, "POST /2015-03-31/functions/", true),
+            (Functions, "POST /2015-03-31/functions/f/invocations", false),
+            (Functions, "POST /2017-03-31/tags/invocations", true),
+        ] {
+            let (method, path) = line.split_once(' ').unwrap();
+            let method = method.parse().unwrap();
+            assert_eq!(is_change(listener, &method, path), expected, "{line}");
+        }
+    }
 }

@@ -276,6 +276,7 @@ mod tests {
             "/v1/cluster",
             "/v1/dead-letters",
             "/v1/users",
+            "/v1/audit",
             "/",
             "/x",
         ] {

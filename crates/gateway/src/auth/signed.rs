@@ -90,11 +90,13 @@ impl Guard {
     pub(super) async fn verify_signature(
         &self,
         unverified: UnverifiedCaller,
-        parts: &Parts,
+        parts: &mut Parts,
         body: &Bytes,
     ) -> Result<(Caller, Option<String>), Error> {
         unverified.check_signature(parts, body).await?;
         let UnverifiedCaller { caller, region, .. } = unverified;
+        // For the audit log, also of a refusal, and for the filter of responses to viewers.
+        parts.extensions.insert(caller.clone());
         if self.shared.requires_token {
             let access = RequiredAccess::of(Listener::Functions, &parts.method, parts.uri.path());
             check(&access, &caller)?;

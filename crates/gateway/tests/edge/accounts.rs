@@ -17,6 +17,7 @@ use vault::Vault;
 
 use crate::support::{Answer, Call, PATIENCE, Sandbox};
 
+mod audit;
 mod shares;
 mod viewers;
 

@@ -1,0 +1,237 @@
+//! The audit log: who changed what, and when. Entries wait in memory, and go to the config store in batches.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::Store;
+use config::settings::{AuthMode, AuthSettings};
+use config::store::Entry;
+use parking_lot::Mutex;
+use protocol::Space;
+use protocol::retention::Retained;
+use protocol::time::duration_ms;
+use serde::Serialize;
+use support::clock::now_ms;
+use support::failure_log::{FailureLog, FailureSummary};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
+
+use crate::{Caller, Error, Scope};
+
+mod entry;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use entry::Share;
+pub use entry::{ActorKind, AuditActor, AuditEntry};
+
+/// The most entries that wait for the store.
+const PENDING_MAX: usize = 5_000;
+
+/// Entries that are read from the store at once.
+const SCAN_PAGE_LEN: usize = 1_000;
+
+/// The audit log of the cluster; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct AuditLog(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    store: Arc<dyn Store>,
+    node: Arc<str>,
+    is_auth_off: bool,
+    max_age: Duration,
+    entries_max: usize,
+    pending: Mutex<Pending>,
+    has_pending: Notify,
+    /// The permit to write the pending entries.
+    writing: Semaphore,
+}
+
+/// The entries that the store does not have yet.
+#[derive(Debug, Default)]
+struct Pending {
+    /// Each with its key, by id.
+    entries: BTreeMap<u128, (String, AuditEntry)>,
+    shares: Retained<Share, u128, u128>,
+    drops: FailureLog,
+}
+
+/// A changing request that has ended. See [`AuditEntry`] for the fields.
+#[derive(Debug)]
+pub struct AuditedRequest {
+    /// `None` if the request needs no credential.
+    pub caller: Option<Caller>,
+    pub address: IpAddr,
+    pub method: String,
+    pub path: String,
+    pub space: Option<Space>,
+    pub name: Option<String>,
+    pub status: Option<u16>,
+}
+
+/// Selects entries.
+#[derive(Debug, Default)]
+pub struct AuditFilter {
+    /// The space whose log is read; `None` for all entries.
+    pub space: Option<Space>,
+    /// Only entries of this time or later.
+    pub since_ms: Option<u64>,
+    /// Only entries before this time.
+    pub until_ms: Option<u64>,
+    /// `next` of the previous page.
+    pub after: Option<String>,
+}
+
+/// A page of the audit log.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub struct AuditPage {
+    /// The entries, newest first.
+    pub entries: Vec<AuditEntry>,
+    /// The `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+impl AuditLog {
+    pub(crate) fn new(store: Arc<dyn Store>, settings: &AuthSettings, node: Arc<str>) -> Self {
+        Self(Arc::new(Inner {
+            store,
+            node,
+            is_auth_off: settings.mode == AuthMode::Off,
+            max_age: settings.audit_max_age,
+            entries_max: settings.audit_entries_max,
+            pending: Mutex::default(),
+            has_pending: Notify::new(),
+            writing: Semaphore::new(1),
+        }))
+    }
+
+    /// Adds an entry, without waiting for the store. A request without a caller gets one only if it has succeeded.
+    pub fn record(&self, request: AuditedRequest) {
+        let caller = request.caller.as_ref();
+        if caller.is_none() && !matches!(request.status, Some(200..=299)) {
+            return;
+        }
+        // Otherwise anybody could write into the log of any space, and get a share for each name that it invents.
+        let readers = request.space.as_ref().filter(|space| {
+            let mut scopes = [Scope::Read, Scope::Write].into_iter();
+            scopes.any(|scope| caller.is_some_and(|caller| caller.can_access(space, scope)))
+        });
+        let id = entry::new_id();
+        let key = entry::record_key(readers, id);
+        let known = caller.filter(|caller| !self.0.is_auth_off || caller.user_id().is_some());
+        let entry = AuditEntry {
+            id: format!("{id:032x}"),
+            at_ms: entry::time_of(id),
+            actor: known.map(Caller::actor).unwrap_or_default(),
+            address: request.address.to_string(),
+            node: self.0.node.to_string(),
+            method: request.method,
+            path: request.path,
+            space: request.space,
+            name: request.name,
+            status: request.status,
+        };
+        self.0.pending.lock().insert(id, key, entry);
+        self.0.has_pending.notify_one();
+    }
+
+    /// Reads up to `limit` entries, newest first.
+    ///
+    /// # Errors
+    /// [`Error::Field`], [`Error::Store`].
+    pub async fn list(&self, filter: &AuditFilter, limit: usize) -> Result<AuditPage, Error> {
+        let after = filter.after.as_deref().map_or(Ok(u128::MAX), parse_id)?;
+        let until = filter.until_ms.map_or(u128::MAX, entry::first_id_at);
+        let since = entry::first_id_at(filter.since_ms.unwrap_or(0));
+        let ids = since.max(self.oldest_kept_id())..after.min(until);
+        // So that a client finds its last change. A store that refuses writes may still answer reads.
+        self.try_flush().await;
+        let stored = match &filter.space {
+            Some(space) => {
+                let prefix = entry::prefix_of(Some(space));
+                let start = entry::record_key(Some(space), ids.end);
+                let page = self.0.store.list_page(&prefix, Some(&start), limit);
+                page.await?
+            }
+            None => self.read_all().await?,
+        };
+        let mut found: Vec<_> = with_ids(stored)
+            .filter(|(id, _)| ids.contains(id))
+            .collect();
+        found.sort_unstable_by_key(|(id, _)| Reverse(*id));
+        found.truncate(limit);
+        let last = found.last().filter(|_| found.len() == limit);
+        let entries = found.iter().filter_map(|(_, stored)| parse(stored));
+        Ok(AuditPage {
+            entries: entries.collect(),
+            next: last.map(|(id, _)| format!("{id:032x}")),
+        })
+    }
+
+    fn oldest_kept_id(&self) -> u128 {
+        entry::first_id_at(now_ms().saturating_sub(duration_ms(self.0.max_age)))
+    }
+
+    async fn read_all(&self) -> Result<Vec<Entry>, Error> {
+        let mut all: Vec<Entry> = Vec::new();
+        loop {
+            let after = all.last().map(|last| last.key.as_str());
+            let page = self
+                .0
+                .store
+                .list_page(entry::PREFIX, after, SCAN_PAGE_LEN)
+                .await?;
+            let is_last = page.len() < SCAN_PAGE_LEN;
+            all.extend(page);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+}
+
+impl Pending {
+    fn insert(&mut self, id: u128, key: String, entry: AuditEntry) {
+        self.shares.insert(&entry.share(&key), id, id, 0);
+        self.entries.insert(id, (key, entry));
+        if let Some(excess) = self.shares.pop_excess(PENDING_MAX, u64::MAX) {
+            self.entries.remove(&excess);
+            if let Some(FailureSummary { times, .. }) = self.drops.record(Instant::now()) {
+                tracing::warn!(
+                    times,
+                    "audit entry dropped: too many wait for the config store"
+                );
+            }
+        }
+    }
+
+    fn remove(&mut self, id: u128) {
+        if let Some((key, entry)) = self.entries.remove(&id) {
+            self.shares.remove(&entry.share(&key), id);
+        }
+    }
+}
+
+fn with_ids(stored: Vec<Entry>) -> impl Iterator<Item = (u128, Entry)> {
+    let stored = stored.into_iter();
+    stored.filter_map(|stored| Some((entry::id_of(&stored.key)?, stored)))
+}
+
+fn parse(stored: &Entry) -> Option<AuditEntry> {
+    serde_json::from_slice(&stored.value).ok()
+}
+
+fn parse_id(text: &str) -> Result<u128, Error> {
+    let id = u128::from_str_radix(text, 16).ok();
+    id.filter(|_| text.len() == 32).ok_or_else(|| Error::Field {
+        field: "after",
+        value: format!("{:?}", text.chars().take(100).collect::<String>()),
+        expected: "`next` of the previous page: 32 hexadecimal digits",
+    })
+}

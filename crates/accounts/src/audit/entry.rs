@@ -1,0 +1,135 @@
+//! `audit/<space>/<inverted id>`: one changing request. The bits of the id are inverted, so the newest entry has the first key.
+
+use protocol::Space;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::UserId;
+
+pub(super) const PREFIX: &str = "audit/";
+
+/// Stands for the space in the keys of entries that only admins read.
+const ADMINS_ONLY: &str = "*";
+
+/// The bits of an id below its time.
+const ID_TIME_SHIFT: u32 = 80;
+
+/// A request that changed something, or tried to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AuditEntry {
+    /// Its id.
+    pub id: String,
+    /// When the request ended, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Who sent it.
+    pub actor: AuditActor,
+    /// The client's IP address.
+    pub address: String,
+    /// The node that received it.
+    pub node: String,
+    /// Its method.
+    pub method: String,
+    /// Its path, with the parameters of the query that select records.
+    pub path: String,
+    /// The space that it concerns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<Space>,
+    /// The record that a `POST` returned. Other requests name their record in `path`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The status of the response; absent if the client left before it, so the change may have happened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
+}
+
+/// The sender of a request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AuditActor {
+    /// Its credential.
+    pub kind: ActorKind,
+    /// The id of its user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user_id: Option<UserId>,
+    /// The email of its user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub email: Option<String>,
+    /// The id of its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_id: Option<String>,
+    /// The name of its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_name: Option<String>,
+}
+
+/// The credential of a request.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum ActorKind {
+    /// None: the path needs none, or auth is off.
+    #[default]
+    Anonymous,
+    /// The token of a user's session.
+    Session,
+    /// An API key or an access key.
+    Key,
+    /// The administrator's token.
+    AdminToken,
+    /// The token of a function's instance.
+    Function,
+}
+
+/// The entries that compete only with each other when the log is full: those of one actor in one space. Refused requests have
+/// a share of their own, so that they cannot displace changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Share {
+    prefix: String,
+    kind: ActorKind,
+    user: Option<UserId>,
+    is_refused: bool,
+}
+
+impl AuditEntry {
+    /// The share of the entry with this key.
+    pub(super) fn share(&self, key: &str) -> Share {
+        let prefix = key.rsplit_once('/').map_or(key, |(prefix, _)| prefix);
+        Share {
+            prefix: prefix.to_owned(),
+            kind: self.actor.kind,
+            user: self.actor.user_id.clone(),
+            is_refused: matches!(self.status, Some(400..=499)),
+        }
+    }
+}
+
+/// The prefix of the entries that a space reads; for `None`, of those that only admins read.
+pub(super) fn prefix_of(space: Option<&Space>) -> String {
+    format!("{PREFIX}{}/", space.map_or(ADMINS_ONLY, Space::as_str))
+}
+
+pub(super) fn record_key(space: Option<&Space>, id: u128) -> String {
+    format!("{}{:032x}", prefix_of(space), !id)
+}
+
+/// The id in a key.
+pub(super) fn id_of(key: &str) -> Option<u128> {
+    let (_, inverted) = key.rsplit_once('/')?;
+    u128::from_str_radix(inverted, 16).ok().map(|id| !id)
+}
+
+/// A UUID of version 7: it begins with the time, and grows within a process.
+pub(super) fn new_id() -> u128 {
+    uuid::Uuid::now_v7().as_u128()
+}
+
+pub(super) fn time_of(id: u128) -> u64 {
+    u64::try_from(id >> ID_TIME_SHIFT).expect("48 bits are left")
+}
+
+/// The smallest id of a millisecond.
+pub(super) fn first_id_at(at_ms: u64) -> u128 {
+    u128::from(at_ms).saturating_mul(1 << ID_TIME_SHIFT)
+}

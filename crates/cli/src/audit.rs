@@ -1,0 +1,140 @@
+//! `hearth audit`: lists who changed what.
+
+use std::time::Duration;
+
+use clap::Args;
+use protocol::time::duration_ms;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use support::clock::now_ms;
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::execution::format_time;
+use crate::failure::Failure;
+use crate::options::{self, Options};
+use crate::records::text;
+use crate::table::table;
+
+/// Entries per request.
+const PAGE_LEN: usize = 1000;
+
+/// Arguments of `hearth audit`.
+#[derive(Debug, Clone, Args)]
+pub struct AuditArgs {
+    /// List the changes of all spaces, of users and of the cluster; for admins
+    #[arg(long)]
+    all: bool,
+
+    /// List only changes within this time, such as `1h`
+    #[arg(long, value_name = "DURATION", value_parser = options::duration)]
+    since: Option<Duration>,
+
+    /// List only changes that are older than this, such as `10m`
+    #[arg(long, value_name = "DURATION", value_parser = options::duration)]
+    until: Option<Duration>,
+
+    /// Maximum number of changes to list
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    limit: usize,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    entries: Vec<Value>,
+    next: Option<String>,
+}
+
+/// Prints the audit log.
+///
+/// # Errors
+/// When the node refuses, or does not answer.
+pub(crate) async fn run(
+    options: &Options,
+    args: &AuditArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if args.all && options.explicit_space().is_some() {
+        return Err(Failure::usage(
+            "--all lists all spaces: remove --all or --space",
+        ));
+    }
+    let entries = read(options, args).await?;
+    if options.json {
+        return Ok(console.json(&json!({ "entries": entries }).to_string())?);
+    }
+    if entries.is_empty() {
+        writeln!(console.err, "no changes")?;
+        return Ok(());
+    }
+    let heading = [
+        "TIME", "WHO", "KEY", "ADDRESS", "STATUS", "METHOD", "PATH", "NAME",
+    ];
+    Ok(console.text(&table(heading, entries.iter().map(row)))?)
+}
+
+async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure> {
+    let api = Api::config(options)?;
+    let path = if args.all {
+        vec!["v1", "audit"]
+    } else {
+        vec!["v1", "spaces", options.space.as_str(), "audit"]
+    };
+    let mut range = String::new();
+    for (name, ago) in [("since", args.since), ("until", args.until)] {
+        if let Some(ago) = ago {
+            let at_ms = now_ms().saturating_sub(duration_ms(ago));
+            range.push_str(&format!("&{name}={at_ms}"));
+        }
+    }
+    let (mut entries, mut after) = (Vec::<Value>::new(), String::new());
+    while entries.len() < args.limit {
+        let limit = (args.limit - entries.len()).min(PAGE_LEN);
+        let query = format!("limit={limit}{range}{after}");
+        let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
+        let page: Page = answer.json()?;
+        entries.extend(page.entries);
+        let Some(next) = page.next else { break };
+        after = format!("&after={next}");
+    }
+    Ok(entries)
+}
+
+fn row(entry: &Value) -> [String; 8] {
+    let actor = &entry["actor"];
+    let status = entry["status"].as_u64();
+    let cells = [
+        format_time(entry["atMs"].as_u64().unwrap_or_default()),
+        text(actor.get("email").unwrap_or_else(|| &actor["kind"])),
+        text(&actor["keyName"]),
+        text(&entry["address"]),
+        status.map(|status| status.to_string()).unwrap_or_default(),
+        text(&entry["method"]),
+        text(&entry["path"]),
+        text(&entry["name"]),
+    ];
+    // Other users chose these texts.
+    cells.map(|cell| cell.replace(char::is_control, "?"))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Server;
+
+    #[test]
+    fn audit_reads_all_pages_and_names_the_actor() {
+        let first = r#"{"entries":[{"atMs":0,"actor":{"kind":"key","email":"a@b.c","keyName":"ci"},"address":"::1","status":201,"method":"POST","path":"/p","name":"f"}],"next":"7"}"#;
+        let last = r#"{"entries":[{"atMs":0,"actor":{"kind":"adminToken"},"address":"::1","method":"PUT","path":"/q"}]}"#;
+        let server = Server::new(&[("200 OK", &[], first), ("200 OK", &[], last)]);
+        let outcome = server.run("audit --all");
+        let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        let rows: Vec<_> = outcome.out.lines().skip(1).map(words).collect();
+        let expected = [
+            "1970-01-01T00:00:00Z a@b.c ci ::1 201 POST /p f",
+            "1970-01-01T00:00:00Z adminToken - ::1 - PUT /q -",
+        ];
+        assert_eq!(rows, expected, "{outcome:?}");
+        assert_eq!(server.requests()[1].line, "GET /v1/audit?limit=99&after=7");
+        assert_eq!(server.run("audit --all --space team").code, 64);
+    }
+}

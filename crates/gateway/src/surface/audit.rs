@@ -1,0 +1,129 @@
+//! Records the changing requests of all routes in the audit log.
+
+use accounts::Caller;
+use accounts::audit::{AuditLog, AuditedRequest};
+use gateway_core::client::Client;
+use gateway_core::{AnswerBody, Shared};
+use http::request::Parts;
+use http::{Method, Response, StatusCode, Uri};
+use serde_json::Value;
+
+use super::json;
+use crate::auth::management::{is_change, space_of};
+use crate::listener::Listener;
+
+/// The most bytes of a path or a name in an entry.
+const TEXT_BYTES_MAX: usize = 400;
+
+/// The most bytes of a method, which a client may invent.
+const METHOD_BYTES_MAX: usize = 16;
+
+/// The parameters of a query that say what a request changes. Others may be credentials.
+const RECORDED_PARAMETERS: [&str; 8] = [
+    "name",
+    "id",
+    "space",
+    "function",
+    "force",
+    "dryRun",
+    "Qualifier",
+    "tagKeys",
+];
+
+/// The fields that name a record in the APIs. A record's own id comes before those by which it refers to others.
+const NAME_FIELDS: [&str; 11] = [
+    "subscriptionId",
+    "scheduleId",
+    "corsId",
+    "UUID",
+    "LayerVersionArn",
+    "id",
+    "name",
+    "Name",
+    "functionId",
+    "FunctionName",
+    "userId",
+];
+
+/// A changing request. It is recorded when it is dropped, so also if its client disconnects.
+pub(super) struct PendingEntry {
+    log: AuditLog,
+    request: Option<AuditedRequest>,
+}
+
+impl PendingEntry {
+    /// `None` if the request changes nothing. Client and caller are in its extensions.
+    pub(super) fn begin(shared: &Shared, listener: Listener, parts: &Parts) -> Option<Self> {
+        let path = parts.uri.path();
+        if !is_change(listener, &parts.method, path) {
+            return None;
+        }
+        let caller = parts.extensions.get::<Caller>();
+        Some(Self {
+            log: shared.accounts.as_ref()?.audit().clone(),
+            request: Some(AuditedRequest {
+                caller: caller.cloned(),
+                address: parts.extensions.get::<Client>()?.address,
+                method: truncated(parts.method.as_str(), METHOD_BYTES_MAX),
+                path: recorded_path(&parts.uri),
+                space: caller.and_then(|caller| space_of(path, caller)),
+                name: None,
+                status: None,
+            }),
+        })
+    }
+
+    /// Records the request with the status of its refusal.
+    pub(super) fn refuse(mut self, status: StatusCode) {
+        if let Some(request) = &mut self.request {
+            request.status = Some(status.as_u16());
+        }
+    }
+
+    /// Records the request with its response, which names a record that was created.
+    pub(super) async fn finish(mut self, response: &mut Response<AnswerBody>) {
+        let Some(request) = &mut self.request else {
+            return;
+        };
+        let status = response.status();
+        request.status = Some(status.as_u16());
+        if request.method == Method::POST.as_str() && status.is_success() && json::is_json(response)
+        {
+            let body = json::copy(response.body_mut()).await;
+            request.name = body.as_deref().and_then(record_name);
+        }
+    }
+}
+
+impl Drop for PendingEntry {
+    fn drop(&mut self) {
+        if let Some(request) = self.request.take() {
+            self.log.record(request);
+        }
+    }
+}
+
+fn recorded_path(uri: &Uri) -> String {
+    let mut path = uri.path().to_owned();
+    let parameters = uri.query().unwrap_or_default().split('&').filter(|pair| {
+        let name = pair.split('=').next().unwrap_or_default();
+        RECORDED_PARAMETERS.contains(&name)
+    });
+    for (position, parameter) in parameters.enumerate() {
+        path.push(if position == 0 { '?' } else { '&' });
+        path.push_str(parameter);
+    }
+    truncated(&path, TEXT_BYTES_MAX)
+}
+
+fn record_name(body: &[u8]) -> Option<String> {
+    let record: Value = serde_json::from_slice(body).ok()?;
+    let name = NAME_FIELDS
+        .iter()
+        .find_map(|field| record[*field].as_str())?;
+    Some(truncated(name, TEXT_BYTES_MAX))
+}
+
+fn truncated(text: &str, bytes_max: usize) -> String {
+    text[..text.floor_char_boundary(bytes_max)].to_owned()
+}

@@ -10,13 +10,14 @@ export default [
   { files: ['*.js', 'tests/**'], languageOptions: { globals: globals.node } },
   {
     files: ['src/**'],
+    ignores: ['src/lib/saved-session.js'],
     rules: {
       'no-restricted-syntax': [
         'error',
         { selector: `Identifier[name=${MARKUP}], TemplateElement[value.raw=${MARKUP}]`, message: 'Text stays text.' },
         {
           selector: 'Identifier[name=/^(localStorage|sessionStorage|indexedDB|cookie)$/]',
-          message: 'The session stays in memory.',
+          message: 'Only lib/saved-session.js stores the session.',
         },
       ],
     },

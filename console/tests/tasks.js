@@ -162,17 +162,32 @@ await step('a member cancels an execution, retries a failed one, and pages throu
   await member.close();
 });
 
-await step('a member sees the space and no nodes; the session is only in memory, and can be revoked', async () => {
+await step('a member sees the space and no nodes; the session is only in the tab, and can be revoked', async () => {
   const member = await openConsole(survivors[0].functions);
   await signIn(member, 'bob@example.com');
   await link(member, 'catalog').waitFor();
   assert.equal(await member.getByText(/^(Cluster|Users|Nodes)$/).count(), 0);
   assert.deepEqual(await member.context().storageState(), { cookies: [], origins: [] });
-  assert.equal(await member.evaluate(() => sessionStorage.length), 0);
+  const saved = () => member.evaluate(() => JSON.parse(sessionStorage.getItem('hearth.session')));
+  const reload = async (text) => {
+    await member.reload();
+    await see(member, text);
+  };
+  const first = await saved();
+  await reload('Traffic');
+  const refused = JSON.stringify({ ...first, token: 'expired' });
+  await member.evaluate((session) => sessionStorage.setItem('hearth.session', session), refused);
+  await reload('Traffic');
+  assert.notEqual((await saved()).refreshToken, first.refreshToken);
+  await button(member, 'Sign out').click();
+  await see(member, 'You stay signed in');
+  assert.equal(await saved(), null);
+  await signIn(member, 'bob@example.com');
   const { members } = await api('GET', `${SPACE}/members`);
   await api('DELETE', `${survivors[0].config}/v1/users/${members[0].id}`);
   await visit(member, 'functions');
   await see(member, 'You stay signed in');
+  assert.equal(await saved(), null);
   await member.close();
 });
 

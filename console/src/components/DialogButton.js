@@ -11,10 +11,11 @@ import { announce } from './Toast.js';
  * @param {string} [props.title]
  * @param {string} [props.submit]
  * @param {'primary' | 'danger'} [props.tone]
+ * @param {boolean} [props.isQuery] whether it changes nothing, so that viewers see it too
  * @param {(fields: Fields) => Promise<string>} props.onSubmit returns the message of its success
  * @param {Children} props.children
  */
-export function DialogButton({ label, title = label, submit = label, tone, onSubmit, children }) {
+export function DialogButton({ label, title = label, submit = label, tone, isQuery, onSubmit, children }) {
   const [isOpen, setOpen] = useState(false);
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   useLayoutEffect(() => dialog.current?.showModal(), [isOpen]);
@@ -29,7 +30,7 @@ export function DialogButton({ label, title = label, submit = label, tone, onSub
 
   const cancel = html`<button type="button" onClick=${close}>Cancel</button>`;
   return html`
-    <button class=${tone} title=${plain(title)} aria-haspopup="dialog" onClick=${() => setOpen(true)}>${label}</button>
+    <button class=${tone} data-changes=${isQuery ? undefined : 'yes'} title=${plain(title)} aria-haspopup="dialog" onClick=${() => setOpen(true)}>${label}</button>
     ${
       isOpen &&
       html`

@@ -1,5 +1,6 @@
-// Requests to the node's APIs. The credential is a variable of this module, and is stored nowhere else.
+// Requests to the node's APIs. Only this module reads the credential.
 
+import { loadSession, saveSession } from './saved-session.js';
 import { Store } from './store.js';
 
 /** @typedef {{ api?: keyof ORIGINS, method?: string, body?: unknown, headers?: Fields, signal?: AbortSignal }} Options */
@@ -19,7 +20,13 @@ const ORIGINS = [functions, config].includes(location.origin)
 export const access = new Store(/** @type {Api['CallerAccess'] | null | undefined} */ (undefined));
 
 /** @type {Session | undefined} */
-let credential;
+let credential = loadSession();
+
+// A duplicated tab has a copy of the refresh token, and a second use of that would end the session.
+const renewals = new BroadcastChannel('hearth.renewals');
+renewals.onmessage = (/** @type {MessageEvent} */ { data }) => {
+  if (credential?.refreshToken === data.used) setCredential(data.renewed);
+};
 
 /** A response with an error status. */
 export class ApiError extends Error {
@@ -39,9 +46,10 @@ export class ApiError extends Error {
   }
 }
 
-/** @param {Session} next */
+/** @param {Session | undefined} next */
 export function setCredential(next) {
   credential = next;
+  saveSession(next);
 }
 
 export const hasCredential = () => Boolean(credential);
@@ -59,7 +67,7 @@ export async function send(path, options = {}) {
   const response = await sendOnce(path, options);
   if (!used || response.status !== 401 || !response.headers.has('x-hearth-error')) return response;
   // A refresh token is valid once, so concurrent requests share one renewal.
-  await (used.renewal ??= renew(used));
+  if (credential === used) await (used.renewal ??= renew(used));
   return credential ? sendOnce(path, options) : response;
 }
 
@@ -121,8 +129,9 @@ async function renew(expired) {
     if (response && !response.ok && response.status !== 401) throw new ApiError(response.status, await response.text());
     const renewed = response && response.ok ? await response.json() : undefined;
     if (credential !== expired) return;
-    credential = renewed;
-    if (!renewed) access.set(null);
+    setCredential(renewed);
+    if (renewed) renewals.postMessage({ used: refreshToken, renewed });
+    else access.set(null);
   } catch (error) {
     // The session may still be valid: the next request tries again.
     expired.renewal = undefined;

@@ -1,7 +1,7 @@
 import { useLayoutEffect, useState } from '../vendor/hooks.js';
 
 /**
- * The page that the address names. It is in the fragment, so that moving between pages keeps the session.
+ * The page that the address names. It is in the fragment, so that moving between pages loads nothing.
  * @param {string} defaultSpace
  * @returns {Route}
  */

@@ -15,11 +15,12 @@ export async function signIn({ token, email, password }) {
   await loadAccess();
 }
 
-/** Ends the session. Loading the page again clears its memory, also if the node does not answer. */
+/** Ends the session. The page forgets it and its data, also if the node does not answer. */
 export async function signOut() {
   try {
     if (hasUserSession()) await send('/api/v1/users/logout', { method: 'POST', signal: AbortSignal.timeout(3000) });
   } finally {
+    setCredential(undefined);
     location.reload();
   }
 }

@@ -15,10 +15,11 @@ export function Shell({ caller }) {
   const page = pages.find(({ name }) => name === route.page);
   const view = ((route.id && page?.detail) || page)?.view;
   const notFound = html`<${Page} title="No such page" about="It does not exist, or it is for admins." />`;
+  const isViewer = page?.group !== 'access' && caller.viewerSpaces?.includes(route.space);
   return html`
     <div class="shell">
       <${Sidebar} pages=${pages} route=${route} caller=${caller} />
-      <main class="stack" key="${route.space}/${route.page}/${route.id}">
+      <main class=${isViewer ? 'stack viewer' : 'stack'} key="${route.space}/${route.page}/${route.id}">
         ${view ? html`<${view} ...${route} />` : notFound}
       </main>
     </div>

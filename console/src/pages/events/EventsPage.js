@@ -38,7 +38,7 @@ export function EventsPage({ space }) {
   }
 
   const actions = html`
-    <${DialogButton} label="Find by ID" submit="Find" onSubmit=${find}><${Field} label="Event ID" name="id" required /><//>
+    <${DialogButton} label="Find by ID" submit="Find" isQuery onSubmit=${find}><${Field} label="Event ID" name="id" required /><//>
     <button onClick=${list.reload}>Refresh</button>
   `;
   const rows = lastSteps && [...lastSteps.values()].reverse();

@@ -19,17 +19,23 @@ export function MembersPage({ space }) {
   const list = useResource(spacePath(space, 'members'));
 
   /** @param {Fields} fields */
-  async function add({ email }) {
+  async function add({ email, access }) {
     const user = await findUser(email.trim());
-    await request('PUT', spacePath(space, 'members', user.id));
+    await request('PUT', spacePath(space, access === 'viewer' ? 'viewers' : 'members', user.id));
     list.reload();
     return `Added ${user.email}.`;
   }
 
+  const viewers = list.data?.viewers ?? [];
+  const rows = list.data && [...list.data.members, ...viewers];
+
   /** @type {Column<Api['SpaceMember']>[]} */
   const columns = [
     { title: 'Member', cell: (row) => row.email },
-    { title: 'Role', cell: (row) => html`<${Badge} state=${row.role} />` },
+    {
+      title: 'Role',
+      cell: (row) => html`<${Badge} state=${row.role !== 'admin' && viewers.includes(row) ? 'viewer' : row.role} />`,
+    },
     {
       title: 'Actions',
       kind: 'actions',
@@ -44,14 +50,16 @@ export function MembersPage({ space }) {
   ];
   const addButton = html`
     <${DialogButton} label="Add member" submit="Add" tone="primary" onSubmit=${add}>
-      <${Field} label="Email" name="email" hint="Members can read and change everything in the space." required />
+      <${Field} label="Email" name="email" required />
+      <${Field} label="Access" name="access" options=${['member', 'viewer']}
+        hint="Members can read and change everything in the space. Viewers change and call nothing." />
     <//>
   `;
   return html`
     <${Page} title="Members" about="Space ${space}" actions=${isAdmin() && addButton}>
       <${Card}>
         <${Pending} resource=${list} />
-        <${Table} label="Members" columns=${columns} rows=${list.data?.members} keys=${['id']}>
+        <${Table} label="Members" columns=${columns} rows=${rows} keys=${['id']}>
           <${Empty} title="No members yet">An admin can add users to share this space with them.<//>
         <//>
       <//>

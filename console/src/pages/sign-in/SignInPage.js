@@ -8,7 +8,7 @@ import { PasswordForm } from './PasswordForm.js';
 
 export function SignInPage() {
   return html`
-    <${Page} title="Sign in" about="You stay signed in until you close or reload this page.">
+    <${Page} title="Sign in" about="You stay signed in until you sign out or close this tab.">
       <${Card}><${PasswordForm} /><//>
       <details class="card">
         <summary>Use a token or an API key</summary>

@@ -7,7 +7,7 @@ use catalog::testing::registry;
 use protocol::{Component, Effect, ErrorCode, Function};
 use serde_json::json;
 
-use crate::support::{Answer, Call, Sandbox, failed};
+use crate::support::{Answer, Call, Sandbox, failed, replied};
 
 const INVOKE: &str = "/2015-03-31/functions/hello/invocations";
 
@@ -26,6 +26,24 @@ async fn send(sandbox: &Sandbox, call: Call) -> Answer {
     answer.has_common_headers();
     assert!(answer.header("x-amzn-requestid").is_some());
     answer
+}
+
+/// The console keeps its credential in the storage of this origin.
+#[tokio::test]
+async fn output_of_a_function_is_no_page_of_the_console_origin() {
+    let sandbox = sandbox();
+    sandbox
+        .node
+        .on_invoke(|_| async { Ok(replied(Some("text/html"), "<script>1</script>")) });
+    let answer = send(&sandbox, Call::post(INVOKE, "{}")).await;
+    assert_eq!(answer.status, 200);
+    let policy = answer.header("content-security-policy").unwrap();
+    assert!(policy.starts_with("default-src 'none';"), "{policy}");
+    assert_eq!(answer.header("x-content-type-options"), Some("nosniff"));
+    let form = Call::post(INVOKE, "{}").header("origin", "null");
+    assert_eq!(send(&sandbox, form).await.status, 403);
+    assert_eq!(send(&sandbox, Call::get(INVOKE)).await.status / 100, 4);
+    assert_eq!(sandbox.node.calls(), 1);
 }
 
 #[tokio::test]

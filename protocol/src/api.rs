@@ -20,6 +20,7 @@ mod addresses;
 mod backups;
 mod drain;
 mod findings;
+mod function_check;
 mod machines;
 mod owned;
 mod scaling;
@@ -28,6 +29,7 @@ pub use addresses::{ClusterAddresses, NodeAddresses};
 pub use backups::{BackupReport, BackupSchedule, BackupStatus};
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};
+pub use function_check::{CheckFunction, FunctionChecked};
 pub use machines::{
     AdminToken, ClusterAuthority, EtcdRole, JOIN_TOKEN_PREFIX, JoinToken, JoinTokens, MachineSetup,
     MachineState, Machines, etcd_resilience,

@@ -39,6 +39,7 @@ mod event_types;
 pub(crate) mod executions;
 mod filter;
 mod findings;
+mod function_check;
 mod functions;
 mod health;
 mod images;
@@ -170,6 +171,7 @@ fn all_records() -> OpenApiRouter<Arc<Shared>> {
         ))
         .routes(routes!(logs::read_function_logs))
         .routes(routes!(scaling::read))
+        .routes(routes!(function_check::check))
         .merge(records::routes::<Subscription>())
         .merge(records::routes::<EventTypeRecord>())
         .merge(records::routes::<CorsRecord>())

@@ -1,0 +1,92 @@
+//! Sends `GET` to a function that no route leads to, so that a web application can be tried before it serves.
+
+use std::sync::Arc;
+
+use actors::invoker;
+use axum::body::Bytes;
+use axum::extract::{Request, State};
+use gateway_core::{Error, Segments, Shared};
+use protocol::api::{CheckFunction, Errors, FunctionChecked};
+use protocol::id::InvalidId;
+use protocol::invocation::{AnswerRule, Call, TraceContext};
+use protocol::subscription::PATH_BYTES_MAX;
+use protocol::{ErrorCode, FunctionId, InvocationId, Space};
+
+use super::{JsonLine, read_json};
+
+/// Send `GET` of a path to a function, and report the status of its answer.
+#[utoipa::path(
+    post,
+    operation_id = "check_function",
+    path = "/v1/spaces/{space}/functions/{id}/check",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
+    request_body = CheckFunction,
+    responses(
+        (status = 200, description = "The status of the function's answer, or why there was none", body = FunctionChecked),
+        (status = 400, description = "The path is not valid", body = Errors),
+        (status = 404, description = "There is no such function", body = Errors),
+    ),
+)]
+pub(super) async fn check(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+    request: Request,
+) -> Result<JsonLine<FunctionChecked>, Error> {
+    let Ok(_permit) = shared.in_flight.try_acquire() else {
+        return Err(Error::in_flight(shared.limits.in_flight_max));
+    };
+    let CheckFunction { path } = read_json(&shared, request, "an object with a path").await?;
+    let not_found = |_: InvalidId| Error::function_not_found(&id);
+    let request = invoker::Request {
+        id: InvocationId::random(),
+        space: space.parse::<Space>().map_err(not_found)?,
+        function_id: id.parse::<FunctionId>().map_err(not_found)?,
+        version: None,
+        payload: Bytes::new(),
+        content_type: String::new(),
+        call: Some(Arc::new(get_call(path)?)),
+        trace: TraceContext::default(),
+        begun: None,
+    };
+    let outcome = shared.node.invoke(request).await;
+    shared.invocations.record(&outcome);
+    let (status, error) = match outcome {
+        Ok(completed) => (Some(completed.reply.status), None),
+        Err(failed) if failed.failure.code == ErrorCode::FunctionNotFound => {
+            return Err(Error::from(failed.failure));
+        }
+        Err(failed) => (None, Some(failed.failure.message)),
+    };
+    Ok(JsonLine(FunctionChecked { status, error }))
+}
+
+fn get_call(path: String) -> Result<Call, Error> {
+    let call = Call {
+        method: "GET".to_owned(),
+        target: path,
+        answer: AnswerRule::Whole,
+        ..Call::default()
+    };
+    if call.target.len() <= PATH_BYTES_MAX && call.is_well_formed() {
+        return Ok(call);
+    }
+    let shown: String = call.target.chars().take(100).collect();
+    Err(Error::invalid(format!(
+        "path is {shown:?}, expected a slash and at most {PATH_BYTES_MAX} visible characters"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_cannot_change_the_request() {
+        assert_eq!(get_call("/a?b=1".to_owned()).unwrap().target, "/a?b=1");
+        let long = "/".repeat(PATH_BYTES_MAX + 1);
+        for path in ["", "a", "/a b", "/ HTTP/1.1\r\nx: y", long.as_str()] {
+            assert!(get_call(path.to_owned()).is_err(), "{path}");
+        }
+    }
+}

@@ -1,0 +1,6 @@
+FROM python:3-alpine
+WORKDIR /app
+COPY main.py .
+USER 65532:65532
+ENV PYTHONUNBUFFERED=1
+CMD ["python3", "main.py"]

@@ -40,6 +40,7 @@ nav:
       - get-started/tour.md
   - Guides:
       - guides/write-a-function.md
+      - guides/applications.md
       - guides/functions.md
       - guides/invocations.md
       - guides/executions.md
@@ -92,6 +93,7 @@ nav:
       - operate/troubleshooting.md
   - Reference:
       - Command line: reference/cli.md
+      - reference/manifest.md
       - reference/settings.md
       - reference/http-api.md
       - reference/function-record.md

@@ -123,7 +123,7 @@ pub struct DevArguments {
     /// Number of nodes
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Do not deploy the function in the current directory. Otherwise its `hearth.toml` is deployed at the start and after each change of its files
+    /// Do not deploy the application or function in the current directory. Otherwise its `hearth.toml` is deployed at the start and after each change of its files
     #[arg(long)]
     pub no_watch: bool,
     /// The space to which the function is deployed: that of the global option

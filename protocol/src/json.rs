@@ -132,7 +132,7 @@ impl<'de> IntoDeserializer<'de, Error> for Sent<'de> {
 }
 
 /// The names of the fields that a type reads.
-pub(crate) fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
+pub fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut names: &[&str] = &[];
     // Derived code names its fields when it asks for a struct. It then gets an error, which does not matter.
     let _ = T::deserialize(Fields(&mut names));

@@ -87,11 +87,11 @@ pub struct ListArgs {
 pub struct AliasArgs {
     /// ID of the function
     #[arg(value_name = "FUNCTION", value_parser = function_id)]
-    function: FunctionId,
+    pub(crate) function: FunctionId,
 
     /// Name of the alias: letters, digits, `-` and `_`
     #[arg(value_name = "ALIAS", value_parser = name)]
-    name: AliasName,
+    pub(crate) name: AliasName,
 }
 
 fn name(text: &str) -> Result<AliasName, InvalidId> {
@@ -188,7 +188,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     Ok(console.text(&describe_change(verb, options, &args.alias, &said))?)
 }
 
-/// Runs `hearth rollback`.
+/// Runs `hearth rollback FUNCTION ALIAS`.
 ///
 /// # Errors
 /// When the alias does not exist, or has no previous version.

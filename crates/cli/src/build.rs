@@ -1,5 +1,6 @@
-//! `hearth build`: builds the image of a function's directory.
+//! `hearth build`: builds the images of a function or an application.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 use crate::console::Console;
 use crate::engine::Engine;
 use crate::failure::Failure;
-use crate::manifest::Manifest;
+use crate::manifest::{Manifest, Project};
 use crate::options::{self, Options};
 
 const EXAMPLES: &str = "\
@@ -22,6 +23,7 @@ Examples:
   hearth function register hello --image \"$(hearth build)\"
 
 Docker builds the image, or podman if docker is not installed. The image is named hearth/NAME, and its tag is the hash of its content.
+For an application, each function has an image, named hearth/APP-NAME.
 
 Exit codes:
   0 built, 1 the build failed, 64 invalid usage or hearth.toml, 69 no container engine";
@@ -40,7 +42,7 @@ pub struct BuildArgs {
 /// The function's directory.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Source {
-    /// Directory of the function, with a hearth.toml
+    /// Directory of the function or application, with a hearth.toml
     #[arg(value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
@@ -75,7 +77,26 @@ pub(crate) async fn run(
     args: &BuildArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let manifest = Manifest::read(&args.source.dir, console)?;
+    let manifest = match Project::read(&args.source.dir, None, console)? {
+        Project::Function(manifest) => manifest,
+        Project::Application(application) => {
+            let mut images = BTreeMap::new();
+            for function in &application.functions {
+                function.check_buildable(false)?;
+            }
+            for function in &application.functions {
+                let built = image(function, &args.source, &args.how, console).await?;
+                if !options.json {
+                    console.text(&built)?;
+                }
+                images.insert(function.id(), built);
+            }
+            if options.json {
+                console.json(&serde_json::json!({ "images": images }).to_string())?;
+            }
+            return Ok(());
+        }
+    };
     let image = image(&manifest, &args.source, &args.how, console).await?;
     if options.json {
         let built = serde_json::json!({ "image": image });
@@ -105,10 +126,15 @@ pub(crate) async fn image(
     let Some(target) = &how.push else {
         return Ok(image);
     };
-    let tag = image.rsplit_once(':').map_or("latest", |(_, tag)| tag);
-    let pushed = format!("{target}:{tag}");
+    let pushed = pushed_name(target, &image);
     engine.tag(&image, &pushed).await?;
     engine.push(&pushed, limit).await?;
     writeln!(console.err, "pushed {pushed}")?;
     Ok(pushed)
+}
+
+/// The name of an image in the repository of `--push`.
+pub(crate) fn pushed_name(target: &str, image: &str) -> String {
+    let tag = image.rsplit_once(':').map_or("latest", |(_, tag)| tag);
+    format!("{target}:{tag}")
 }

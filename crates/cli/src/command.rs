@@ -6,9 +6,10 @@ use clap::Subcommand;
 use protocol::Space;
 
 use crate::admin::{self, AdminCommand};
-use crate::alias::{self, AliasArgs, AliasCommand};
+use crate::alias::{self, AliasCommand};
 use crate::api::{self, Endpoint, Nodes};
 use crate::audit::{self, AuditArgs};
+use crate::app::{self, AppCommand, ReleasesArgs, RollbackArgs};
 use crate::backup::{self, ExportArgs, ImportArgs};
 use crate::build::{self, BuildArgs};
 use crate::certificate::{self, CertificateCommand};
@@ -28,9 +29,11 @@ use crate::function::invoke::InvokeArgs;
 use crate::function::logs::LogsArgs;
 use crate::function::{self, FunctionArgs, FunctionCommand};
 use crate::image::{self, ImageCommand};
+use crate::init::{self, InitArgs};
 use crate::key::{self, KeyCommand};
 use crate::local;
 use crate::login::{self, LoginArgs};
+use crate::manifest::schema;
 use crate::migrate::{self, MigrateCommand};
 use crate::new::{self, NewArgs};
 use crate::open_console::{self, ConsoleArgs};
@@ -52,10 +55,25 @@ pub enum Command {
     /// Create a directory with a new function: code, test and Dockerfile
     New(NewArgs),
 
-    /// Build, register and invoke the function in a directory
+    /// Write a hearth.toml for a directory with a Dockerfile
+    Init(InitArgs),
+
+    /// Build and deploy the application or function in a directory
     Up(UpArgs),
 
-    /// Build the container image of the function in a directory
+    /// List the releases of an application
+    #[command(after_help = EXIT_CODES)]
+    Releases(ReleasesArgs),
+
+    /// List and delete applications
+    #[command(subcommand, after_help = EXIT_CODES)]
+    App(AppCommand),
+
+    /// Print the JSON Schema of hearth.toml, for editors
+    #[command(after_help = EXIT_CODES)]
+    Schema,
+
+    /// Build the container images of a directory
     Build(BuildArgs),
 
     /// Import, list, delete and share container images
@@ -104,9 +122,8 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     Alias(AliasCommand),
 
-    /// Route all invocations of an alias to its previous version; repeat to undo
-    #[command(after_help = EXIT_CODES)]
-    Rollback(AliasArgs),
+    /// Restore the previous release of an application, or version of an alias
+    Rollback(RollbackArgs),
 
     /// Manage subscriptions, which send events to functions
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -268,7 +285,12 @@ async fn select_cluster(options: &Options, command: &Command) -> Result<Options,
     // These commands use no cluster, and must work with any contexts.
     if matches!(
         command,
-        Command::New(_) | Command::Build(_) | Command::Context(_) | Command::Simulate(_)
+        Command::New(_)
+            | Command::Init(_)
+            | Command::Schema
+            | Command::Build(_)
+            | Command::Context(_)
+            | Command::Simulate(_)
     ) {
         return Ok(options.with_context(None));
     }
@@ -364,6 +386,8 @@ fn uses_login(command: &Command) -> bool {
         command,
         Command::Login(_)
             | Command::New(_)
+            | Command::Init(_)
+            | Command::Schema
             | Command::Build(_)
             | Command::Ready(_)
             | Command::Console(_)
@@ -444,6 +468,10 @@ async fn perform(
 ) -> Result<(), Failure> {
     match command {
         Command::New(args) => new::run(options, args, console),
+        Command::Init(args) => init::run(options, args, console),
+        Command::Schema => schema::run(options, console),
+        Command::App(command) => app::run(options, command, console).await,
+        Command::Releases(args) => Box::pin(app::list_releases(options, args, console)).await,
         Command::Console(args) => open_console::run(options, args, console).await,
         Command::Up(args) => up::run(options, args, console).await,
         Command::Build(args) => build::run(options, args, console).await,
@@ -456,7 +484,7 @@ async fn perform(
         Command::Emit(args) => emit::run(options, args, console).await,
         Command::Version(command) => version::run(options, command, console).await,
         Command::Alias(command) => alias::run(options, command, console).await,
-        Command::Rollback(args) => alias::roll_back(options, args, console).await,
+        Command::Rollback(args) => Box::pin(app::roll_back(options, args, console)).await,
         Command::Subscription(command) => subscription::run(options, command, console).await,
         Command::Domain(command) => domain::run(options, command, console).await,
         Command::EventType(command) => event_type::run(options, command, console).await,

@@ -6,7 +6,7 @@ use clap::Command;
 
 /// The headings and their commands, in the order of the help. A command without a group is listed under `UNGROUPED`.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Get started", &["dev", "new", "up", "console"]),
+    ("Get started", &["dev", "new", "init", "up", "console"]),
     (
         "Functions",
         &[
@@ -35,7 +35,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "dead-letter",
         ],
     ),
-    ("Versions and rollouts", &["version", "alias", "rollback"]),
+    (
+        "Versions and rollouts",
+        &["app", "releases", "rollback", "version", "alias"],
+    ),
     (
         "Access",
         &["login", "logout", "user", "key", "space", "admin", "audit"],
@@ -46,7 +49,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "node", "settings", "ready", "doctor", "cluster", "export", "import", "simulate",
         ],
     ),
-    ("This program", &["context", "completions", "man"]),
+    ("This program", &["context", "schema", "completions", "man"]),
 ];
 
 const UNGROUPED: &str = "Other commands";

@@ -1,65 +1,114 @@
-//! `hearth.toml`: the manifest in a function's directory.
+//! `hearth.toml`: the manifest of a function or of an application.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use protocol::{Function, FunctionId, Space};
+use protocol::application::VersionCheck;
+use protocol::function::{DeliverySpec, LimitsSpec, SandboxSpec, ScalingSpec};
+use protocol::json::fields;
+use protocol::{ApplicationName, DomainName, Function, FunctionId, RateSpec, SecretUse, Space};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
+use self::application::Route;
+use self::document::{Locator, unknown_field};
 use crate::console::Console;
 use crate::failure::Failure;
 
+mod application;
+mod document;
+pub(crate) mod schema;
+
+pub(crate) use self::application::Application;
+
 /// The file's name.
-const FILE: &str = "hearth.toml";
+pub(crate) const FILE: &str = "hearth.toml";
+
+/// The fields that only the functions of an application have.
+const APPLICATION_FIELDS: [&str; 7] = [
+    "dir",
+    "domains",
+    "authorizer",
+    "routes",
+    "events",
+    "schedules",
+    "release",
+];
+
+/// Calls that an instance with a domain takes at once, unless the file says otherwise. An open WebSocket is one.
+const DOMAIN_CONCURRENCY: u32 = 1000;
 
 /// The metadata by which `hearth up` recognises the functions that it registered.
 pub(crate) const MADE_BY: (&str, &str) = ("madeBy", "hearth up");
 
-/// The environment variable with the time of the build. A new value makes the node start new instances.
+/// The environment variable that names the build. A new value makes the node start new instances.
 const BUILD_VARIABLE: &str = "FUNCTION_BUILD";
 
 /// Runs the command in the function's directory, because `provider.command` has no working directory.
 const IN_DIRECTORY: [&str; 3] = ["sh", "-c", r#"cd "$0" && exec "$@""#];
 
-/// A function's directory and its `hearth.toml`.
+/// What a `hearth.toml` describes.
+#[derive(Debug)]
+pub(crate) enum Project {
+    /// A file with `functionId`.
+    Function(Box<Manifest>),
+    /// A file with `app`.
+    Application(Box<Application>),
+}
+
+/// A function's directory and its part of `hearth.toml`.
 #[derive(Debug)]
 pub(crate) struct Manifest {
     /// The directory, absolute.
     pub(crate) dir: PathBuf,
-    /// The name of the file in messages.
-    shown: String,
+    id: FunctionId,
+    /// The application that it is a part of.
+    application: Option<ApplicationName>,
     file: File,
+    locator: Locator,
 }
 
-/// The content of the file.
+/// The file of a single function, or a table below `functions`.
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "a table")]
 struct File {
-    function_id: FunctionId,
+    function_id: Option<FunctionId>,
     contract: Option<String>,
     port: Option<u16>,
-    payload: Option<toml::Value>,
+    payload: Option<Value>,
+    health: Option<String>,
+    trial: Option<bool>,
     #[serde(default)]
     env: BTreeMap<String, String>,
-    secrets: Option<toml::Value>,
+    secrets: Option<Value>,
     event_format: Option<String>,
     #[serde(default)]
     image: Image,
     process: Option<Process>,
-    limits: Option<toml::Table>,
-    scaling: Option<toml::Table>,
-    delivery: Option<toml::Table>,
-    sandbox: Option<toml::Table>,
-    placement: Option<toml::Table>,
+    limits: Option<Map<String, Value>>,
+    scaling: Option<Map<String, Value>>,
+    delivery: Option<Map<String, Value>>,
+    sandbox: Option<Map<String, Value>>,
+    placement: Option<Map<String, Value>>,
     #[serde(default)]
     metadata: BTreeMap<String, String>,
+    dir: Option<String>,
+    #[serde(default)]
+    domains: Vec<DomainName>,
+    authorizer: Option<FunctionId>,
+    #[serde(default)]
+    routes: Vec<Route>,
+    #[serde(default)]
+    events: Vec<String>,
+    #[serde(default)]
+    schedules: Vec<Map<String, Value>>,
+    #[serde(default)]
+    release: Vec<String>,
 }
 
 /// How to build the image.
 #[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "a table")]
 struct Image {
     name: Option<String>,
     dockerfile: Option<String>,
@@ -67,7 +116,7 @@ struct Image {
 
 /// How to run the function without a container.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Process {
     /// The command that builds the program; empty if there is nothing to build.
     #[serde(default)]
@@ -83,64 +132,144 @@ pub(crate) struct Process {
 pub(crate) enum Runs<'a> {
     /// Containers of this image.
     Image(&'a str),
-    /// The command in its directory, with the time of this build.
+    /// The command in its directory, with a name of this build.
     Process(&'a str),
 }
 
-impl Manifest {
+impl Project {
     /// Reads the file of a directory and checks it completely, so that no build runs for a record that the API would refuse.
     ///
     /// # Errors
-    /// When the file cannot be read, or has an invalid value.
-    pub(crate) fn read(dir: &Path, console: &mut Console<'_>) -> Result<Self, Failure> {
+    /// When the file cannot be read, has an invalid value, or lacks the environment.
+    pub(crate) fn read(
+        dir: &Path,
+        environment: Option<&str>,
+        console: &mut Console<'_>,
+    ) -> Result<Self, Failure> {
         let path = dir.join(FILE);
         let shown = path.display().to_string();
         let text = console.read(&path).map_err(|failure| {
-            failure.hint(
-                "create a directory with a hearth.toml with `hearth new --lang LANGUAGE NAME`",
-            )
+            failure
+                .hint("write a hearth.toml for a directory with a Dockerfile with `hearth init`")
+                .hint(
+                    "create a directory with a hearth.toml with `hearth new --lang LANGUAGE NAME`",
+                )
         })?;
         let text = String::from_utf8(text)
             .map_err(|error| Failure::usage(format!("{shown} is not UTF-8: {error}")))?;
         let dir = dir
             .canonicalize()
             .map_err(|error| Failure::usage(format!("cannot find {}: {error}", dir.display())))?;
-        let manifest = Self::parse(dir, shown, &text)?;
-        manifest.check()?;
-        Ok(manifest)
+        Self::parse(&dir, shown, &text, environment)
     }
 
+    /// Like [`Project::read`], with the text of the file and its name in messages.
+    pub(crate) fn parse(
+        dir: &Path,
+        shown: String,
+        text: &str,
+        environment: Option<&str>,
+    ) -> Result<Self, Failure> {
+        let (locator, values) = document::parse(shown, text)?;
+        if values.contains_key("app") || values.contains_key("functions") {
+            let application = Application::parse(dir, &locator, values, environment)?;
+            return Ok(Self::Application(Box::new(application)));
+        }
+        let mut names = APPLICATION_FIELDS.into_iter().chain(["environments"]);
+        if let Some(name) = names.find(|name| values.contains_key(*name)) {
+            let hint = "replace `functionId = \"ID\"` with the lines `app = \"NAME\"` and `[functions.ID]`";
+            let message = format!("{name} is set, but only an application has this field");
+            return Err(locator.wrong(&message).hint(hint));
+        }
+        let file: File = locator.read(values)?;
+        let Some(id) = file.function_id.clone() else {
+            return Err(locator.wrong("missing field `functionId`, or `app` for an application"));
+        };
+        if environment.is_some() {
+            let message =
+                "functionId is set, but --environment needs an application, which has `app`";
+            return Err(locator.wrong(message));
+        }
+        let manifest = Manifest {
+            dir: dir.to_owned(),
+            id,
+            application: None,
+            file,
+            locator,
+        };
+        manifest.check()?;
+        Ok(Self::Function(Box::new(manifest)))
+    }
+}
+
+impl File {
+    fn is_http(&self) -> bool {
+        self.contract.as_deref().is_none_or(|name| name == "http")
+    }
+
+    /// A function with a domain is a web application. Instances of the other contracts run one call at a time.
+    fn fill_domain_defaults(&mut self) {
+        if self.domains.is_empty() {
+            return;
+        }
+        let format = match self.contract.as_deref() {
+            Some("lambda") => "apigateway-v2",
+            _ => "raw",
+        };
+        self.event_format.get_or_insert_with(|| format.to_owned());
+        if self.is_http() {
+            let concurrency = self.limits.get_or_insert_default().entry("concurrency");
+            concurrency.or_insert_with(|| json!(DOMAIN_CONCURRENCY));
+        }
+    }
+}
+
+impl Manifest {
     fn check(&self) -> Result<(), Failure> {
-        let space: Space = "default".parse().expect("it is a space's name");
+        let (file, space) = (&self.file, Space::default_space());
         self.record(&space, Runs::Image(&self.image_name()?))?;
-        if self.file.process.is_some() {
+        if file.process.is_some() {
             self.record(&space, Runs::Process("checked"))?;
         }
-        self.payload().map(drop)
-    }
-
-    fn parse(dir: PathBuf, shown: String, text: &str) -> Result<Self, Failure> {
-        let file = toml::from_str(text).map_err(|error| {
-            Failure::usage(format!("{shown}: {}", error.to_string().trim_end()))
-        })?;
-        Ok(Self { dir, shown, file })
+        if file.release.first().is_some_and(String::is_empty) {
+            return Err(self.wrong("release[0] is empty, expected a program"));
+        }
+        let Some(path) = &file.health else {
+            return Ok(());
+        };
+        if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(self.wrong(&format!(
+                "health is {path:?}, expected a path such as /healthz"
+            )));
+        }
+        if !file.is_http() && self.application.is_none() {
+            return Err(
+                self.wrong("health is set, expected none: only the contract http has paths")
+            );
+        }
+        Ok(())
     }
 
     /// The ID of the function.
     pub(crate) fn id(&self) -> &FunctionId {
-        &self.file.function_id
+        &self.id
     }
 
-    /// The default payload of an invocation: the payload of the file, or null.
-    ///
-    /// # Errors
-    /// When JSON cannot represent the payload.
-    pub(crate) fn payload(&self) -> Result<Box<RawValue>, Failure> {
-        let payload = match &self.file.payload {
-            Some(payload) => self.json("payload", payload)?,
-            None => Value::Null,
-        };
-        Ok(serde_json::value::to_raw_value(&payload).expect("a JSON value has a JSON form"))
+    /// How a new version is tried, unless the file switches that off.
+    pub(crate) fn version_check(&self) -> Option<VersionCheck> {
+        let file = &self.file;
+        let is_raw = file.event_format.as_deref() == Some("raw") && file.is_http();
+        if file.trial == Some(false) {
+            None
+        } else if let Some(path) = &file.health {
+            Some(VersionCheck::Health(path.clone()))
+        } else if !file.domains.is_empty() || (is_raw && file.payload.is_none()) {
+            Some(VersionCheck::Responds("/".to_owned()))
+        } else {
+            Some(VersionCheck::Invoke(
+                file.payload.clone().unwrap_or_default(),
+            ))
+        }
     }
 
     /// The path of the Dockerfile, relative to the directory.
@@ -152,13 +281,17 @@ impl Manifest {
             .unwrap_or("Dockerfile")
     }
 
-    /// The image name without a tag: `image.name`, or a name derived from the function's ID.
+    /// The image name without a tag: `image.name`, or a name derived from those of application and function.
     ///
     /// # Errors
     /// When an engine would refuse the name.
     pub(crate) fn image_name(&self) -> Result<String, Failure> {
         let Some(name) = &self.file.image.name else {
-            return Ok(format!("hearth/{}", image_part(self.id().as_str())));
+            let name = match &self.application {
+                Some(application) => format!("{application}-{}", self.id),
+                None => self.id.to_string(),
+            };
+            return Ok(format!("hearth/{}", image_part(&name)));
         };
         match is_image_name(name) {
             true => Ok(name.clone()),
@@ -185,6 +318,11 @@ impl Manifest {
     /// # Errors
     /// When the API would refuse a value, which the message names.
     pub(crate) fn record(&self, space: &Space, runs: Runs<'_>) -> Result<Vec<u8>, Failure> {
+        let record = self.record_fields(space, runs)?;
+        Ok(Value::Object(record).to_string().into_bytes())
+    }
+
+    fn record_fields(&self, space: &Space, runs: Runs<'_>) -> Result<Map<String, Value>, Failure> {
         let file = &self.file;
         let mut env = file.env.clone();
         let mut provider = Map::new();
@@ -209,13 +347,16 @@ impl Manifest {
             provider.insert("contract".to_owned(), json!(contract));
         }
         if let Some(secrets) = &file.secrets {
-            provider.insert("secrets".to_owned(), self.json("secrets", secrets)?);
+            provider.insert("secrets".to_owned(), secrets.clone());
         }
         let mut metadata = file.metadata.clone();
-        metadata.insert(MADE_BY.0.to_owned(), MADE_BY.1.to_owned());
+        // The file of a single function must not replace a function of an application.
+        if self.application.is_none() {
+            metadata.insert(MADE_BY.0.to_owned(), MADE_BY.1.to_owned());
+        }
         let mut record = Map::new();
         record.insert("space".to_owned(), json!(space));
-        record.insert("functionId".to_owned(), json!(file.function_id));
+        record.insert("functionId".to_owned(), json!(self.id));
         record.insert("type".to_owned(), json!(type_name));
         record.insert("provider".to_owned(), Value::Object(provider));
         record.insert("metadata".to_owned(), json!(metadata));
@@ -231,12 +372,11 @@ impl Manifest {
         ];
         for (name, section) in sections {
             if let Some(section) = section {
-                let section = self.json(name, &toml::Value::Table(section.clone()))?;
-                record.insert(name.to_owned(), section);
+                record.insert(name.to_owned(), Value::Object(section.clone()));
             }
         }
-        let record = Value::Object(record).to_string().into_bytes();
-        Function::parse(space.as_str(), None, &record)
+        let text = serde_json::to_vec(&record).expect("a JSON object has a JSON form");
+        Function::parse(space.as_str(), None, &text)
             .map_err(|error| self.wrong(&own_names(&error.to_string())))?;
         Ok(record)
     }
@@ -247,6 +387,10 @@ impl Manifest {
                 self.wrong("process.command is empty, expected a program and its arguments")
             );
         }
+        self.in_directory(&process.command)
+    }
+
+    fn in_directory(&self, command: &[String]) -> Result<Vec<String>, Failure> {
         let dir = self.dir.to_str().ok_or_else(|| {
             Failure::usage(format!(
                 "the path {} is not UTF-8, so a record cannot contain it",
@@ -254,37 +398,19 @@ impl Manifest {
             ))
         })?;
         let words = IN_DIRECTORY.into_iter().chain([dir]).map(str::to_owned);
-        Ok(words.chain(process.command.iter().cloned()).collect())
+        Ok(words.chain(command.iter().cloned()).collect())
     }
 
-    /// A value of the file as JSON.
-    fn json(&self, path: &str, value: &toml::Value) -> Result<Value, Failure> {
-        Ok(match value {
-            toml::Value::String(text) => json!(text),
-            toml::Value::Integer(number) => json!(number),
-            toml::Value::Float(number) if number.is_finite() => json!(number),
-            toml::Value::Boolean(is) => json!(is),
-            toml::Value::Array(values) => {
-                let values = values.iter().enumerate();
-                let values = values.map(|(at, value)| self.json(&format!("{path}[{at}]"), value));
-                Value::Array(values.collect::<Result<_, _>>()?)
-            }
-            toml::Value::Table(table) => {
-                let pairs = table.iter().map(|(key, value)| {
-                    Ok((key.clone(), self.json(&format!("{path}.{key}"), value)?))
-                });
-                Value::Object(pairs.collect::<Result<_, Failure>>()?)
-            }
-            toml::Value::Float(_) | toml::Value::Datetime(_) => {
-                return Err(self.wrong(&format!(
-                    "{path} is {value}, expected a JSON type: a string, a number, true, false, an array or a table"
-                )));
-            }
-        })
-    }
-
+    /// The failure for a message about the function, which usually begins with one of its fields.
     fn wrong(&self, what: &str) -> Failure {
-        Failure::usage(format!("{}: {what}", self.shown))
+        if self.application.is_none() {
+            return self.locator.wrong(what);
+        }
+        let first = what.split(['.', '[', ':', ' ']).next().unwrap_or_default();
+        let is_field = fields::<File>().contains(&first);
+        let separator = if is_field { "." } else { ": " };
+        self.locator
+            .wrong(&format!("functions.{}{separator}{what}", self.id))
     }
 }
 
@@ -296,11 +422,30 @@ pub(crate) fn is_ours(function: &Value) -> bool {
 /// Changes the field names in a message of the API to those of the file, which has the provider's fields at the top level.
 fn own_names(message: &str) -> String {
     let message = message.trim_start_matches("unable to load function provider config: ");
-    message.replace("provider.", "")
+    let message = message.replace("provider.", "");
+    describe_unknown(&message).unwrap_or(message)
+}
+
+/// Rewords the message for an unknown field of a record's table, so that it begins with the field and suggests another.
+fn describe_unknown(message: &str) -> Option<String> {
+    let (path, _) = message.strip_prefix("unknown field \"")?.split_once('"')?;
+    let (table, name) = path.rsplit_once('.')?;
+    let known = match table {
+        "limits" => fields::<LimitsSpec>(),
+        "limits.rate" => fields::<RateSpec>(),
+        "scaling" => fields::<ScalingSpec>(),
+        "delivery" => fields::<DeliverySpec>(),
+        "sandbox" => fields::<SandboxSpec>(),
+        _ => {
+            let path = format!("secrets[{}].{name}", table.strip_prefix("secrets.")?);
+            return Some(unknown_field(&path, name, fields::<SecretUse>()));
+        }
+    };
+    Some(unknown_field(path, name, known))
 }
 
 /// Converts an ID to a valid part of an image name: lower case, with single separators between words.
-fn image_part(id: &str) -> String {
+pub(crate) fn image_part(id: &str) -> String {
     let id = id.to_ascii_lowercase();
     let words: Vec<_> = id
         .split(|it: char| !it.is_ascii_alphanumeric())

@@ -28,6 +28,7 @@ enum SpaceUse {
 const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     (SpaceUse::Selects, &[
         "dev", "up", "console", "migrate aws", "context add", "invoke", "list", "logs", "delete", "emit", "rollback",
+        "releases", "app list", "app delete",
         "function register", "function list", "function get", "function delete", "function invoke", "function logs",
         "function scaling", "version publish", "version list", "version delete",
         "alias set", "alias list", "alias show", "alias delete",
@@ -56,6 +57,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     ]),
     (SpaceUse::Unrelated, &[
         "settings", "new", "build", "simulate", "completions", "man", "ready", "login", "logout",
+        "init", "schema",
         "user sign-up", "user me", "user password", "context use", "context list", "context show", "context delete",
     ]),
 ];

@@ -1,46 +1,50 @@
-//! `hearth up`: builds a function, registers it and invokes it. A function in service is replaced after the new version has answered.
+//! `hearth up`: deploys an application, or builds a single function, registers it and invokes it.
+//! A function in service is replaced after the new version has answered.
 
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use protocol::time::duration_ms;
-use protocol::{ErrorCode, Function, FunctionId, Space};
+use protocol::{Function, FunctionId, Space};
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use serde_json::value::RawValue;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::api::{Answer, Api, Call, is_loopback};
+use self::trial::Trial;
+use crate::api::{Api, Call, is_loopback};
 use crate::build::{self, ImageOptions, Source};
 use crate::console::Console;
 use crate::engine::Engine;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke;
 use crate::image::send;
-use crate::manifest::{Manifest, Runs, is_ours};
+use crate::manifest::{Manifest, Project, Runs, is_ours};
 use crate::options::Options;
 use crate::{placement, program};
 
+mod application;
 mod candidate;
 mod output;
-
-/// How long a node may take to learn of a function that was registered through another node.
-const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+mod trial;
 
 const EXAMPLES: &str = "\
 Examples:
   hearth up
   # Without a container engine, on a local node that allows local commands.
   hearth up --process
+  # An application: what a deploy to staging would change, and the deploy.
+  hearth up --environment staging --dry-run
+  hearth up --environment staging
   hearth up --payload '{\"name\": \"Ada\"}'
   # For a remote cluster, which is sent the layers that it lacks.
   hearth up --api https://node1.example.com:4001
   # The nodes pull the image from a registry instead.
   hearth up --push registry.example.com/team/hello --api https://node1.example.com:4001 --no-invoke
 
-If the function exists, the new version replaces it after it has answered an invocation. If it fails, the old one stays in service.
+An application switches to a new release after all its new versions have passed their checks. The release goes on if the command is stopped.
+
+If a single function exists, the new version replaces it after it has answered an invocation. If it fails, the old one stays in service.
 
 The function's result goes to standard output. Details of the build and the invocation go to standard error.
 
@@ -59,24 +63,36 @@ pub struct UpArgs {
     #[command(flatten)]
     how: ImageOptions,
 
-    /// Run the function as a local command, from `process` in hearth.toml, and not as a container
+    /// Run functions as local commands, from `process` in hearth.toml, and not as containers
     #[arg(long, conflicts_with = "push")]
     process: bool,
 
-    /// Payload of the invocation, any JSON [default: the payload in hearth.toml]
+    /// Payload of the invocation of a single function, any JSON [default: the payload in hearth.toml]
     #[arg(long, value_name = "JSON", allow_hyphen_values = true)]
     payload: Option<String>,
 
-    /// Do not invoke the function: an existing one is replaced at once, without a trial of the new version
+    /// Do not try new versions: existing functions are replaced at once
     #[arg(long, conflicts_with = "payload")]
     no_invoke: bool,
 
-    /// Replace a function with this ID even if `hearth up` did not register it
+    /// Replace functions with these IDs even if `hearth up` did not register them, or not for this application
     #[arg(long)]
     replace: bool,
+
+    /// Environment of the application, a table below `environments` in hearth.toml
+    #[arg(long, value_name = "NAME")]
+    environment: Option<String>,
+
+    /// Print what a deploy of the application would change, and change nothing in the cluster
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Also serve each domain of the application as DOMAIN.localhost, as `hearth dev` does
+    #[arg(long)]
+    localhost: bool,
 }
 
-/// Builds, registers and invokes the function.
+/// Deploys the application, or builds, registers and invokes the function.
 ///
 /// # Errors
 /// When one of the steps fails. Completed steps are not undone.
@@ -85,13 +101,24 @@ pub(crate) async fn run(
     args: &UpArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let manifest = Manifest::read(&args.source.dir, console)?;
+    let manifest = match Project::read(&args.source.dir, args.environment.as_deref(), console)? {
+        Project::Function(manifest) => manifest,
+        Project::Application(read) => {
+            return Box::pin(application::run(options, args, &read, console)).await;
+        }
+    };
+    if args.dry_run {
+        let message =
+            "--dry-run is for an application, but hearth.toml describes a single function";
+        return Err(Failure::usage(message));
+    }
     if args.process {
         manifest.process()?;
     }
-    let payload = match &args.payload {
-        Some(text) => invoke::json(text, "the payload")?,
-        None => manifest.payload()?,
+    let trial = match &args.payload {
+        Some(text) => Some(Trial::Invoke(invoke::json(text, "the payload")?)),
+        None if args.no_invoke => None,
+        None => manifest.version_check().map(Trial::from),
     };
     // If the node does not respond or refuses access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
@@ -116,16 +143,16 @@ pub(crate) async fn run(
         manifest: &manifest,
         before: before.as_ref(),
         record: &record,
-        payload: &payload,
+        trial: trial.as_ref(),
     };
-    let outcome = Box::pin(deploy(options, args, deployment, console)).await;
+    let outcome = Box::pin(deploy(options, deployment, console)).await;
     let lacks_image =
         matches!(&outcome, Err(failure) if failure.message.contains("provider.image: "));
     if let Some(image) = unsent
         && lacks_image
         && send_image(options, args, &image, console).await?
     {
-        return Box::pin(deploy(options, args, deployment, console)).await;
+        return Box::pin(deploy(options, deployment, console)).await;
     }
     outcome
 }
@@ -136,7 +163,7 @@ struct Deployment<'a> {
     manifest: &'a Manifest,
     before: Option<&'a Existing>,
     record: &'a [u8],
-    payload: &'a RawValue,
+    trial: Option<&'a Trial>,
 }
 
 /// Sends an image to the space. Returns false if the cluster is of a version that takes none.
@@ -163,7 +190,6 @@ async fn send_image(
 /// Registers and invokes the function.
 async fn deploy(
     options: &Options,
-    args: &UpArgs,
     deployment: Deployment<'_>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
@@ -171,13 +197,13 @@ async fn deploy(
         manifest,
         before,
         record,
-        payload,
+        trial,
     } = deployment;
     let (id, space) = (manifest.id(), &options.space);
     let revision = before.map(|before| &before.revision);
     let is_update = before.is_some_and(|before| !before.is_same(space, record));
-    if is_update && !args.no_invoke {
-        let invocation = candidate::invoke(options, id, record, payload, console).await?;
+    if let Some(trial) = trial.filter(|_| is_update) {
+        let invocation = candidate::invoke(options, id, record, trial, console).await?;
         register(options, id, revision, record.to_vec()).await?;
         writeln!(console.err, "updated {id} in space {space}")?;
         return invocation.print(options, console);
@@ -189,12 +215,11 @@ async fn deploy(
         "updated"
     };
     writeln!(console.err, "{verb} {id} in space {space}")?;
-    if args.no_invoke {
+    let Some(trial) = trial else {
         return Ok(());
-    }
-    let invocation = invoke_when_known(options, id, payload).await?;
-    if !invocation.answer.status.is_success() {
-        let failure = invoke::failure(options, id, &invocation.answer);
+    };
+    let invocation = trial.run(options, id).await?;
+    if let Some(failure) = invocation.failure(|answer| invoke::failure(options, id, answer)) {
         output::print(options, id, id, &failure, console).await;
         return Err(failure);
     }
@@ -224,24 +249,6 @@ impl Existing {
                 record.fill_hops_max(Some(&existing));
                 existing == record
             })
-    }
-}
-
-/// An invocation that was answered, and the time from the request to the response.
-struct Invocation {
-    answer: Answer,
-    took: Duration,
-}
-
-impl Invocation {
-    /// Prints the result, and where the function ran.
-    fn print(&self, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-        let Self { answer, took } = self;
-        match options.json {
-            true => console.json(&answer.text())?,
-            false => invoke::print(&answer.json::<invoke::Invoked>()?.result, console)?,
-        }
-        print_run_details(answer, *took, console)
     }
 }
 
@@ -328,46 +335,6 @@ async fn register(
     } else {
         failure
     })
-}
-
-/// Invokes the function, and retries while the node does not know it yet.
-async fn invoke_when_known(
-    options: &Options,
-    id: &FunctionId,
-    payload: &RawValue,
-) -> Result<Invocation, Failure> {
-    let began = Instant::now();
-    loop {
-        let answer = invoke::once(options, id, payload).await?;
-        let is_unknown = answer.code() == ErrorCode::FunctionNotFound.as_str();
-        let took = began.elapsed();
-        if !is_unknown || took >= KNOWN_WITHIN {
-            return Ok(Invocation { answer, took });
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
-}
-
-/// Prints where the function ran, and the time from the request to the response.
-fn print_run_details(
-    answer: &Answer,
-    took: Duration,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    let header = |name: &str| {
-        answer
-            .headers
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-    };
-    let node = header("x-hearth-node").unwrap_or("a node");
-    let start = match header("x-hearth-start") {
-        Some("cold") => " (cold start)",
-        _ => "",
-    };
-    let took = Duration::from_millis(duration_ms(took));
-    let took = humantime::format_duration(took);
-    Ok(writeln!(console.err, "ran on {node}{start} in {took}")?)
 }
 
 #[cfg(test)]

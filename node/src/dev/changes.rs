@@ -1,12 +1,11 @@
 //! The contents of a function's files, to notice changes.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use ignore::{DirEntry, WalkBuilder};
+use cli::{has_ending, source_files};
 use tokio::time::Instant;
 
 /// Changes that follow each other within this time are one.
@@ -18,10 +17,6 @@ const COST_DIVISOR: u32 = 20;
 /// Files above this size are compared by their size and time, not by their contents.
 const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Directories of dependencies and results of builds. Hidden ones, such as `.git` and `.hearth`, are ignored as well.
-const IGNORED_DIRS: [&str; 4] = ["hearth-data", "target", "node_modules", "__pycache__"];
-/// Endings of files that programs write while they run.
-const IGNORED_ENDINGS: &str = "log tmp pyc pid db sqlite sqlite3";
 /// Endings of files that people edit, also while a deployment runs.
 const SOURCE_ENDINGS: &str = "c cc cjs cpp cs css go h html j2 java jinja js jsx kt mjs mod mts php proto py rb rs scss sh sql \
     svelte tmpl toml ts tsx vue";
@@ -60,17 +55,7 @@ impl Files {
     }
 
     fn read_blocking(dir: &Path, before: &Self) -> Self {
-        let walk = WalkBuilder::new(dir)
-            .require_git(false)
-            // Those above may ignore the whole project.
-            .parents(false)
-            .filter_entry(|entry| entry.depth() == 0 || !is_ignored(entry))
-            .build();
-        let entries = walk.flatten();
-        let entries = entries.filter(|entry| entry.file_type().is_some_and(|kind| kind.is_file()));
-        let files = entries.filter_map(|entry| {
-            let metadata = entry.metadata().ok()?;
-            let path = entry.into_path();
+        let files = source_files(dir).into_iter().map(|(path, metadata)| {
             let (modified, len) = (metadata.modified().ok(), metadata.len());
             let known = before.0.get(&path);
             let writes = known.map_or(0, |file| file.writes);
@@ -82,7 +67,7 @@ impl Files {
                 hash,
                 writes,
             };
-            Some((path, file))
+            (path, file)
         });
         Self(files.collect())
     }
@@ -157,26 +142,11 @@ impl Files {
     }
 }
 
-fn is_ignored(entry: &DirEntry) -> bool {
-    if entry.file_type().is_some_and(|kind| kind.is_dir()) {
-        let name = entry.file_name().to_str();
-        return name.is_some_and(|name| IGNORED_DIRS.contains(&name));
-    }
-    has_ending(entry.path(), IGNORED_ENDINGS)
-}
-
 fn is_source(path: &Path) -> bool {
     has_ending(path, SOURCE_ENDINGS)
         || path.ends_with("Dockerfile")
         || path.ends_with("requirements.txt")
         || path.ends_with("package.json")
-}
-
-/// What follows a hyphen does not count, as in SQLite's `data.db-wal`.
-fn has_ending(path: &Path, endings: &str) -> bool {
-    let ending = path.extension().and_then(OsStr::to_str);
-    let ending = ending.and_then(|ending| ending.split('-').next());
-    endings.split(' ').any(|known| Some(known) == ending)
 }
 
 /// The hash of a file's contents. One that is too large, or was removed meanwhile, has that of its size and time.

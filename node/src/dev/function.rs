@@ -1,4 +1,4 @@
-//! Deploys the function in the current directory when the node is ready, and after each change of its files.
+//! Deploys the function or application in the current directory when the node is ready, and after each change of its files.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -19,7 +19,7 @@ use super::print_line;
 use super::process::{GuardedProcess, find_program};
 use crate::args::DevArguments;
 
-/// The file that describes a function.
+/// The file that describes a function or an application.
 const FUNCTION_FILE: &str = "hearth.toml";
 /// The programs with which `hearth up` builds images.
 const IMAGE_BUILDERS: [&str; 2] = ["docker", "podman"];
@@ -74,7 +74,7 @@ impl Deployments {
             return std::future::pending().await;
         }
         print_line(&format!(
-            "deploying the function in {} now and after each change (--no-watch turns this off)",
+            "deploying {} now and after each change (--no-watch turns this off)",
             dir.display()
         ));
         let mut files = Files::read(dir, &Files::default()).await;
@@ -122,6 +122,7 @@ impl Deployments {
             variables.push(("HEARTH_SPACE", space.as_str().into()));
         }
         let mut command = vec![program()?.into(), "up".into(), dir.into()];
+        command.push("--localhost".into());
         command.extend(self.urls.iter().cloned());
         match self.engine().await {
             // The image must be built by the engine that the node uses.

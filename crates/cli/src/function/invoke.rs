@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::options::{self, Options};
 
 /// A record allows a run of at most 24 h, and the node ends the invocation soon after. No response can come later.
-const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
+pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
 
 /// The headers with details of the invocation, and their names in the output of `--verbose`.
 const DETAILS: [(&str, &str); 6] = [

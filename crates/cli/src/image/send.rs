@@ -28,7 +28,7 @@ use crate::options::Options;
 pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_secs(3600);
 const PIECE_BYTES: usize = 64 << 10;
 /// The config API's response to a path that it does not have. The other listeners respond with JSON.
-const UNKNOWN_PATH: &str = "404 page not found";
+pub(crate) const UNKNOWN_PATH: &str = "404 page not found";
 
 #[derive(Deserialize)]
 struct Missing {

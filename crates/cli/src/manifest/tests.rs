@@ -1,5 +1,3 @@
-use std::path::PathBuf;
-
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
@@ -10,7 +8,14 @@ use crate::template::Language;
 const SHORT: &str = "functionId = \"Shop.Orders\"\n";
 
 fn parse(text: &str) -> Result<Manifest, Failure> {
-    Manifest::parse(PathBuf::from("/home/ada"), "hearth.toml".to_owned(), text)
+    match Project::parse(Path::new("/home/ada"), "hearth.toml".to_owned(), text, None)? {
+        Project::Function(manifest) => Ok(*manifest),
+        Project::Application(_) => panic!("{text} is an application"),
+    }
+}
+
+fn invoked_with(payload: Value) -> Option<VersionCheck> {
+    Some(VersionCheck::Invoke(payload))
 }
 
 fn space() -> Space {
@@ -26,12 +31,14 @@ fn record(text: &str, runs: Runs<'_>) -> Value {
 /// Expects that a file is refused, with a message that contains all of these texts.
 #[track_caller]
 fn check_bad(text: &str, expected: &[&str]) {
-    let failure = parse(text)
-        .and_then(|manifest| manifest.check())
-        .expect_err(text);
+    let failure = parse(text).expect_err(text);
     assert_eq!(failure.exit, Exit::Usage, "{text}");
     let message = failure.to_string();
-    assert!(message.contains("hearth.toml: "), "{message}");
+    let line = text.lines().count().max(1);
+    assert!(
+        message.contains(&format!("hearth.toml:{line}: ")),
+        "{message}"
+    );
     for expected in expected {
         assert!(message.contains(expected), "{text}: {message}");
     }
@@ -49,7 +56,7 @@ fn the_shortest_file_is_an_id() {
     let manifest = parse(SHORT).unwrap();
     assert_eq!(manifest.image_name().unwrap(), "hearth/shop-orders");
     assert_eq!(manifest.dockerfile(), "Dockerfile");
-    assert_eq!(manifest.payload().unwrap().get(), "null");
+    assert_eq!(manifest.version_check(), invoked_with(Value::Null));
 }
 
 const LONG: &str = r#"
@@ -122,8 +129,8 @@ fn manifest_covers_every_record_field() {
     let image = manifest.image_name().unwrap();
     assert_eq!(image, "registry.example.com:5000/team/greet");
     assert_eq!(manifest.dockerfile(), "docker/Dockerfile");
-    let payload: Value = serde_json::from_str(manifest.payload().unwrap().get()).unwrap();
-    assert_eq!(payload, json!({"name": "Ada", "tags": ["a", 1, 2.5, true]}));
+    let payload = json!({"name": "Ada", "tags": ["a", 1, 2.5, true]});
+    assert_eq!(manifest.version_check(), invoked_with(payload));
 }
 
 #[test]
@@ -145,7 +152,7 @@ fn template_manifests_run_as_image_or_process() {
         // Python and Node.js install their dependencies.
         assert!(!process.build.is_empty(), "{language:?}");
         assert_eq!(manifest.image_name().unwrap(), "hearth/hello");
-        assert_eq!(manifest.payload().unwrap().get(), "\"Ada\"");
+        assert_eq!(manifest.version_check(), invoked_with(json!("Ada")));
     }
 }
 
@@ -165,28 +172,31 @@ fn invalid_manifest_values_are_named_with_their_location() {
     let check = |line: &str, expected: &[&str]| check_bad(&format!("{SHORT}{line}"), expected);
     check_bad("", &["missing field `functionId`"]);
     check_bad("functionId = \"a b\"", &["letters, digits", "a b"]);
-    check_bad("functionId = 7", &["functionId = 7", "expected"]);
-    check("limit = 7", &["unknown field `limit`", "`limits`"]);
+    check_bad("functionId = 7", &["functionId: ", "`7`, expected"]);
+    check(
+        "limit = 7",
+        &["limit: unknown field; the nearest is \"limits\""],
+    );
     check("[limits", &["line 2"]);
     check(
         "contract = \"grpc\"",
         &["contract: unknown variant `grpc`", "`http`"],
     );
-    check("port = 70000", &["port = 70000", "u16"]);
+    check("port = 70000", &["port: ", "70000", "u16"]);
     check("port = 0", &[": port is 0, expected 1 to 65535"]);
-    check("env = { A = 1 }", &["A = 1", "expected a string"]);
+    check("env = { A = 1 }", &["env.A: ", "expected a string"]);
     check(
         "env = { HEARTH_URL = \"x\" }",
         &[": env has \"HEARTH_URL\""],
     );
-    check("limits = 7", &["limits = 7", "expected a map"]);
+    check("limits = 7", &["limits: ", "expected a map"]);
     check(
         "limits = { memoryMb = 1 }",
         &["limits.memoryMb is 1, expected 6 to"],
     );
     check(
         "limits = { memory = 1 }",
-        &["unknown field \"limits.memory\""],
+        &["limits.memory: unknown field; the nearest is \"memoryMb\""],
     );
     check("limits = { cpus = inf }", &["limits.cpus is inf, expected"]);
     check(
@@ -206,7 +216,10 @@ fn invalid_manifest_values_are_named_with_their_location() {
         "image = { name = \"Greet\" }",
         &["image.name is \"Greet\", expected"],
     );
-    check("image = { tag = \"1\" }", &["unknown field `tag`"]);
+    check(
+        "image = { tag = \"1\" }",
+        &["image.tag: unknown field, expected one of name, "],
+    );
     check(
         "process = { build = [\"make\"] }",
         &["missing field `command`"],
@@ -217,9 +230,11 @@ fn invalid_manifest_values_are_named_with_their_location() {
     );
     check(
         "process = { command = \"x\" }",
-        &["command = \"x\"", "expected a sequence"],
+        &["process.command: ", "expected a sequence"],
     );
     check("secrets = [{}]", &["secrets"]);
+    check("health = \"up\"", &["health is \"up\", expected a path"]);
+    check("domains = []", &["domains is set, but only an application"]);
 }
 
 #[test]

@@ -16,6 +16,7 @@ fn commands(wanted: SpaceUse) -> Vec<String> {
 fn line(command: &str) -> String {
     let arguments = match command {
         "function register" => "f --url http://a.example",
+        "releases" => "shop",
         "version delete" => "f 1",
         "alias set" => "f live --version 1",
         "alias show" | "alias delete" | "rollback" => "f live",

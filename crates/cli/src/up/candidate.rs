@@ -7,12 +7,12 @@ use std::time::Duration;
 use protocol::FunctionId;
 use reqwest::header::HeaderValue;
 use reqwest::{Method, StatusCode};
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Invocation, invoke_when_known, output, register, revision};
-use crate::api::{Api, Call};
+use super::trial::{Invocation, Trial};
+use super::{output, register, revision};
+use crate::api::{Answer, Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::manifest::MADE_BY;
@@ -44,7 +44,7 @@ pub(super) async fn invoke(
     options: &Options,
     target: &FunctionId,
     record: &[u8],
-    payload: &RawValue,
+    trial: &Trial,
     console: &mut Console<'_>,
 ) -> Result<Invocation, Failure> {
     // Installed before the registration: an earlier Ctrl-C would end the process and leave the candidate.
@@ -56,7 +56,7 @@ pub(super) async fn invoke(
             Err(_) => std::future::pending().await,
         }
     };
-    invoke_until(stop, options, target, record, payload, console).await
+    invoke_until(stop, options, target, record, trial, console).await
 }
 
 /// Like [`invoke`], with a future that resolves at Ctrl-C.
@@ -65,7 +65,7 @@ pub(super) async fn invoke_until(
     options: &Options,
     target: &FunctionId,
     record: &[u8],
-    payload: &RawValue,
+    trial: &Trial,
     console: &mut Console<'_>,
 ) -> Result<Invocation, Failure> {
     let mut candidate = Candidate {
@@ -77,7 +77,7 @@ pub(super) async fn invoke_until(
         revision: None,
     };
     let outcome = tokio::select! {
-        outcome = candidate.run(record, payload, console) => outcome,
+        outcome = candidate.run(record, trial, console) => outcome,
         () = stop => {
             let message = format!("stopped by Ctrl-C; {OLD_STAYS}");
             Err(Failure::new(Exit::Interrupted, message))
@@ -96,18 +96,17 @@ impl Candidate<'_> {
     async fn run(
         &mut self,
         record: &[u8],
-        payload: &RawValue,
+        trial: &Trial,
         console: &mut Console<'_>,
     ) -> Result<Invocation, Failure> {
         let record: Value = serde_json::from_slice(record).expect("the manifest made this JSON");
         let is_process = record["type"] == "process";
         self.revision = Some(self.register(&self.changed(record)).await?);
-        let invocation = invoke_when_known(self.options, &self.id, payload).await;
+        let invocation = trial.run(self.options, &self.id).await;
         let invocation = invocation.map_err(|failure| self.renamed(failure).hint(OLD_STAYS))?;
-        if invocation.answer.status.is_success() {
+        let Some(failure) = invocation.failure(Answer::failure) else {
             return Ok(invocation);
-        }
-        let failure = invocation.answer.failure();
+        };
         output::print(self.options, &self.id, self.target, &failure, console).await;
         let mut failure = self.renamed(failure);
         if failure.exit != Exit::Failed {

@@ -88,6 +88,7 @@ fn body(request: &Request) -> Value {
     serde_json::from_str(&request.body).unwrap()
 }
 
+mod application;
 mod trial;
 
 const FUNCTION: &str = "/v1/spaces/default/functions/greet";

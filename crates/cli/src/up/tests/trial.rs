@@ -8,6 +8,7 @@ use super::{ANSWER, FUNCTION, HEADERS, OURS, SHORT, Work, body, lines};
 use crate::console::Console;
 use crate::testing::{Server, install_provider, parse};
 use crate::up::candidate;
+use crate::up::trial::Trial;
 
 type Response = (&'static str, &'static [&'static str], &'static str);
 
@@ -231,6 +232,47 @@ fn failed_new_function_stays_registered_with_a_hint_at_its_logs() {
     assert_eq!(lines(&server.requests()), [GET, POST, INVOKE, &logs]);
 }
 
+/// A web application has no `POST /`.
+#[test]
+fn web_application_is_tried_with_get() {
+    let check = "POST /v1/spaces/default/functions/greet.candidate/check";
+    for (field, path, answer, code) in [
+        ("eventFormat = \"raw\"", "/", r#"{"status":404}"#, 0),
+        ("eventFormat = \"raw\"", "/", r#"{"status":500}"#, 1),
+        ("eventFormat = \"raw\"", "/", r#"{"error":"it ended"}"#, 1),
+        ("health = \"/up\"", "/up", r#"{"status":204}"#, 0),
+        ("health = \"/up\"", "/up", r#"{"status":404}"#, 1),
+    ] {
+        let work = Work::new(&SHORT.replace("payload = \"Ada\"", field));
+        let empty: Response = ("200 OK", &[], "");
+        let server = Server::new(&[EXISTING, REGISTERED, ("200 OK", &[], answer), empty]);
+        let outcome = work.run(&server, "up", "--process");
+        assert_eq!(outcome.code, code, "{field}, {answer}: {}", outcome.err);
+        let requests = server.requests();
+        assert_eq!(requests[2].line, check);
+        assert_eq!(body(&requests[2]), json!({ "path": path }));
+        assert_eq!(lines(&requests).contains(&PUT), code == 0);
+    }
+}
+
+#[test]
+fn node_of_an_earlier_version_invokes_a_web_application() {
+    let work = Work::new(&SHORT.replace("payload = \"Ada\"", "eventFormat = \"raw\""));
+    let unknown: Response = ("404 Not Found", &[], "404 page not found\n");
+    let server = Server::new(&[EXISTING, REGISTERED, unknown, ANSWERED, DELETED, UPDATED]);
+    let outcome = work.run(&server, "up", "--process");
+    assert_eq!(outcome.code, 0, "{}", outcome.err);
+    assert_eq!(lines(&server.requests()[3..]), [INVOKE, DELETE, PUT]);
+}
+
+#[test]
+fn manifest_switches_the_trial_off() {
+    let server = Server::new(&[EXISTING, UPDATED]);
+    let outcome = Work::new(&format!("trial = false\n{SHORT}")).run(&server, "up", "--process");
+    assert_eq!(outcome.code, 0, "{}", outcome.err);
+    assert_eq!(lines(&server.requests()), [GET, PUT]);
+}
+
 #[tokio::test]
 async fn ctrl_c_deletes_the_candidate() {
     install_provider();
@@ -259,9 +301,9 @@ async fn ctrl_c_deletes_the_candidate() {
         is_watched: false,
     };
     let (target, record) = ("greet".parse().unwrap(), br#"{"type":"process"}"#);
-    let payload = serde_json::value::to_raw_value("Ada").unwrap();
+    let trial = Trial::Invoke(serde_json::value::to_raw_value("Ada").unwrap());
     let outcome =
-        candidate::invoke_until(invoked, &options, &target, record, &payload, &mut console).await;
+        candidate::invoke_until(invoked, &options, &target, record, &trial, &mut console).await;
     let failure = outcome.err().unwrap();
     assert_eq!(failure.exit.code(), 130);
     let message = "stopped by Ctrl-C; the version before it stays in service";

@@ -1,0 +1,310 @@
+//! `hearth app …`, `hearth releases` and `hearth rollback`: the applications that `hearth up` has deployed.
+
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use protocol::application::{ApplicationView, ReleaseStatus, ReleaseView};
+use protocol::{AliasName, ApplicationName, DomainName, FunctionId};
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::alias::{self, AliasArgs};
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::function::function_id;
+use crate::manifest::Project;
+use crate::options::Options;
+use crate::table::table;
+
+pub(crate) mod release;
+
+const ROLLBACK_EXAMPLES: &str = "\
+Examples:
+  # The application of ./hearth.toml, to the release before the live one.
+  hearth rollback
+  hearth rollback --environment staging
+  hearth rollback --app shop --to 12
+  # The alias prod of the function hello, to its previous version; repeat to undo.
+  hearth rollback hello prod
+
+Exit codes:
+  0 success, 1 refused or failed, 64 invalid usage or hearth.toml, 69 no response, 77 not authorised";
+
+/// Subcommands of `hearth app`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum AppCommand {
+    /// List the applications of the space
+    List,
+
+    /// Delete an application with its releases, functions, domains, subscriptions and schedules
+    Delete(DeleteArgs),
+}
+
+/// Arguments of `hearth app delete`.
+#[derive(Debug, Clone, Args)]
+pub struct DeleteArgs {
+    /// Name of the application
+    #[arg(value_name = "APP")]
+    app: ApplicationName,
+}
+
+/// Arguments of `hearth releases`.
+#[derive(Debug, Clone, Args)]
+pub struct ReleasesArgs {
+    /// Name of the application [default: the one of ./hearth.toml]
+    #[arg(value_name = "APP")]
+    app: Option<ApplicationName>,
+
+    /// Environment of ./hearth.toml
+    #[arg(long, value_name = "NAME", conflicts_with = "app")]
+    environment: Option<String>,
+}
+
+/// Arguments of `hearth rollback`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = ROLLBACK_EXAMPLES)]
+pub struct RollbackArgs {
+    /// ID of a function, to roll back one of its aliases and not an application
+    #[arg(
+        value_name = "FUNCTION",
+        value_parser = function_id,
+        requires = "alias",
+        conflicts_with_all = ["app", "environment", "to"]
+    )]
+    function: Option<FunctionId>,
+
+    /// Name of the alias
+    #[arg(value_name = "ALIAS")]
+    alias: Option<AliasName>,
+
+    /// Name of the application [default: the one of ./hearth.toml]
+    #[arg(long, value_name = "APP")]
+    app: Option<ApplicationName>,
+
+    /// Environment of ./hearth.toml
+    #[arg(long, value_name = "NAME", conflicts_with = "app")]
+    environment: Option<String>,
+
+    /// Number of the release to restore [default: the one before the live one]
+    #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
+    to: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct Applications {
+    applications: Vec<ApplicationView>,
+}
+
+#[derive(Deserialize)]
+struct Releases {
+    releases: Vec<ReleaseView>,
+}
+
+/// Runs one of the subcommands.
+///
+/// # Errors
+/// When the API refuses the request, or does not respond.
+pub(crate) async fn run(
+    options: &Options,
+    command: &AppCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let (api, space) = (Api::config(options)?, options.space.as_str());
+    if let AppCommand::Delete(DeleteArgs { app }) = command {
+        let path = ["v1", "spaces", space, "applications", app.as_str()];
+        api.call(Call::delete(&path)).await?.accept()?;
+        if !options.json {
+            console.text(&format!("deleted {app} from space {space}"))?;
+        }
+        return Ok(());
+    }
+    let answer = api.get(&["v1", "spaces", space, "applications"]).await?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let Applications { applications } = answer.json()?;
+    if applications.is_empty() {
+        let hint = "`hearth up` deploys one";
+        return Ok(writeln!(
+            console.err,
+            "space {space} has no applications; {hint}"
+        )?);
+    }
+    let heading = ["APP", "RELEASE", "DEPLOYING", "FUNCTIONS", "DOMAINS"];
+    Ok(console.text(&table(heading, applications.iter().map(application_row)))?)
+}
+
+/// Runs `hearth releases`.
+///
+/// # Errors
+/// When no application is named, or it does not exist.
+pub(crate) async fn list_releases(
+    options: &Options,
+    args: &ReleasesArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let (app, environment) = (args.app.as_ref(), args.environment.as_deref());
+    let (options, name) = select(options, app, environment, console)?;
+    let space = options.space.as_str();
+    let path = [
+        "v1",
+        "spaces",
+        space,
+        "applications",
+        name.as_str(),
+        "releases",
+    ];
+    let answer = Api::config(&options)?.get(&path).await?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let Releases { releases } = answer.json()?;
+    let heading = ["RELEASE", "STATUS", "CREATED", "AUTHOR", "COMMIT", "NOTE"];
+    Ok(console.text(&table(heading, releases.into_iter().map(release_row)))?)
+}
+
+/// Runs `hearth rollback`.
+///
+/// # Errors
+/// When there is nothing to restore, or the rollback fails.
+pub(crate) async fn roll_back(
+    options: &Options,
+    args: &RollbackArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if let Some((function, name)) = args.function.clone().zip(args.alias.clone()) {
+        return alias::roll_back(options, &AliasArgs { function, name }, console).await;
+    }
+    let (app, environment) = (args.app.as_ref(), args.environment.as_deref());
+    let (options, name) = select(options, app, environment, console)?;
+    let body = args.to.map(|to| json!({ "release": to }).to_string());
+    let body = body.unwrap_or_default().into_bytes();
+    let plan = release::post(&options, &name, "rollback", None, body).await?;
+    release::finish(&options, &name, plan, console).await
+}
+
+/// The named application, or else that of the current directory, and the options with its space.
+fn select(
+    options: &Options,
+    app: Option<&ApplicationName>,
+    environment: Option<&str>,
+    console: &mut Console<'_>,
+) -> Result<(Options, ApplicationName), Failure> {
+    if let Some(name) = app {
+        return Ok((options.clone(), name.clone()));
+    }
+    let hint = "name an application: `hearth releases APP`, `hearth rollback --app APP`; or an alias: `hearth rollback FUNCTION ALIAS`";
+    match Project::read(Path::new("."), environment, console) {
+        Ok(Project::Application(application)) => {
+            Ok((application.select_space(options)?, application.name.clone()))
+        }
+        Ok(Project::Function(_)) => {
+            let message = "./hearth.toml describes a single function, expected an application";
+            Err(Failure::usage(message).hint(hint))
+        }
+        Err(failure) => Err(Failure::usage(failure.message).hint(hint)),
+    }
+}
+
+fn application_row(application: &ApplicationView) -> [String; 5] {
+    let number = |number: Option<u64>| number.map_or_else(String::new, |it| it.to_string());
+    let functions: Vec<_> = application
+        .functions
+        .keys()
+        .map(FunctionId::as_str)
+        .collect();
+    let domains: Vec<_> = application.domains.iter().map(DomainName::as_str).collect();
+    [
+        application.name.to_string(),
+        number(application.release),
+        number(application.deploying),
+        functions.join(","),
+        domains.join(","),
+    ]
+}
+
+fn release_row(release: ReleaseView) -> [String; 6] {
+    let status = match release.status {
+        ReleaseStatus::Checking => "checking",
+        ReleaseStatus::Live => "live",
+        ReleaseStatus::Superseded => "superseded",
+        ReleaseStatus::Failed => "failed",
+    };
+    let restores = release.restores.map(|number| format!("restores {number}"));
+    let note = release
+        .error
+        .or(release.step)
+        .or(restores)
+        .unwrap_or_default();
+    [
+        release.number.to_string(),
+        status.to_owned(),
+        protocol::event::rfc3339(release.created_at_ms),
+        release.author,
+        release.commit.unwrap_or_default(),
+        note.lines().next().unwrap_or_default().to_owned(),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Server, check_ok, parse};
+
+    const SHOP: &str = "/v1/spaces/default/applications/shop";
+    const LIVE: &str = r#"{"number":3,"status":"live","author":"ada@example.com","commit":"abc","createdAtMs":0,"restores":1}"#;
+
+    #[test]
+    fn rollback_restores_the_previous_or_the_named_release() {
+        let plan = format!(r#"{{"changes":[],"release":{LIVE}}}"#);
+        for (option, body) in [("", ""), ("--to 1", r#"{"release":1}"#)] {
+            let server = Server::new(&[("202 Accepted", &[], plan.as_str())]);
+            let outcome = server.run(&format!("rollback --app shop {option}"));
+            check_ok(&outcome, "release 3 of shop is live in space default\n");
+            let request = server.request();
+            assert_eq!(request.line, format!("POST {SHOP}/rollback"));
+            assert_eq!(request.body, body);
+        }
+    }
+
+    #[test]
+    fn rollback_takes_an_alias_or_an_application() {
+        for line in [
+            "shop",
+            "f live --to 1",
+            "--app shop --environment e",
+            "--to 0",
+        ] {
+            assert!(parse(&format!("rollback {line}")).is_err(), "{line}");
+        }
+        let server = Server::new(&[("200 OK", &[], "{}")]);
+        let outcome = server.run("rollback");
+        assert_eq!(outcome.code, 64, "{}", outcome.err);
+        assert!(outcome.err.contains("--app APP"), "{}", outcome.err);
+    }
+
+    #[test]
+    fn releases_and_applications_are_listed_and_deleted() {
+        let releases = format!(r#"{{"releases":[{LIVE}]}}"#);
+        let applications = r#"{"applications":[{"space":"default","name":"shop","release":3,"functions":{"web":2},"domains":["a.example"]}]}"#;
+        let server = Server::new(&[
+            ("200 OK", &[], releases.as_str()),
+            ("200 OK", &[], applications),
+            ("204 No Content", &[], ""),
+        ]);
+        let row = |line: &str| {
+            let out = server.run(line).out;
+            let words: Vec<_> = out.lines().nth(1).unwrap().split_whitespace().collect();
+            words.join(" ")
+        };
+        let created = protocol::event::rfc3339(0);
+        let expected = format!("3 live {created} ada@example.com abc restores 1");
+        assert_eq!(row("releases shop"), expected);
+        assert_eq!(row("app list"), "shop 3 - web a.example");
+        check_ok(
+            &server.run("app delete shop"),
+            "deleted shop from space default\n",
+        );
+        assert_eq!(server.requests()[2].line, format!("DELETE {SHOP}"));
+    }
+}

@@ -1,0 +1,170 @@
+//! Begins a release, by a deploy or a rollback, and follows it to its end.
+
+use std::time::Duration;
+
+use protocol::ApplicationName;
+use protocol::application::{RecordChange, ReleasePlan, ReleaseStatus, ReleaseView};
+use reqwest::{Method, StatusCode};
+use tokio::time::{Instant, sleep};
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::image::send::UNKNOWN_PATH;
+use crate::options::Options;
+
+/// The node resolves the image of each function before it responds.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// After this time, the next request goes to another node of the context.
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long polls may fail in a row: a node may restart, or not know the release yet.
+const FAILING_MAX: Duration = Duration::from_secs(60);
+/// How long the command waits for a release.
+const WAIT_MAX: Duration = Duration::from_secs(2 * 60 * 60);
+
+/// Posts to `releases` or `rollback` of an application.
+///
+/// # Errors
+/// When the API refuses the request, or does not respond.
+pub(crate) async fn post(
+    options: &Options,
+    name: &ApplicationName,
+    action: &str,
+    query: Option<&str>,
+    body: Vec<u8>,
+) -> Result<ReleasePlan, Failure> {
+    let space = options.space.as_str();
+    let path = ["v1", "spaces", space, "applications", name.as_str(), action];
+    let mut call = Call::new(Method::POST, &path, Some(body)).timeout(BEGIN_TIMEOUT);
+    if let Some(query) = query {
+        call = call.query(query);
+    }
+    let answer = Api::config(options)?.call(call).await?;
+    if answer.status == StatusCode::NOT_FOUND && answer.text().trim_end() == UNKNOWN_PATH {
+        let message = "the node is of an earlier version, which has no applications";
+        return Err(Failure::new(Exit::Failed, message).hint("upgrade all nodes of the cluster"));
+    }
+    answer.accept()?.json()
+}
+
+/// Prints the changes of a plan, waits for its release if it has one, and prints the result.
+///
+/// # Errors
+/// When the release has failed, or its end is not known.
+pub(crate) async fn finish(
+    options: &Options,
+    name: &ApplicationName,
+    mut plan: ReleasePlan,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let space = &options.space;
+    for change in plan.changes.iter().filter(|_| !options.json) {
+        console.text(&describe(change))?;
+    }
+    if let Some(begun) = plan.release.take() {
+        plan.release = Some(follow(options, name, begun, console).await?);
+    }
+    if options.json {
+        console.json(&serde_json::to_string(&plan).expect("its maps have texts as keys"))?;
+    }
+    let result = match &plan.release {
+        Some(release) if release.status == ReleaseStatus::Failed => {
+            return Err(report_failure(name, release, console));
+        }
+        Some(release) if release.status == ReleaseStatus::Superseded => format!(
+            "release {} of {name} was live in space {space}; a later one has replaced it",
+            release.number
+        ),
+        Some(release) => format!(
+            "release {} of {name} is live in space {space}",
+            release.number
+        ),
+        None if plan.changes.is_empty() => format!("nothing changed for {name} in space {space}"),
+        None => format!("dry run: {name} in space {space} stays as it is"),
+    };
+    if !options.json {
+        console.text(&result)?;
+    }
+    Ok(())
+}
+
+fn describe(change: &RecordChange) -> String {
+    let line = format!("{} {} {}", change.action, change.kind, change.name);
+    if change.fields.is_empty() {
+        line
+    } else {
+        format!("{line}: {}", change.fields.join(", "))
+    }
+}
+
+/// Prints the steps of a release until it is no longer being checked.
+async fn follow(
+    options: &Options,
+    name: &ApplicationName,
+    mut release: ReleaseView,
+    console: &mut Console<'_>,
+) -> Result<ReleaseView, Failure> {
+    let (space, app) = (options.space.as_str(), name.as_str());
+    let number = release.number.to_string();
+    let path = [
+        "v1",
+        "spaces",
+        space,
+        "applications",
+        app,
+        "releases",
+        number.as_str(),
+    ];
+    let unknown_end = |failure: Failure| {
+        failure.hint(format!(
+            "release {number} does not need this command; `hearth releases {app} --space {space}` shows how it ends"
+        ))
+    };
+    let api = Api::config(options)?;
+    let began = Instant::now();
+    let (mut answered, mut shown) = (began, String::new());
+    while release.status == ReleaseStatus::Checking {
+        if let Some(step) = release.step.take().filter(|step| *step != shown) {
+            writeln!(console.err, "release {number}: {step}")?;
+            shown = step;
+        }
+        if began.elapsed() >= WAIT_MAX {
+            let limit = humantime::format_duration(WAIT_MAX);
+            let message = format!("release {number} of {app} has not ended within {limit}");
+            return Err(unknown_end(Failure::new(Exit::Failed, message)));
+        }
+        sleep(POLL_INTERVAL).await;
+        let answer = api.call(Call::get(&path).timeout(POLL_TIMEOUT)).await;
+        match answer.and_then(|answer| answer.accept()?.json::<ReleaseView>()) {
+            Ok(read) => {
+                release = read;
+                answered = Instant::now();
+            }
+            Err(failure)
+                if failure.exit == Exit::Unauthorised || answered.elapsed() >= FAILING_MAX =>
+            {
+                return Err(unknown_end(failure));
+            }
+            Err(_) => {}
+        }
+    }
+    Ok(release)
+}
+
+/// Prints the last output of a release that has failed, and returns its failure.
+fn report_failure(
+    name: &ApplicationName,
+    release: &ReleaseView,
+    console: &mut Console<'_>,
+) -> Failure {
+    if let Some(output) = release.output.as_deref().filter(|it| !it.is_empty()) {
+        let lines = output.trim_end().replace('\n', "\n  ");
+        // If the stream is broken, the exit code still reports the failure.
+        let _ = writeln!(console.err, "last output:\n  {lines}");
+    }
+    let number = release.number;
+    let why = release.error.as_deref().unwrap_or("no reason is stored");
+    let message = format!("release {number} of {name} failed, and nothing was switched: {why}");
+    Failure::new(Exit::Failed, message)
+}

@@ -1,0 +1,343 @@
+//! The manifest of an application: its functions, what calls them, and its environments.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use protocol::application::FunctionSpec;
+use protocol::{ApplicationName, FunctionId, ScheduleRecord, Space, Subscription};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::document::{Locator, merge, unknown_field};
+use super::{File, Manifest, Runs};
+use crate::failure::Failure;
+use crate::options::Options;
+
+#[cfg(test)]
+mod tests;
+
+/// The fields of a schedule's record that a manifest may set.
+pub(super) const SCHEDULE_FIELDS: [&str; 10] = [
+    "scheduleId",
+    "cron",
+    "timeZone",
+    "every",
+    "eventType",
+    "data",
+    "missed",
+    "overlap",
+    "enabled",
+    "metadata",
+];
+
+/// An application, as the selected environment has it.
+#[derive(Debug)]
+pub(crate) struct Application {
+    /// The directory of the file, absolute.
+    pub(crate) dir: PathBuf,
+    /// Its name.
+    pub(crate) name: ApplicationName,
+    /// Its functions.
+    pub(crate) functions: Vec<Manifest>,
+    space: Option<Space>,
+    /// Name and space without the environment, if one is selected.
+    base: Option<(ApplicationName, Option<Space>)>,
+    locator: Locator,
+}
+
+/// The content of the file.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Root {
+    app: ApplicationName,
+    space: Option<Space>,
+    functions: BTreeMap<FunctionId, File>,
+    #[serde(default)]
+    environments: Environments,
+}
+
+type Environments = BTreeMap<String, Map<String, Value>>;
+
+/// An HTTP route on the events listener.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with method and path")]
+pub(super) struct Route {
+    method: String,
+    path: String,
+}
+
+impl Application {
+    /// Checks the application in all its environments, and returns the selected one.
+    pub(super) fn parse(
+        dir: &Path,
+        locator: &Locator,
+        mut values: Map<String, Value>,
+        environment: Option<&str>,
+    ) -> Result<Self, Failure> {
+        let (base, environments) = Self::read(dir, locator.clone(), values.clone())?;
+        values.remove("environments");
+        let mut selected = None;
+        for (name, changes) in &environments {
+            let (mut values, locator) = (values.clone(), locator.in_environment(name));
+            if changes.contains_key("environments") {
+                return Err(locator.wrong("environments: an environment cannot have its own"));
+            }
+            merge(&mut values, changes.clone());
+            let (mut application, _) = Self::read(dir, locator, values)?;
+            if environment == Some(name.as_str()) {
+                application.base = Some((base.name.clone(), base.space.clone()));
+                selected = Some(application);
+            }
+        }
+        let Some(name) = environment else {
+            return Ok(base);
+        };
+        selected.ok_or_else(|| {
+            let names: Vec<_> = environments.keys().map(String::as_str).collect();
+            let known = if names.is_empty() {
+                "none".to_owned()
+            } else {
+                names.join(", ")
+            };
+            locator.wrong(&format!(
+                "environments.{name} is missing, but --environment names it; the file has {known}"
+            ))
+        })
+    }
+
+    fn read(
+        dir: &Path,
+        locator: Locator,
+        values: Map<String, Value>,
+    ) -> Result<(Self, Environments), Failure> {
+        let root: Root = locator.read(values)?;
+        if root.functions.is_empty() {
+            return Err(locator.wrong("functions is empty, expected at least one function"));
+        }
+        let mut functions = Vec::new();
+        for (id, file) in root.functions {
+            let own_dir = dir.join(file.dir.as_deref().unwrap_or("."));
+            let mut function = Manifest {
+                dir: own_dir.components().collect(),
+                id,
+                application: Some(root.app.clone()),
+                file,
+                locator: locator.clone(),
+            };
+            if function.file.function_id.is_some() {
+                return Err(function
+                    .wrong("functionId is set, expected none: the name of the table is the ID"));
+            }
+            function.file.fill_domain_defaults();
+            function.check()?;
+            function.subscriptions()?;
+            function.check_schedules()?;
+            functions.push(function);
+        }
+        let application = Self {
+            dir: dir.to_owned(),
+            name: root.app,
+            functions,
+            space: root.space,
+            base: None,
+            locator,
+        };
+        Ok((application, root.environments))
+    }
+
+    /// The options with the application's space.
+    ///
+    /// # Errors
+    /// When `--space` contradicts the file, or the environment would overwrite the application that the file describes without it.
+    pub(crate) fn select_space(&self, options: &Options) -> Result<Options, Failure> {
+        let space = self.space.as_ref().unwrap_or(&options.space);
+        if let Some(named) = options.explicit_space().filter(|named| *named != space) {
+            let message = format!("space is \"{space}\", but --space is {named}");
+            return Err(self.locator.wrong(&message).hint("leave out --space"));
+        }
+        if let Some((name, base_space)) = &self.base
+            && *name == self.name
+            && (*base_space == self.space
+                || *space == base_space.clone().unwrap_or_else(|| usual_space(options)))
+        {
+            let message = format!(
+                "space is \"{space}\", as without --environment, so this would overwrite the application {name} there; expected another space"
+            );
+            let hint = "give the environment a `space` of its own; a `space` beside `app` selects the one without --environment";
+            return Err(self.locator.wrong(&message).hint(hint));
+        }
+        Ok(Options {
+            space: space.clone(),
+            ..options.clone()
+        })
+    }
+
+    /// Adds file and line to an error of the API about a function, and gives its field the name that the file has.
+    pub(crate) fn locate(&self, mut failure: Failure) -> Failure {
+        if let Some((function, rest)) = self.subject(&failure.message) {
+            let message = format!("functions.{}{}", function.id, function.own_field(rest));
+            failure.message = self.locator.locate(&message);
+        }
+        failure
+    }
+
+    /// The function that a message of the API is about, and the text after `functions.ID`.
+    pub(crate) fn subject<'a>(&self, message: &'a str) -> Option<(&Manifest, &'a str)> {
+        let message = message.strip_prefix("functions.")?;
+        let found = self.functions.iter().filter_map(|function| {
+            let rest = message.strip_prefix(function.id.as_str())?;
+            rest.starts_with(['.', ':']).then_some((function, rest))
+        });
+        // One ID may begin with another and a dot.
+        found.min_by_key(|(_, rest)| rest.len())
+    }
+}
+
+/// The space of a command without `--space`.
+fn usual_space(options: &Options) -> Space {
+    if options.explicit_space().is_none() {
+        return options.space.clone();
+    }
+    let of_context = options.context.as_ref();
+    let of_context = of_context.and_then(|context| context.record.space.clone());
+    let of_login = || options.login.as_ref()?.space.clone();
+    of_context
+        .or_else(of_login)
+        .unwrap_or_else(Space::default_space)
+}
+
+impl Manifest {
+    /// The function as a part of a release.
+    ///
+    /// # Errors
+    /// When the API would refuse a value, which the message names.
+    pub(crate) fn spec(&self, space: &Space, runs: Runs<'_>) -> Result<FunctionSpec, Failure> {
+        let file = &self.file;
+        let release = match runs {
+            Runs::Process(_) if !file.release.is_empty() => self.in_directory(&file.release)?,
+            Runs::Process(_) | Runs::Image(_) => file.release.clone(),
+        };
+        Ok(FunctionSpec {
+            function: self.record_fields(space, runs)?,
+            domains: file.domains.clone(),
+            authorizer_id: file.authorizer.clone().filter(|_| !file.domains.is_empty()),
+            subscriptions: self.subscriptions()?,
+            schedules: file.schedules.clone(),
+            check: self.version_check(),
+            release,
+        })
+    }
+
+    /// Checks that the directory has what a build needs.
+    ///
+    /// # Errors
+    /// When the directory, the Dockerfile or the `process` table is missing.
+    pub(crate) fn check_buildable(&self, is_process: bool) -> Result<(), Failure> {
+        if !self.dir.is_dir() {
+            let dir = self.dir.display();
+            return Err(self.wrong(&format!("dir is {dir}, expected a directory that exists")));
+        }
+        if is_process {
+            return self.process().map(drop);
+        }
+        let dockerfile = self.dir.join(self.dockerfile());
+        if dockerfile.is_file() {
+            return Ok(());
+        }
+        let dockerfile = dockerfile.display();
+        let message = format!("image.dockerfile is {dockerfile}, expected a file that exists");
+        Err(self
+            .wrong(&message)
+            .hint("without a container, run `process.command` with `hearth up --process`"))
+    }
+
+    /// The routes, and then the events.
+    fn subscriptions(&self) -> Result<Vec<Map<String, Value>>, Failure> {
+        let file = &self.file;
+        if file.authorizer.is_some() && file.domains.is_empty() && file.routes.is_empty() {
+            return Err(self.wrong("authorizer is set, expected domains or routes that it guards"));
+        }
+        let mut subscriptions = Vec::new();
+        for (index, Route { method, path }) in file.routes.iter().enumerate() {
+            let mut route = Map::new();
+            route.insert("event".to_owned(), json!("http"));
+            route.insert("method".to_owned(), json!(method));
+            route.insert("path".to_owned(), json!(path));
+            if let Some(authorizer) = &file.authorizer {
+                route.insert("authorizerId".to_owned(), json!(authorizer));
+            }
+            self.parse_subscription(&route).map_err(|why| {
+                self.wrong(&if why.contains("'Path'") {
+                    format!("routes[{index}].path is too long")
+                } else {
+                    format!("routes[{index}].method is \"{method}\", expected GET, POST, PUT, PATCH, DELETE, HEAD or OPTIONS")
+                })
+            })?;
+            subscriptions.push(route);
+        }
+        for (index, name) in file.events.iter().enumerate() {
+            let event = Map::from_iter([("event".to_owned(), json!(name))]);
+            self.parse_subscription(&event).map_err(|_| {
+                self.wrong(&format!(
+                    "events[{index}] is \"{name}\", expected the name of an event; requests go to routes and domains"
+                ))
+            })?;
+            subscriptions.push(event);
+        }
+        Ok(subscriptions)
+    }
+
+    fn parse_subscription(&self, fields: &Map<String, Value>) -> Result<(), String> {
+        let parsed = Subscription::parse("default", &self.with_function_id(fields));
+        parsed.map(drop).map_err(|error| error.to_string())
+    }
+
+    fn check_schedules(&self) -> Result<(), Failure> {
+        for (index, schedule) in self.file.schedules.iter().enumerate() {
+            let mut names = schedule.keys().map(String::as_str);
+            if let Some(name) = names.find(|name| !SCHEDULE_FIELDS.contains(name)) {
+                let path = format!("schedules[{index}].{name}");
+                return Err(self.wrong(&unknown_field(&path, name, &SCHEDULE_FIELDS)));
+            }
+            let id = (!schedule.contains_key("scheduleId")).then_some("checked");
+            ScheduleRecord::parse("default", id, &self.with_function_id(schedule))
+                .map_err(|error| self.wrong(&format!("schedules[{index}].{error}")))?;
+        }
+        Ok(())
+    }
+
+    fn with_function_id(&self, fields: &Map<String, Value>) -> Vec<u8> {
+        let mut fields = fields.clone();
+        fields.insert("functionId".to_owned(), json!(self.id));
+        Value::Object(fields).to_string().into_bytes()
+    }
+
+    /// Renames the field of a [`FunctionSpec`] that a text begins with, after a dot.
+    fn own_field(&self, text: &str) -> String {
+        let routes = self.file.routes.len();
+        if let Some((index, rest)) = text
+            .strip_prefix(".subscriptions[")
+            .and_then(|rest| rest.split_once(']'))
+            && let Ok(index) = index.parse::<usize>()
+        {
+            return match index.checked_sub(routes) {
+                Some(index) => format!(".events[{index}]{rest}"),
+                None => format!(".routes[{index}]{rest}"),
+            };
+        }
+        let subscriptions = if routes == 0 { ".events" } else { ".routes" };
+        let names = [
+            (".function.provider.", "."),
+            (".function.", "."),
+            (".function:", ":"),
+            (".authorizerId", ".authorizer"),
+            (".subscriptions", subscriptions),
+            (".check", ".health"),
+        ];
+        let renamed = names.into_iter().find_map(|(theirs, ours)| {
+            let rest = text.strip_prefix(theirs)?;
+            Some(format!("{ours}{rest}"))
+        });
+        renamed.unwrap_or_else(|| text.to_owned())
+    }
+}

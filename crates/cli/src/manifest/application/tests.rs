@@ -1,0 +1,163 @@
+use protocol::application::VersionCheck;
+
+use super::*;
+use crate::manifest::Project;
+use crate::testing;
+
+const SHOP: &str = r#"app = "shop"
+[functions.web]
+dir = "web"
+domains = ["shop.example.com"]
+authorizer = "guard"
+routes = [{ method = "POST", path = "/hook" }]
+events = ["order.paid"]
+release = ["python3", "migrate.py"]
+scaling = { min = 2, max = 5 }
+process.command = ["python3", "main.py"]
+[functions.report]
+schedules = [{ cron = "0 3 * * *" }]
+[environments.staging]
+space = "staging"
+functions.web.domains = ["staging.example.com"]
+functions.web.scaling.min = 0
+"#;
+
+fn parse(text: &str, environment: Option<&str>) -> Result<Application, Failure> {
+    match Project::parse(Path::new("/shop"), "f".to_owned(), text, environment)? {
+        Project::Application(application) => Ok(*application),
+        Project::Function(_) => panic!("{text} is a single function"),
+    }
+}
+
+/// The last function, by ID.
+fn spec(text: &str, environment: Option<&str>, runs: Runs<'_>) -> FunctionSpec {
+    let application = parse(text, environment).unwrap();
+    let function = application.functions.last().unwrap();
+    function.spec(&Space::default_space(), runs).unwrap()
+}
+
+#[test]
+fn function_becomes_a_part_of_the_release() {
+    let expected = json!({
+        "function": {
+            "space": "default", "functionId": "web", "type": "container", "provider": {"image": "i", "env": {}}, "metadata": {},
+            "eventFormat": "raw", "limits": {"concurrency": 1000}, "scaling": {"min": 2, "max": 5},
+        },
+        "domains": ["shop.example.com"], "authorizerId": "guard", "check": {"responds": "/"}, "release": ["python3", "migrate.py"],
+        "subscriptions": [{"event": "http", "method": "POST", "path": "/hook", "authorizerId": "guard"}, {"event": "order.paid"}],
+    });
+    assert_eq!(json!(spec(SHOP, None, Runs::Image("i"))), expected);
+    let release = spec(SHOP, None, Runs::Process("hash")).release;
+    assert_eq!(release[3..], ["/shop/web", "python3", "migrate.py"]);
+}
+
+#[test]
+fn environment_merges_tables_and_replaces_other_values() {
+    let web = spec(SHOP, Some("staging"), Runs::Image("i"));
+    assert_eq!(json!(web.domains), json!(["staging.example.com"]));
+    assert_eq!(web.function["scaling"], json!({"min": 0, "max": 5}));
+    let failure = parse(SHOP, Some("stage")).unwrap_err();
+    assert!(
+        failure.message.ends_with("the file has staging"),
+        "{failure}"
+    );
+}
+
+#[test]
+fn fields_decide_about_check_and_defaults() {
+    let of = |fields: &str| {
+        let text = format!("app = 'a'\n[functions.f]\n{fields}");
+        spec(&text, None, Runs::Image("i"))
+    };
+    let responds = || Some(VersionCheck::Responds("/".to_owned()));
+    let invoke = |payload: Value| Some(VersionCheck::Invoke(payload));
+    for (fields, expected) in [
+        ("", invoke(Value::Null)),
+        ("eventFormat = 'raw'", responds()),
+        ("eventFormat = 'raw'\npayload = 7", invoke(json!(7))),
+        ("domains = ['a.example']\npayload = 7", responds()),
+        ("health = '/h'", Some(VersionCheck::Health("/h".to_owned()))),
+        ("trial = false", None),
+    ] {
+        assert_eq!(of(fields).check, expected, "{fields}");
+    }
+    let lambda = of("domains = ['a.example']\ncontract = 'lambda'").function;
+    assert_eq!(lambda["eventFormat"], "apigateway-v2");
+    assert!(!lambda.contains_key("limits"));
+    let own = of("domains = ['a.example']\nlimits.concurrency = 4").function;
+    assert_eq!(own["limits"]["concurrency"], 4);
+}
+
+#[test]
+fn mistakes_name_line_and_field() {
+    #[rustfmt::skip]
+    let cases = [
+        ("app =", "ap =", "f:1: ap: unknown field; the nearest is \"app\""),
+        ("dir =", "dri =", "f:3: functions.web.dri: unknown field; the nearest is \"dir\""),
+        ("dir =", "functionId =", "f:3: functions.web.functionId is set"),
+        ("\"shop.example", "\"https://example", "f:4: functions.web.domains[0]: a domain has neither"),
+        ("\"POST\"", "\"SEND\"", "f:6: functions.web.routes[0].method is \"SEND\", expected GET"),
+        ("order.paid", "order paid", "f:7: functions.web.events[0] is \"order paid\", expected"),
+        ("max = 5", "mxa = 5", "f:9: functions.web.scaling.mxa: unknown field; the nearest is \"max\""),
+        ("dir = \"web\"", "secrets = [{ name = 'a', evn = 'A' }]", "f:3: functions.web.secrets[0].evn: unknown field; the nearest"),
+        ("0 3 *", "61 3 *", "f:12: functions.report.schedules[0].cron is \"61 3"),
+        ("cron =", "corn =", "f:12: functions.report.schedules[0].corn: unknown field; the nearest is \"cron\""),
+        ("space = \"staging\"", "space = 'a'", "f:14: environments.staging.space: a space has at least"),
+        ("web.domains", "web.domain", "f:15: environments.staging.functions.web.domain: unknown field"),
+        ("min = 0", "min = 9", "f:16: environments.staging.functions.web.scaling.min is 9, expected 0 to 5"),
+        ("min = 0", "max = 1", "f:9: functions.web.scaling.min is 2, expected 0 to 1 (in the environment staging)"),
+    ];
+    for (from, to, expected) in cases {
+        let text = SHOP.replace(from, to).replace('\n', "\r\n");
+        let failure = parse(&text, None).unwrap_err();
+        assert!(failure.message.starts_with(expected), "{to}: {failure}");
+    }
+}
+
+#[test]
+fn errors_of_the_api_get_line_and_field_of_the_file() {
+    let application = parse(SHOP, Some("staging")).unwrap();
+    #[rustfmt::skip]
+    let cases = [
+        ("functions.web.domains: taken", "f:15: environments.staging.functions.web.domains: taken"),
+        ("functions.web.authorizerId: none", "f:5: functions.web.authorizer: none"),
+        ("functions.web.subscriptions[1]: no", "f:7: functions.web.events[0]: no"),
+        ("functions.report.function.provider.secrets: no", "f:11: functions.report.secrets: no"),
+        ("a release is being checked", "a release is being checked"),
+    ];
+    for (message, expected) in cases {
+        let located = application.locate(Failure::usage(message)).message;
+        assert!(located.starts_with(expected), "{located}");
+    }
+}
+
+#[test]
+fn environment_cannot_overwrite_the_base() {
+    let space = |text: &str, line: &str, usual: &str| {
+        let mut options = testing::parse(line).unwrap().options;
+        options.space = usual.parse().unwrap();
+        let application = parse(text, Some("staging")).unwrap();
+        match application.select_space(&options) {
+            Ok(options) => options.space.to_string(),
+            Err(failure) => failure.message,
+        }
+    };
+    assert_eq!(space(SHOP, "up", "default"), "staging");
+    assert_eq!(space(SHOP, "up --space staging", "staging"), "staging");
+    assert!(space(SHOP, "up --space other", "other").contains("but --space is other"));
+    // The context selects the space of the environment.
+    assert!(space(SHOP, "up", "staging").contains("would overwrite"));
+    let pinned = format!("space = 'live'\n{SHOP}");
+    assert_eq!(space(&pinned, "up", "staging"), "staging");
+    let without = SHOP.replace("space = \"staging\"", "");
+    assert!(space(&without, "up", "default").contains("would overwrite"));
+    assert!(space(&without, "up --space live", "live").contains("would overwrite"));
+    let renamed = SHOP.replace("space = \"staging\"", "app = 'preview'");
+    assert_eq!(space(&renamed, "up", "default"), "default");
+}
+
+#[test]
+fn example_is_valid() {
+    let text = include_str!("../../../../../examples/shop/hearth.toml");
+    assert_eq!(parse(text, Some("staging")).unwrap().functions.len(), 3);
+}

@@ -1,0 +1,95 @@
+//! `hearth schema`: prints the JSON Schema of `hearth.toml`, which the site of the docs publishes too.
+
+use serde_json::Value;
+
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::Options;
+
+const SCHEMA: &str = include_str!("../../../../docs/hearth.schema.json");
+
+/// Prints the schema.
+///
+/// # Errors
+/// When the write fails.
+pub(crate) fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    if options.json {
+        let schema: Value = serde_json::from_str(SCHEMA).expect("a test parses it");
+        return Ok(console.json(&schema.to_string())?);
+    }
+    Ok(console.text(SCHEMA)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use protocol::function::{
+        Contract, DeliverySpec, EventFormat, LimitsSpec, SandboxSpec, ScalingSpec,
+    };
+    use protocol::json::fields;
+    use protocol::{RateSpec, SecretUse};
+    use serde::de::DeserializeOwned;
+    use serde_json::{Value, json};
+
+    use crate::manifest::application::{Root, Route, SCHEDULE_FIELDS};
+    use crate::manifest::{APPLICATION_FIELDS, File, Image, Process};
+    use crate::testing::run_line;
+
+    fn definitions() -> Value {
+        let outcome = run_line("schema", "", false);
+        let schema: Value = serde_json::from_str(&outcome.out).unwrap();
+        schema["definitions"].clone()
+    }
+
+    fn without(all: &[&'static str], left_out: &[&str]) -> Vec<&'static str> {
+        let names = all.iter().copied();
+        names.filter(|name| !left_out.contains(name)).collect()
+    }
+
+    #[test]
+    fn schema_has_the_fields_of_the_parser() {
+        let definitions = definitions();
+        let check = |name: &str, parsed: &[&str]| {
+            let properties = definitions[name]["properties"].as_object().unwrap();
+            let described: BTreeSet<_> = properties.keys().map(String::as_str).collect();
+            let parsed: BTreeSet<_> = parsed.iter().copied().collect();
+            assert_eq!(described, parsed, "{name} in docs/hearth.schema.json");
+            assert_eq!(definitions[name]["additionalProperties"], false, "{name}");
+        };
+        check("application", fields::<Root>());
+        check("environment", &without(fields::<Root>(), &["environments"]));
+        check("function", &without(fields::<File>(), &["functionId"]));
+        check(
+            "singleFunction",
+            &without(fields::<File>(), &APPLICATION_FIELDS),
+        );
+        check("image", fields::<Image>());
+        check("process", fields::<Process>());
+        check("route", fields::<Route>());
+        check("schedule", &SCHEDULE_FIELDS);
+        check("secret", fields::<SecretUse>());
+        check("limits", fields::<LimitsSpec>());
+        check("rate", fields::<RateSpec>());
+        check("scaling", fields::<ScalingSpec>());
+        check("delivery", fields::<DeliverySpec>());
+        check("sandbox", fields::<SandboxSpec>());
+    }
+
+    /// The variants of an enum, which serde lists when it refuses another one.
+    fn variants<T: DeserializeOwned>() -> Value {
+        let error = serde_json::from_value::<T>(json!("?")).err().unwrap();
+        let error = error.to_string();
+        error.split('`').skip(3).step_by(2).collect()
+    }
+
+    #[test]
+    fn schema_has_the_variants_of_the_parser() {
+        let definitions = definitions();
+        assert_eq!(definitions["contract"]["enum"], variants::<Contract>());
+        assert_eq!(
+            definitions["eventFormat"]["enum"],
+            variants::<EventFormat>()
+        );
+    }
+}

@@ -1,0 +1,105 @@
+//! The source files of a directory: those that `hearth dev` watches, and whose change makes a new version of a local command.
+
+use std::ffi::OsStr;
+use std::fs::{File, Metadata};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use ignore::{DirEntry, WalkBuilder};
+use sha2::{Digest, Sha256};
+
+/// Directories of dependencies and results of builds. Hidden ones, such as `.git` and `.hearth`, are ignored as well.
+const IGNORED_DIRS: [&str; 4] = ["hearth-data", "target", "node_modules", "__pycache__"];
+/// Endings of files that programs write while they run.
+const IGNORED_ENDINGS: &str = "log tmp pyc pid db sqlite sqlite3";
+
+/// The files of a directory, without those that are hidden, ignored by `.gitignore`, or written by builds and programs.
+pub fn source_files(dir: &Path) -> Vec<(PathBuf, Metadata)> {
+    let walk = WalkBuilder::new(dir)
+        .require_git(false)
+        // Those above may ignore the whole project.
+        .parents(false)
+        .filter_entry(|entry| entry.depth() == 0 || !is_ignored(entry))
+        .build();
+    let entries = walk.flatten();
+    let entries = entries.filter(|entry| entry.file_type().is_some_and(|kind| kind.is_file()));
+    let files = entries.filter_map(|entry| {
+        let metadata = entry.metadata().ok()?;
+        Some((entry.into_path(), metadata))
+    });
+    files.collect()
+}
+
+/// Whether a file has one of these endings, which spaces separate. What follows a hyphen does not count, as in SQLite's `data.db-wal`.
+pub fn has_ending(path: &Path, endings: &str) -> bool {
+    let ending = path.extension().and_then(OsStr::to_str);
+    let ending = ending.and_then(|ending| ending.split('-').next());
+    endings.split(' ').any(|known| Some(known) == ending)
+}
+
+/// A hash of the names and contents of the source files, but not of `except`.
+///
+/// # Errors
+/// When a file cannot be read; the message names it.
+pub(crate) fn hash(dir: &Path, except: &Path) -> Result<String, String> {
+    let files = source_files(dir).into_iter().map(|(path, _)| path);
+    let mut paths: Vec<_> = files.filter(|path| path != except).collect();
+    paths.sort();
+    let mut all = Sha256::new();
+    for path in &paths {
+        let content =
+            hash_file(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        let name = path.strip_prefix(dir).unwrap_or(path);
+        all.update(name.as_os_str().as_encoded_bytes());
+        all.update(b"\0");
+        all.update(content.finalize());
+    }
+    let digest = all.finalize();
+    let start = digest.iter().take(8);
+    let start = start.fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
+    Ok(format!("{start:016x}"))
+}
+
+fn hash_file(path: &Path) -> io::Result<Sha256> {
+    let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
+    let mut buffer = [0_u8; 16 * 1024];
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(hasher),
+            len => hasher.update(&buffer[..len]),
+        }
+    }
+}
+
+fn is_ignored(entry: &DirEntry) -> bool {
+    if entry.file_type().is_some_and(|kind| kind.is_dir()) {
+        let name = entry.file_name().to_str();
+        return name.is_some_and(|name| IGNORED_DIRS.contains(&name));
+    }
+    has_ending(entry.path(), IGNORED_ENDINGS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hash_changes_only_with_sources() {
+        let dir = tempfile::tempdir().unwrap();
+        let current = || hash(dir.path(), &dir.path().join("hearth.toml")).unwrap();
+        for (name, text, is_change) in [
+            ("main.py", "one", true),
+            ("main.py", "one", false),
+            ("main.py", "two", true),
+            ("empty.py", "", true),
+            ("hearth.toml", "app", false),
+            ("access.log", "line", false),
+            (".gitignore", "out", false),
+            ("out", "built", false),
+        ] {
+            let before = current();
+            std::fs::write(dir.path().join(name), text).unwrap();
+            assert_eq!(current() != before, is_change, "{name}: {text}");
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! `hearth up` for an application: builds its functions, and asks the cluster for a release.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use protocol::application::{ApplicationSpec, ReleasePlan};
+use protocol::{DomainName, FunctionId};
+use serde_json::Value;
+use tokio::process::Command;
+
+use super::{UpArgs, compile, send_image};
+use crate::api::{Api, Call, is_loopback};
+use crate::app::release;
+use crate::build::{self, ImageOptions};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::manifest::{self, Application, Runs};
+use crate::options::Options;
+use crate::{placement, sources};
+
+/// Checks everything but whether the images exist, and stores nothing.
+const DRY_RUN: &str = "dryRun=true&unbuilt=true";
+/// The tag of an image, or the hash of a directory, before the build.
+const UNBUILT: &str = "unbuilt";
+/// Time limit for git, and for lists that the deploy can do without.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What each function runs: the name of an image, or the hash of a directory.
+type Builds = BTreeMap<FunctionId, String>;
+
+struct Deploy<'a> {
+    options: &'a Options,
+    args: &'a UpArgs,
+    application: &'a Application,
+    commit: Option<String>,
+}
+
+/// Deploys the application, or prints what that would change.
+///
+/// # Errors
+/// When a build fails, the API refuses the application, or the release fails. The release before it then stays in service.
+pub(super) async fn run(
+    options: &Options,
+    args: &UpArgs,
+    application: &Application,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if args.payload.is_some() {
+        return Err(Failure::usage(
+            "--payload is for a single function, but hearth.toml describes an application",
+        )
+        .hint("set `payload` in the table of a function"));
+    }
+    let options = &application.select_space(options)?;
+    let mut unbuilt = Builds::new();
+    for function in &application.functions {
+        function.check_buildable(args.process)?;
+        let image = format!("{}:{UNBUILT}", function.image_name()?);
+        unbuilt.insert(function.id().clone(), image);
+    }
+    let deploy = Deploy {
+        options,
+        args,
+        application,
+        commit: commit(&application.dir).await,
+    };
+    let checked = deploy.post(&deploy.spec(&unbuilt)?, Some(DRY_RUN)).await;
+    checked.map_err(|failure| application.locate(failure))?;
+    let builds = if args.process {
+        deploy.build_programs(console).await?
+    } else {
+        deploy.build_images(console).await?
+    };
+    let spec = deploy.spec(&builds)?;
+    for function in spec.functions.values() {
+        let record = serde_json::to_vec(&function.function).expect("a JSON object has a JSON form");
+        placement::warn_if_unsatisfied(options, &record).await;
+    }
+    let plan = if args.dry_run {
+        deploy.post(&spec, Some(DRY_RUN)).await
+    } else {
+        Box::pin(deploy.send(&spec, builds, console)).await
+    };
+    let plan = plan.map_err(|failure| application.locate(failure))?;
+    release::finish(options, &application.name, plan, console).await?;
+    if !args.dry_run && !options.json {
+        deploy.print_urls(&spec, console).await?;
+    }
+    Ok(())
+}
+
+impl Deploy<'_> {
+    fn spec(&self, builds: &Builds) -> Result<ApplicationSpec, Failure> {
+        let mut functions = BTreeMap::new();
+        for function in &self.application.functions {
+            let build = builds[function.id()].as_str();
+            let runs = if self.args.process {
+                Runs::Process(build)
+            } else {
+                Runs::Image(build)
+            };
+            let mut spec = function.spec(&self.options.space, runs)?;
+            if self.args.no_invoke {
+                spec.check = None;
+            }
+            if self.args.localhost {
+                let local: Vec<_> = spec.domains.iter().filter_map(local_name).collect();
+                spec.domains.extend(local);
+                spec.domains.sort();
+                spec.domains.dedup();
+            }
+            functions.insert(function.id().clone(), spec);
+        }
+        Ok(ApplicationSpec {
+            functions,
+            commit: self.commit.clone(),
+            replace: self.args.replace,
+        })
+    }
+
+    async fn post(
+        &self,
+        spec: &ApplicationSpec,
+        query: Option<&str>,
+    ) -> Result<ReleasePlan, Failure> {
+        let body = serde_json::to_vec(spec).expect("its maps have texts as keys");
+        release::post(
+            self.options,
+            &self.application.name,
+            "releases",
+            query,
+            body,
+        )
+        .await
+    }
+
+    async fn build_programs(&self, console: &mut Console<'_>) -> Result<Builds, Failure> {
+        let functions = &self.application.functions;
+        // A build changes the files that running instances use.
+        if !self.args.dry_run {
+            for function in functions {
+                compile(function, self.args.source.build_timeout, console).await?;
+            }
+        }
+        // The records have the values of the manifest, so a change of one function leaves the others alone.
+        let file = self.application.dir.join(manifest::FILE);
+        let hashes = functions.iter().map(|function| {
+            let hash = sources::hash(&function.dir, &file);
+            hash.map(|hash| (function.id().clone(), hash))
+                .map_err(|why| Failure::new(Exit::Failed, why))
+        });
+        hashes.collect()
+    }
+
+    async fn build_images(&self, console: &mut Console<'_>) -> Result<Builds, Failure> {
+        let args = self.args;
+        let how = ImageOptions {
+            engine: args.how.engine.clone(),
+            push: args.how.push.clone().filter(|_| !args.dry_run),
+        };
+        let mut builds = Builds::new();
+        for function in &self.application.functions {
+            let mut image = build::image(function, &args.source, &how, console).await?;
+            if let Some(target) = args.how.push.as_ref().filter(|_| args.dry_run) {
+                image = build::pushed_name(target, &image);
+            }
+            builds.insert(function.id().clone(), image);
+        }
+        Ok(builds)
+    }
+
+    /// Sends the images that the cluster lacks, and begins the release.
+    async fn send(
+        &self,
+        spec: &ApplicationSpec,
+        mut unsent: Builds,
+        console: &mut Console<'_>,
+    ) -> Result<ReleasePlan, Failure> {
+        let (options, args) = (self.options, self.args);
+        if args.process || args.how.push.is_some() {
+            unsent.clear();
+        }
+        // A node of this machine usually has the images in its engine.
+        if !unsent.is_empty() && !is_loopback(&options.api) {
+            let stored = self.list("images").await;
+            for image in unsent.values().filter(|image| !is_stored(&stored, image)) {
+                send_image(options, args, image, console).await?;
+            }
+        }
+        loop {
+            let failure = match self.post(spec, None).await {
+                Ok(plan) => return Ok(plan),
+                Err(failure) => failure,
+            };
+            let subject = self.application.subject(&failure.message);
+            let lacking = subject.filter(|(_, rest)| rest.contains("provider.image"));
+            let Some(image) = lacking.and_then(|(function, _)| unsent.remove(function.id())) else {
+                return Err(failure);
+            };
+            if !send_image(options, args, &image, console).await? {
+                return Err(failure);
+            }
+        }
+    }
+
+    /// Prints the URLs of the domains, and the state of certificates that are not valid.
+    async fn print_urls(
+        &self,
+        spec: &ApplicationSpec,
+        console: &mut Console<'_>,
+    ) -> Result<(), Failure> {
+        let functions = spec.functions.iter();
+        let names =
+            functions.flat_map(|(id, spec)| spec.domains.iter().map(move |name| (id, name)));
+        let names: Vec<_> = names.collect();
+        if self.args.localhost {
+            let events = &self.options.events_api;
+            let scheme = events.scheme();
+            let port = events.port_or_known_default().unwrap_or_default();
+            for (id, name) in names.iter().filter(|(_, name)| is_local(name)) {
+                let (host, prefix) = (name.host(), name.prefix());
+                console.text(&format!("{id}: {scheme}://{host}:{port}{prefix}"))?;
+            }
+            return Ok(());
+        }
+        if names.is_empty() {
+            return Ok(());
+        }
+        let (domains, certificates) = (self.list("domains").await, self.list("certificates").await);
+        for (id, name) in names {
+            let domain = domains.iter().find(|it| it["name"] == name.as_str());
+            let urls = domain.and_then(|domain| domain["urls"].as_array());
+            let certificate = certificates.iter().find(|it| it["host"] == name.host());
+            for url in urls.into_iter().flatten().filter_map(Value::as_str) {
+                let certificate = certificate.filter(|_| url.starts_with("https:"));
+                let note = certificate.and_then(certificate_note).unwrap_or_default();
+                console.text(&format!("{id}: {url}{note}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A list of the space; empty if it cannot be read.
+    async fn list(&self, name: &'static str) -> Vec<Value> {
+        let path = ["v1", "spaces", self.options.space.as_str(), name];
+        let Ok(api) = Api::config(self.options) else {
+            return Vec::new();
+        };
+        let answer = api.call(Call::get(&path).timeout(LOOKUP_TIMEOUT)).await;
+        let listed = answer.and_then(|answer| answer.accept()?.list(name));
+        listed.unwrap_or_default()
+    }
+}
+
+/// Whether one of the listed images has this name, with or without a registry before it.
+fn is_stored(images: &[Value], image: &str) -> bool {
+    let names = images.iter().filter_map(|it| it["names"].as_array());
+    let mut names = names.flatten().filter_map(Value::as_str);
+    names.any(|name| name.strip_prefix("docker.io/").unwrap_or(name) == image)
+}
+
+fn certificate_note(certificate: &Value) -> Option<String> {
+    let state = certificate["state"].as_str().filter(|it| *it != "valid")?;
+    Some(match certificate["error"].as_str() {
+        Some(error) => format!(" (certificate: {state}: {error})"),
+        None => format!(" (certificate: {state})"),
+    })
+}
+
+fn is_local(name: &DomainName) -> bool {
+    name.host().ends_with(".localhost")
+}
+
+/// The name under which browsers and curl reach a domain on this machine, unless it has one.
+fn local_name(name: &DomainName) -> Option<DomainName> {
+    let local = format!("{}.localhost{}", name.host(), name.prefix());
+    local.parse().ok().filter(|_| !is_local(name))
+}
+
+/// The commit of a directory, with `-dirty` if its files differ from it.
+async fn commit(dir: &Path) -> Option<String> {
+    let commit = git(dir, &["rev-parse", "--short=12", "HEAD"]).await?;
+    let changes = git(dir, &["status", "--porcelain", "--", "."]).await;
+    let is_clean = changes.is_some_and(|changes| changes.is_empty());
+    Some(if is_clean {
+        commit
+    } else {
+        format!("{commit}-dirty")
+    })
+}
+
+async fn git(dir: &Path, arguments: &[&str]) -> Option<String> {
+    let mut command = Command::new("git");
+    command
+        .arg("--no-optional-locks")
+        .args(arguments)
+        .current_dir(dir)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let output = tokio::time::timeout(LOOKUP_TIMEOUT, command.output()).await;
+    let output = output.ok()?.ok().filter(|it| it.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

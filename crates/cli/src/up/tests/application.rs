@@ -1,0 +1,130 @@
+//! An application is checked, built, and released by the cluster.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{Work, body, lines, work_with_image};
+use crate::testing::{Server, check_ok};
+
+type Response = (&'static str, &'static [&'static str], &'static str);
+
+const SHOP: &str = "app = \"shop\"\n[functions.web]\ndomains = [\"shop.example.com\"]\nprocess.command = [\"./web\"]\n";
+
+const CHECK: &str = "POST /v1/spaces/default/applications/shop/releases?dryRun=true&unbuilt=true";
+const POST: &str = "POST /v1/spaces/default/applications/shop/releases";
+const POLL: &str = "GET /v1/spaces/default/applications/shop/releases/4";
+
+const SAME: Response = ("200 OK", &[], r#"{"changes":[]}"#);
+const BEGUN: Response = (
+    "202 Accepted",
+    &[],
+    r#"{"changes":[{"action":"update","kind":"function","name":"web","fields":["provider.env"]}],
+        "release":{"number":4,"status":"checking","author":"a","createdAtMs":1,"step":"checking web"}}"#,
+);
+
+#[test]
+fn release_is_followed_through_a_failure_of_the_node() {
+    let live = r#"{"number":4,"status":"live","author":"a","createdAtMs":1}"#;
+    let domains =
+        r#"{"domains":[{"name":"shop.example.com","urls":["https://shop.example.com"]}]}"#;
+    let certificates = r#"{"certificates":[{"host":"shop.example.com","state":"ordering"}]}"#;
+    let server = Server::new(&[
+        SAME,
+        BEGUN,
+        ("503 Service Unavailable", &[], ""),
+        ("200 OK", &[], live),
+        ("200 OK", &[], domains),
+        ("200 OK", &[], certificates),
+    ]);
+    let outcome = Work::new(SHOP).run(&server, "up", "--process");
+    let expected = "update function web: provider.env\nrelease 4 of shop is live in space default\n\
+                    web: https://shop.example.com (certificate: ordering)\n";
+    check_ok(&outcome, expected);
+    assert_eq!(outcome.err, "release 4: checking web\n");
+    assert_eq!(lines(&server.requests()[..4]), [CHECK, POST, POLL, POLL]);
+}
+
+#[test]
+fn failed_release_prints_its_output() {
+    let failed = r#"{"number":4,"status":"failed","author":"a","createdAtMs":1,"error":"web returned 500","output":"a\nb\n"}"#;
+    let server = Server::new(&[SAME, BEGUN, ("200 OK", &[], failed)]);
+    let outcome = Work::new(SHOP).run(&server, "up", "--process");
+    let expected =
+        "  a\n  b\nhearth: release 4 of shop failed, and nothing was switched: web returned 500\n";
+    assert!(outcome.err.ends_with(expected), "{}", outcome.err);
+    assert_eq!(outcome.code, 1);
+}
+
+#[test]
+fn refused_application_is_not_built() {
+    let work = Work::new(SHOP);
+    let text = SHOP.replace('\n', "\r\n");
+    let units = std::iter::once(0xFEFF_u16).chain(text.encode_utf16());
+    let utf16: Vec<u8> = units.flat_map(u16::to_le_bytes).collect();
+    fs::write(work.path("hearth.toml"), utf16).unwrap();
+    fs::write(work.path("Dockerfile"), "").unwrap();
+    let taken = r#"{"errors":[{"message":"functions.web.domains: taken"}]}"#;
+    let server = Server::new(&[("409 Conflict", &[], taken)]);
+    let outcome = work.with_engine(&server, "up", "");
+    let expected = "hearth.toml:3: functions.web.domains: taken";
+    assert!(outcome.err.contains(expected), "{}", outcome.err);
+    assert_eq!((outcome.code, server.request().line.as_str()), (1, CHECK));
+    assert!(work.engine_calls().is_empty());
+}
+
+#[test]
+fn same_files_give_the_same_release() {
+    let work = Work::new(SHOP);
+    let sent = || {
+        let server = Server::new(&[SAME]);
+        let outcome = work.run(&server, "up", "--process --localhost");
+        let expected =
+            "nothing changed for shop in space default\nweb: http://shop.example.com.localhost:";
+        assert!(outcome.out.starts_with(expected), "{outcome:?}");
+        body(&server.requests()[1])["functions"].clone()
+    };
+    let first = sent();
+    let domains = json!(["shop.example.com", "shop.example.com.localhost"]);
+    assert_eq!(first["web"]["domains"], domains);
+    assert_eq!(sent(), first);
+    fs::write(work.path("web"), "changed").unwrap();
+    assert_ne!(sent(), first);
+}
+
+#[test]
+fn dry_run_sends_and_pushes_nothing() {
+    let work = Work::new(SHOP);
+    fs::write(work.path("Dockerfile"), "").unwrap();
+    let plan = r#"{"changes":[{"action":"delete","kind":"domain","name":"a.example"}]}"#;
+    let server = Server::new(&[("200 OK", &[], plan)]);
+    let outcome = work.with_engine(&server, "up", "--dry-run --push r.example/shop");
+    let expected = "delete domain a.example\ndry run: shop in space default stays as it is\n";
+    check_ok(&outcome, expected);
+    let requests = server.requests();
+    assert_eq!(lines(&requests), [CHECK, CHECK]);
+    let sent = body(&requests[1]);
+    let provider = &sent["functions"]["web"]["function"]["provider"];
+    assert_eq!(provider["image"], "r.example/shop:0123456789ab");
+    assert!(!work.engine_calls().join("\n").contains("push"));
+}
+
+#[test]
+fn image_that_the_node_lacks_is_sent_once() {
+    let (work, _) = work_with_image();
+    fs::write(work.path("hearth.toml"), SHOP).unwrap();
+    fs::write(work.path("Dockerfile"), "").unwrap();
+    let lacking: Response = (
+        "404 Not Found",
+        &[],
+        r#"{"errors":[{"message":"functions.web.function.provider.image: not found"}]}"#,
+    );
+    let done: Response = ("200 OK", &[], r#"{"blobs":[]}"#);
+    let server = Server::new(&[SAME, lacking, done, done, lacking]);
+    let outcome = work.with_engine(&server, "up", "");
+    let expected = "hearth.toml:2: functions.web.image: not found";
+    assert!(outcome.err.contains(expected), "{}", outcome.err);
+    let blobs = "POST /v1/spaces/default/missing-blobs";
+    let put = "PUT /v1/spaces/default/images?name=hearth%2Fshop-web%3A0123456789ab";
+    assert_eq!(lines(&server.requests()), [CHECK, POST, blobs, put, POST]);
+}

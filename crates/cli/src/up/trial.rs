@@ -1,0 +1,151 @@
+//! The request with which `hearth up` tries a single function: an invocation, or `GET` of a path.
+
+use std::time::Duration;
+
+use protocol::api::{CheckFunction, FunctionChecked};
+use protocol::application::VersionCheck;
+use protocol::time::duration_ms;
+use protocol::{ErrorCode, FunctionId};
+use reqwest::{Method, StatusCode};
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::time::{Instant, sleep};
+
+use crate::api::{Answer, Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::function::invoke;
+use crate::image::send::UNKNOWN_PATH;
+use crate::options::Options;
+
+/// How long a node may take to learn of a function that was registered through another node.
+const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+
+/// How a function shows that it works.
+pub(super) enum Trial {
+    /// An invocation with this payload succeeds.
+    Invoke(Box<RawValue>),
+    /// It answers `GET` of a path with a status below a bound.
+    Get { path: String, status_below: u16 },
+}
+
+/// A trial that the node answered, and the time from the request to the response.
+pub(super) struct Invocation {
+    answer: Answer,
+    took: Duration,
+    /// For `GET`: what the function answered, as an error if it has failed.
+    verdict: Option<Result<String, String>>,
+}
+
+impl From<VersionCheck> for Trial {
+    fn from(check: VersionCheck) -> Self {
+        let (path, status_below) = match check {
+            VersionCheck::Health(path) => (path, 300),
+            VersionCheck::Responds(path) => (path, 500),
+            VersionCheck::Invoke(payload) => {
+                return Self::Invoke(to_raw_value(&payload).expect("a JSON value has a JSON form"));
+            }
+        };
+        Self::Get { path, status_below }
+    }
+}
+
+impl Trial {
+    /// Sends the request, and retries while the node does not know the function yet.
+    pub(super) async fn run(
+        &self,
+        options: &Options,
+        id: &FunctionId,
+    ) -> Result<Invocation, Failure> {
+        let began = Instant::now();
+        loop {
+            let (answer, verdict) = match self {
+                Self::Invoke(payload) => (invoke::once(options, id, payload).await?, None),
+                Self::Get { path, status_below } => get(options, id, path, *status_below).await?,
+            };
+            let is_unknown = answer.code() == ErrorCode::FunctionNotFound.as_str();
+            let took = began.elapsed();
+            if !is_unknown || took >= KNOWN_WITHIN {
+                return Ok(Invocation {
+                    answer,
+                    took,
+                    verdict,
+                });
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+async fn get(
+    options: &Options,
+    id: &FunctionId,
+    path: &str,
+    status_below: u16,
+) -> Result<(Answer, Option<Result<String, String>>), Failure> {
+    let (space, function) = (options.space.as_str(), id.as_str());
+    let route = ["v1", "spaces", space, "functions", function, "check"];
+    let body = CheckFunction {
+        path: path.to_owned(),
+    };
+    let body = serde_json::to_vec(&body).expect("a text has a JSON form");
+    let call = Call::new(Method::POST, &route, Some(body)).timeout(invoke::INVOKE_TIMEOUT);
+    let answer = Api::config(options)?.call(call).await?;
+    if answer.status == StatusCode::NOT_FOUND && answer.text().trim_end() == UNKNOWN_PATH {
+        // A node of an earlier version has only invocations.
+        return Ok((invoke::once(options, id, RawValue::NULL).await?, None));
+    }
+    if !answer.status.is_success() {
+        return Ok((answer, None));
+    }
+    let FunctionChecked { status, error } = answer.json()?;
+    let verdict = match status {
+        Some(status) if status < status_below => Ok(format!("GET {path} returned {status}")),
+        Some(status) => Err(format!(
+            "GET {path} returned {status}, expected a status below {status_below}"
+        )),
+        None => Err(error.unwrap_or_default()),
+    };
+    Ok((answer, Some(verdict)))
+}
+
+impl Invocation {
+    /// Why the trial has failed, if it has. `of_answer` describes an error of the API.
+    pub(super) fn failure(&self, of_answer: impl FnOnce(&Answer) -> Failure) -> Option<Failure> {
+        match &self.verdict {
+            Some(Err(why)) => Some(Failure::new(Exit::Failed, why.as_str())),
+            _ if self.answer.status.is_success() => None,
+            _ => Some(of_answer(&self.answer)),
+        }
+    }
+
+    /// Prints the result, where the function ran, and the time from the request to the response.
+    pub(super) fn print(
+        &self,
+        options: &Options,
+        console: &mut Console<'_>,
+    ) -> Result<(), Failure> {
+        let answer = &self.answer;
+        let took = humantime::format_duration(Duration::from_millis(duration_ms(self.took)));
+        if options.json {
+            console.json(&answer.text())?;
+        }
+        if let Some(Ok(said) | Err(said)) = &self.verdict {
+            return Ok(writeln!(console.err, "{said} in {took}")?);
+        }
+        if !options.json {
+            invoke::print(&answer.json::<invoke::Invoked>()?.result, console)?;
+        }
+        let header = |name: &str| {
+            answer
+                .headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+        };
+        let node = header("x-hearth-node").unwrap_or("a node");
+        let start = match header("x-hearth-start") {
+            Some("cold") => " (cold start)",
+            _ => "",
+        };
+        Ok(writeln!(console.err, "ran on {node}{start} in {took}")?)
+    }
+}

@@ -33,7 +33,7 @@ async fn serve(mut stream: TcpStream) -> io::Result<()> {
             }
             match line.trim_end().split_once(": ") {
                 Some(("content-length", value)) => {
-                    length = value.parse().map_err(io::Error::other)?
+                    length = value.parse().map_err(io::Error::other)?;
                 }
                 Some(("upgrade", _)) => is_upgrade = true,
                 None if line == "\r\n" => break,

@@ -16,7 +16,7 @@ async fn read(node: &Node, path: &str) -> String {
 }
 
 async fn read_json(node: &Node, path: &str) -> Value {
-    serde_json::from_str(&read(node, path).await).unwrap()
+    serde_json::from_str(&read(node, path).await).expect("the body is JSON")
 }
 
 #[tokio::test(flavor = "multi_thread")]

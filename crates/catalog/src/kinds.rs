@@ -2,8 +2,8 @@
 
 use accounts::backup::{check_key, check_space, check_user};
 use accounts::records::{key, space, user};
-use protocol::certificate::UploadedCertificate;
 use protocol::application::{Application, Release};
+use protocol::certificate::UploadedCertificate;
 use protocol::package::LayerVersion;
 use protocol::{
     Alias, CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, FunctionUrl,

@@ -130,7 +130,7 @@ impl Attempt<'_> {
         match self.take_claim().await {
             Ok(()) => self.order().await,
             Err(error) => {
-                tracing::debug!(host = %self.host, %error, "certificate order not claimed")
+                tracing::debug!(host = %self.host, %error, "certificate order not claimed");
             }
         }
         self.host

@@ -6,13 +6,13 @@
 mod admin;
 mod alias;
 mod api;
-mod audit;
 mod app;
+mod audit;
 mod backup;
 mod build;
 mod bulk;
-mod certificate;
 mod calls;
+mod certificate;
 mod cluster;
 mod command;
 mod command_groups;

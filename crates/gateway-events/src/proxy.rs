@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use actors::calls::HttpRequest;
 use actors::invoker::{self, Completed};
 use bytes::Bytes;
 use gateway_core::{AnswerBody, Error, Shared, body, headers, spans};
@@ -137,10 +138,16 @@ impl ProxyRequest<'_> {
             begun: target.begun,
         };
         let span = spans::open_span(shared, &mut request, fields);
+        let listed = HttpRequest {
+            method: self.parts.method.as_str(),
+            path: self.parts.uri.path(),
+            has_status_in_body: false,
+        };
         let outcome = if span.is_none() {
-            shared.node.invoke(request).await
+            shared.node.invoke_http(request, listed).await
         } else {
-            shared.node.invoke(request).instrument(span.clone()).await
+            let invoking = shared.node.invoke_http(request, listed);
+            invoking.instrument(span.clone()).await
         };
         shared.invocations.record(&outcome);
         outcome.map_err(|failed| {

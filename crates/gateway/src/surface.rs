@@ -203,7 +203,8 @@ impl Surface {
         if admission.quota.holds_permit() {
             response = response.map(|body| AnswerBody::Counted(Box::new(body), admission.quota));
         }
-        if admission.share.is_counted() {
+        // An open WebSocket has a share of its own.
+        if admission.share.is_counted() && !response.status().is_informational() {
             response = response.map(|body| admission.share.hold(body));
         }
         match entrance {

@@ -1,6 +1,6 @@
 //! Subscriptions, schedules and destinations that name an alias.
 
-use protocol::{Alias, Feature, Record, ScheduleRecord};
+use protocol::{Alias, Feature, ScheduleRecord};
 
 use super::*;
 

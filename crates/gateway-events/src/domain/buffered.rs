@@ -91,7 +91,8 @@ async fn run(
         encoded.call.answer = AnswerRule::Whole;
         encoded.call.may_stream = !is_head;
     }
-    let mut completed = call.run(encoded).await?;
+    let listed = arrival.listed(format != AnswerFormat::Own);
+    let mut completed = call.run_for(encoded, Some(listed)).await?;
     let reply = std::mem::take(&mut completed.reply);
     let mut response = response::from_reply(format, reply, HeaderMap::new(), is_head).map_err(|why| {
         tracing::info!(%space, function = %function_id, invocation = %id, error = %why, "function's answer is malformed");

@@ -103,7 +103,7 @@ impl Shared {
             None => write_content_length(request, invocation.payload.len() as u64),
             Some(StreamKind::Length(length)) => write_content_length(request, length),
             Some(StreamKind::Chunked) => {
-                request.extend_from_slice(b"transfer-encoding: chunked\r\n")
+                request.extend_from_slice(b"transfer-encoding: chunked\r\n");
             }
             Some(StreamKind::WebSocket { .. }) => {
                 request.extend_from_slice(b"connection: Upgrade\r\nupgrade: websocket\r\n");

@@ -96,7 +96,7 @@ fn invoke() -> Request<Full<Bytes>> {
     )
 }
 
-async fn send(client: &mut Client, request: Request<Full<Bytes>>) -> Response<Bytes> {
+pub(crate) async fn send(client: &mut Client, request: Request<Full<Bytes>>) -> Response<Bytes> {
     let answering = async {
         client.ready().await.unwrap();
         let answer = client.send_request(request).await.unwrap();

@@ -17,6 +17,7 @@ mod aws_records;
 mod client;
 mod cors;
 mod destinations;
+mod domain_certificates;
 mod domains;
 mod drain;
 mod emit;

@@ -50,26 +50,33 @@ impl Sandbox {
         change: impl FnOnce(&mut Settings),
         propagate: Option<gateway::Propagate>,
     ) -> Self {
-        Self::with_all(change, propagate, None, None, usize::MAX)
+        Self::with_all(change, propagate, None, None, None, usize::MAX)
     }
 
     pub(crate) fn with_hooks(
         change: impl FnOnce(&mut Settings),
         hooks: Option<Arc<dyn ::plugins::Hooks>>,
     ) -> Self {
-        Self::with_all(change, None, hooks, None, usize::MAX)
+        Self::with_all(change, None, hooks, None, None, usize::MAX)
     }
 
     pub(crate) fn with_accounts(
         change: impl FnOnce(&mut Settings),
         accounts: ::accounts::Accounts,
     ) -> Self {
-        Self::with_all(change, None, None, Some(accounts), usize::MAX)
+        Self::with_all(change, None, None, Some(accounts), None, usize::MAX)
+    }
+
+    pub(crate) fn with_certificates(
+        change: impl FnOnce(&mut Settings),
+        service: certificates::Service,
+    ) -> Self {
+        Self::with_all(change, None, None, None, Some(service), usize::MAX)
     }
 
     /// Starts an edge that assumes that the process can open `files_max` files.
     pub(crate) fn with_files_max(files_max: usize) -> Self {
-        Self::with_all(|_| {}, None, None, None, files_max)
+        Self::with_all(|_| {}, None, None, None, None, files_max)
     }
 
     fn with_all(
@@ -77,6 +84,7 @@ impl Sandbox {
         propagate: Option<gateway::Propagate>,
         hooks: Option<Arc<dyn ::plugins::Hooks>>,
         accounts: Option<::accounts::Accounts>,
+        certificates: Option<certificates::Service>,
         files_max: usize,
     ) -> Self {
         let mut settings = Settings::default();
@@ -106,6 +114,10 @@ impl Sandbox {
             render,
             propagate,
         );
+        let edge = match certificates {
+            Some(service) => edge.with_certificates(service),
+            None => edge,
+        };
         let inner = InnerListener::bind(0, &NodeId::random()).unwrap();
         let inner_address = inner.address();
         let edge = edge.with_inner(inner, Arc::new(ScriptedCallers));

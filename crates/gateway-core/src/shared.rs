@@ -15,6 +15,7 @@ use http::{HeaderMap, HeaderValue, header};
 use http1::server::FieldLines;
 use monitor::Monitor;
 use protocol::DomainName;
+use protocol::domain::pattern;
 use protocol::invocation::TraceContext;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
@@ -44,6 +45,8 @@ pub struct Shared {
     pub http_port: Option<u16>,
     /// The port of `listen.https`.
     pub https_port: Option<u16>,
+    /// Patterns of the host names at which clients reach the APIs.
+    pub reserved_hosts: Vec<String>,
     /// The node's name as a header's value.
     pub node_name: HeaderValue,
     /// Whether callers need a token. If so, the `Authorization` header is for the node only, and is forwarded to no function.
@@ -140,6 +143,12 @@ impl Shared {
         let host = host.as_ref().map_or("127.0.0.1", Authority::host);
         self.places
             .map(|(scheme, port)| format!("{scheme}://{host}:{port}"))
+    }
+
+    /// Whether a host in lower case names the APIs. A domain may have taken it before it was reserved, or while this node was down.
+    pub fn is_reserved_host(&self, host: &str) -> bool {
+        let mut patterns = self.reserved_hosts.iter();
+        patterns.any(|reserved| pattern::matches(reserved, host))
     }
 
     /// The URLs of a domain at `listen.https` and `listen.http`; without these, at the events listener.

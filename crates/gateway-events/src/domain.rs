@@ -42,7 +42,7 @@ struct Callee<'a> {
 }
 
 impl DomainLookup {
-    /// `None` unless the host of the request has a domain. Runs for every request to the events listener.
+    /// `None` unless the host of the request has a domain and is not reserved. Runs for every request to the events listener.
     pub fn of(shared: &Shared, parts: &Parts) -> Option<Self> {
         if !shared.node.has_domains() {
             return None;
@@ -52,7 +52,8 @@ impl DomainLookup {
             None => parts.headers.get(header::HOST)?.to_str().ok()?,
         };
         let registry = shared.node.registry();
-        registry.domains.host(host).cloned().map(Self)
+        let domains = registry.domains.host(host)?;
+        (!shared.is_reserved_host(domains.host())).then(|| Self(Arc::clone(domains)))
     }
 
     /// The token of the ACME challenge that a request asks for.

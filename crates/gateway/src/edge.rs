@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -252,6 +252,7 @@ impl Edge {
             ],
             http_port: addresses.http.map(|address| address.port()),
             https_port: addresses.https.map(|address| address.port()),
+            reserved_hosts: reserved_hosts(settings),
             node_name: headers::text(node.name()),
             node: Arc::new(node),
             requires_token: settings.auth.mode != AuthMode::Off,
@@ -483,6 +484,13 @@ impl Connections {
         self.tasks.wait().await;
         ended.is_ok()
     }
+}
+
+/// Leaves out an address, which no domain can have, so that most nodes compare nothing for a request.
+fn reserved_hosts(settings: &Settings) -> Vec<String> {
+    let own = settings.node.advertise.iter();
+    let own = own.filter(|host| host.parse::<IpAddr>().is_err());
+    own.chain(&settings.domains.reserved).cloned().collect()
 }
 
 fn listen(listener: Listener, address: SocketAddr) -> Result<(TcpListener, SocketAddr), BindError> {

@@ -277,6 +277,7 @@ impl Resolver {
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let named = self.domains.get().zip(hello.server_name());
+        let named = named.filter(|(shared, host)| !shared.is_reserved_host(host));
         let of_domain = named.and_then(|(shared, host)| shared.certificates.find(host));
         of_domain.or_else(|| self.own.clone())
     }

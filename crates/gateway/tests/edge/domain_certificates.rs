@@ -186,3 +186,21 @@ async fn plain_request_is_redirected_once_the_host_has_a_certificate() {
     let proxied = proxied.header("x-forwarded-proto", "https");
     assert_eq!(proxied.send(http).await.status, 200);
 }
+
+/// The catalog of the sandbox has the default settings, as a node has that takes the domain while this one is down.
+#[tokio::test]
+async fn domain_with_a_name_of_the_apis_gets_no_request_and_no_handshake() {
+    let changes: [fn(&mut Settings); 2] = [
+        |settings| settings.node.advertise = Some("Shop.example".to_owned()),
+        |settings| settings.domains.reserved = vec!["*.example".to_owned()],
+    ];
+    for change in changes {
+        let mut site = Site::start(change).await;
+        site.upload().await;
+        let events = site.sandbox.addresses.events;
+        assert!(site.visit(events, HOST).await.is_err());
+        let answer = site.visit(events, "localhost").await.unwrap();
+        assert!(answer.status().is_client_error(), "{answer:?}");
+        assert_eq!(site.sandbox.node.calls(), 0);
+    }
+}

@@ -101,18 +101,6 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
     let is_etcd_shared = shared.values.contains_key("store.etcd.endpoints");
     let (secret, admin_token) = (existing_secret(&draft)?, admin_token(&draft)?);
     draft.describe_machine(target).await?;
-    // A domain with a name of the APIs would get the requests for the events API, with their credentials.
-    let mut api_hosts = options.tls_names.clone();
-    api_hosts.retain(|name| {
-        name.parse::<protocol::DomainName>()
-            .is_ok_and(|host| host.host().eq_ignore_ascii_case(name))
-    });
-    if !api_hosts.is_empty() && !draft.is_chosen("domains.reserved") {
-        draft.set("domains.reserved", api_hosts.clone());
-        shared
-            .values
-            .insert("domains.reserved".to_owned(), api_hosts.into());
-    }
     shared.values.extend(
         draft
             .text("auth.sign_up")
@@ -120,6 +108,13 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
     );
     if !is_etcd_shared {
         draft.use_own_etcd();
+    }
+    let reserved = reserved_hosts(draft.settings()?.domains.reserved, &options.tls_names);
+    if !reserved.is_empty() {
+        draft.set("domains.reserved", reserved.clone());
+        shared
+            .values
+            .insert("domains.reserved".to_owned(), reserved.into());
     }
     let settings = draft.settings()?;
     options
@@ -199,6 +194,18 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
     })
 }
 
+/// Adds the host names of `--tls-name`: a domain with one would get the requests for the events API, with their credentials.
+fn reserved_hosts(mut reserved: Vec<String>, tls_names: &[String]) -> Vec<String> {
+    for name in tls_names {
+        if let Ok(parsed) = name.parse::<protocol::DomainName>()
+            && !reserved.iter().any(|host| host == parsed.host())
+        {
+            reserved.push(parsed.host().to_owned());
+        }
+    }
+    reserved
+}
+
 /// The secret with which a single node has sealed its data.
 fn existing_secret(draft: &Draft) -> Result<Option<String>, Error> {
     let mut cluster = draft.before.cluster.clone();
@@ -259,4 +266,16 @@ async fn check_shared_etcd(settings: &Settings) -> Result<(), Error> {
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tls_names_are_reserved_beside_the_operators_hosts() {
+        let names = ["LB.example.", "a.example", "*.b.example", "10.0.0.1"].map(str::to_owned);
+        let reserved = reserved_hosts(vec!["a.example".to_owned()], &names);
+        assert_eq!(reserved, ["a.example", "lb.example"]);
+    }
 }

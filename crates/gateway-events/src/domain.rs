@@ -117,14 +117,16 @@ impl DomainLookup {
     }
 
     /// Whether an application that decodes or normalizes the path could take it for that of another domain, as with `/%61dmin`,
-    /// `//admin` and `/public/../admin`.
+    /// `//admin`, `/public/../admin`, `/admin;a` and `/ADMIN`.
     fn is_ambiguous(&self, path: &str, domain: &Arc<Domain>) -> bool {
-        if !path.contains(['%', '\\']) && !path.contains("//") && !path.contains("/.") {
-            return false;
+        if !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.") {
+            return self.0.is_guarded_ignoring_case(path, domain);
         }
         let decoded = percent_decode_str(path).decode_utf8_lossy();
         let mut normalized = String::new();
         for segment in decoded.split(['/', '\\']) {
+            // Servlet containers drop the parameters of a segment.
+            let segment = segment.split_once(';').map_or(segment, |(name, _)| name);
             match segment {
                 "" => {}
                 "." | ".." => return true,
@@ -133,6 +135,7 @@ impl DomainLookup {
         }
         let found = self.0.find(&normalized);
         found.is_none_or(|found| !Arc::ptr_eq(found, domain))
+            || self.0.is_guarded_ignoring_case(&normalized, domain)
     }
 }
 

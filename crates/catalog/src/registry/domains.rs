@@ -76,6 +76,20 @@ impl HostDomains {
         (domain.space == *self.space()).then_some(domain)
     }
 
+    /// Whether a longer prefix than that of `found` covers a path if case is ignored, and has another authorizer.
+    pub fn is_guarded_ignoring_case(&self, path: &str, found: &Domain) -> bool {
+        self.0.iter().any(|other| {
+            let prefix = other.name.prefix();
+            let is_covered = |(start, rest): (&str, &str)| {
+                start.eq_ignore_ascii_case(prefix) && (rest.is_empty() || rest.starts_with('/'))
+            };
+            prefix.len() > found.name.prefix().len()
+                && other.authorizer_id.is_some()
+                && other.authorizer_id != found.authorizer_id
+                && path.split_at_checked(prefix.len()).is_some_and(is_covered)
+        })
+    }
+
     /// Whether the path of a request decides which authorizer it must pass.
     pub fn authorizes_by_path(&self) -> bool {
         let first = &self.0[0].authorizer_id;

@@ -151,8 +151,14 @@ async fn authorizer_gets_the_head_and_no_path_leads_past_it() {
         "/admin%2Fx",
         "/a/../admin",
         "/a/%2e%2e/admin",
+        "/admin;a/x",
+        "/a/..;/admin",
+        "/ADMIN",
+        "/%41dmin/x",
     ] {
         assert_eq!(visit(&sandbox, Call::get(path)).await.status, 400, "{path}");
     }
-    assert_eq!(visit(&sandbox, Call::get("/a//.b%20c")).await.status, 200);
+    for path in ["/a//.b%20c", "/a;b=c", "/Admins"] {
+        assert_eq!(visit(&sandbox, Call::get(path)).await.status, 200, "{path}");
+    }
 }

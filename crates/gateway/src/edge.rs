@@ -134,7 +134,8 @@ impl Listeners {
     /// Binds them, and reads their certificates.
     ///
     /// # Errors
-    /// [`ListenError`] for the first certificate that cannot be used, or address that cannot be bound.
+    /// [`ListenError`] for the first certificate that cannot be used, or address that cannot be bound. A managed machine goes
+    /// without a listener for domains that it cannot bind.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -146,7 +147,14 @@ impl Listeners {
         let (config, config_address) = listen(Listener::Config, settings.listen.config)?;
         let optional = |listener, address: Option<SocketAddr>| {
             let bound = address.map(|address| listen(listener, address));
-            bound.transpose().map(Option::unzip)
+            match bound.transpose() {
+                // `hearth cluster` chose these ports when they were free. The APIs and the machine's etcd must not depend on them.
+                Err(error) if settings.machine.managed => {
+                    tracing::error!(%error, "listener for domains not bound; the node starts without it");
+                    Ok((None, None))
+                }
+                bound => bound.map(Option::unzip),
+            }
         };
         let (http, http_address) = optional(Listener::Http, settings.listen.http)?;
         let (https, https_address) = optional(Listener::Https, settings.listen.https)?;

@@ -162,3 +162,20 @@ async fn authorizer_gets_the_head_and_no_path_leads_past_it() {
         assert_eq!(visit(&sandbox, Call::get(path)).await.status, 200, "{path}");
     }
 }
+
+#[tokio::test]
+async fn only_a_managed_machine_starts_without_a_taken_port_for_domains() {
+    let taken = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut settings = config::Settings::default();
+    settings.listen.functions.set_port(0);
+    settings.listen.events.set_port(0);
+    settings.listen.config.set_port(0);
+    settings.listen.http = Some(taken.local_addr().unwrap());
+    settings.listen.https = Some(([127, 0, 0, 1], 0).into());
+    let error = gateway::Listeners::bind(&settings).unwrap_err().to_string();
+    assert!(error.starts_with("listen.http 127.0.0.1:"), "{error}");
+
+    settings.machine.managed = true;
+    let addresses = gateway::Listeners::bind(&settings).unwrap().addresses();
+    assert!(addresses.http.is_none() && addresses.https.is_some());
+}

@@ -11,6 +11,7 @@ use config::Revision;
 use config::store::retry::OUTAGE_BACKOFF;
 use config::store::{self, Precondition, Transaction, Write};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use protocol::Space;
 use protocol::certificate::AcmeSettings;
 use protocol::time::duration_ms;
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,10 @@ const FAILURE_BACKOFF: Backoff = Backoff::capped(
     Duration::from_secs(2 * 60),
     Duration::from_secs(6 * 60 * 60),
 );
+/// While this many hosts of a space have failed within [`FAILURE_WINDOW_MS`], its other hosts get no first certificate. All spaces
+/// share one account, for which Let's Encrypt allows 300 orders in three hours.
+pub(crate) const FAILED_HOSTS_MAX: usize = 10;
+const FAILURE_WINDOW_MS: u64 = 60 * 60 * 1000;
 const ERROR_CHARS_MAX: usize = 1000;
 
 /// Orders certificates until the future is dropped.
@@ -74,24 +79,31 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
     let claimed = records.orders.iter().filter(|(_, it)| it.is_claimed());
     let claimed = claimed.filter_map(|(key, _)| key.strip_prefix(ORDERS_PREFIX));
     let busy: BTreeSet<&str> = claimed.chain(running.iter().map(String::as_str)).collect();
+    let failed = records.failed_hosts(now_ms.saturating_sub(FAILURE_WINDOW_MS));
+    let must_wait = |space: &Space, host: &str| {
+        let hosts = failed.get(space);
+        hosts.is_some_and(|hosts| hosts.len() >= FAILED_HOSTS_MAX && !hosts.contains(&host))
+    };
     let mut due: Vec<_> = hosts
         .iter()
-        .map(|(space, host)| (host, records.of(space, host)))
-        .filter(|(host, of)| !running.contains(*host) && of.is_claimable(now_ms))
+        .map(|(space, host)| (space, host, records.of(space, host)))
+        .filter(|(_, host, of)| !running.contains(*host) && of.is_claimable(now_ms))
+        .filter(|(space, host, of)| of.issued.is_some() || !must_wait(space, host))
         .collect();
     // Renewals go first, and hosts that keep failing last.
-    due.sort_by_key(|(host, of)| {
+    due.sort_by_key(|(_, host, of)| {
         let failures = of.failure(now_ms).map_or(0, |failure| failure.count);
         (of.issued.is_none(), failures, *host)
     });
     due.truncate(ORDERS_MAX.saturating_sub(busy.len()));
     let mut attempts = Vec::new();
-    for (host, of) in due {
+    for (space, host, of) in due {
         let Some((settings, revision)) = of.settings else {
             continue;
         };
         attempts.push(Attempt {
             inner,
+            space: space.clone(),
             host: host.clone(),
             claim: format!("{}/{:016x}", inner.args.node, rand::random::<u64>()),
             settings: settings.clone(),
@@ -108,6 +120,7 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
 #[derive(Debug)]
 struct Attempt<'a> {
     inner: &'a Inner,
+    space: Space,
     host: String,
     claim: String,
     settings: AcmeSettings,
@@ -311,6 +324,7 @@ impl Attempt<'_> {
                 at_ms,
                 next_attempt_at_ms: at_ms + duration_ms(FAILURE_BACKOFF.pause_at(earlier)),
                 settings: self.settings_revision,
+                space: Some(self.space.clone()),
             }),
         };
         let writes = vec![

@@ -54,6 +54,9 @@ pub(crate) struct OrderFailure {
     pub(crate) next_attempt_at_ms: u64,
     /// The revision of the settings. With other settings, the failure no longer counts.
     pub(crate) settings: Revision,
+    /// The space that had the host.
+    #[serde(default)]
+    pub(crate) space: Option<Space>,
 }
 
 /// A node's copy of the records.
@@ -89,6 +92,23 @@ impl StoredOrder {
 }
 
 impl Records {
+    /// The hosts whose order has failed since a time with the current settings, by space. Their domains may be deleted.
+    pub(crate) fn failed_hosts(&self, since_ms: u64) -> BTreeMap<&Space, Vec<&str>> {
+        let revision = self.settings.as_ref().map(|(_, revision)| *revision);
+        let mut failed = BTreeMap::<_, Vec<_>>::new();
+        for (key, stored) in &self.orders {
+            if let Some(failure) = &stored.order.failure
+                && failure.at_ms >= since_ms
+                && Some(failure.settings) == revision
+                && let Some(space) = &failure.space
+            {
+                let hosts = failed.entry(space).or_default();
+                hosts.extend(key.strip_prefix(ORDERS_PREFIX));
+            }
+        }
+        failed
+    }
+
     /// The records that apply to a host while it belongs to a space.
     pub(crate) fn of<'a>(&'a self, space: &Space, host: &'a str) -> HostRecords<'a> {
         let uploaded_key = UploadedCertificate::key_of(space.as_str(), host);

@@ -9,7 +9,7 @@ use protocol::certificate::{
 use protocol::{ErrorCode, Space};
 use tokio::time::{advance, sleep};
 
-use crate::orders::ORDERS_MAX;
+use crate::orders::{FAILED_HOSTS_MAX, ORDERS_MAX};
 use crate::testing::{Cluster, LIFETIME_MS, acme, now_ms, self_signed, until};
 use crate::{Error, Service, records, replica, sweep};
 
@@ -178,6 +178,31 @@ async fn orders_are_bounded_and_share_one_account() {
             .iter()
             .all(|it| it.account_key == orders[0].account_key)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_hosts_hold_back_only_their_own_space() {
+    let hosts: Vec<_> = (0..40).map(|number| format!("h{number}.{HOST}")).collect();
+    let cluster = Cluster::start(&hosts.iter().map(String::as_str).collect::<Vec<_>>());
+    let (node, other) = (&cluster.nodes[0], "other".parse::<Space>().unwrap());
+    *cluster.authority.refusal.lock() = Some("no A record");
+    node.enable_acme(&acme()).await.unwrap();
+    sleep(MINUTE).await;
+    let ordered = cluster.orders().len();
+    let expected = FAILED_HOSTS_MAX..FAILED_HOSTS_MAX + 2 * ORDERS_MAX;
+    assert!(expected.contains(&ordered), "{ordered}");
+
+    // Failures also count after their domains are deleted.
+    *cluster.authority.refusal.lock() = None;
+    cluster.domains.0.lock().clear();
+    cluster.assign(HOST, "shop");
+    cluster.assign("other.dev", "other");
+    let is_valid = || node.statuses(Some(&other))[0].state == State::Valid;
+    until("the other space has one", 10, is_valid).await;
+    assert_eq!(cluster.orders().len(), ordered + 1);
+
+    advance(MINUTE * 60).await;
+    until("the space orders again", 30, || served(node).is_some()).await;
 }
 
 #[tokio::test(start_paused = true)]

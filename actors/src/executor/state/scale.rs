@@ -1,7 +1,7 @@
 //! Scales pools: stops surplus instances and starts missing ones.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,15 +109,15 @@ impl State {
         self.stop_drained(key, now)
     }
 
-    /// Marks the new pools of functions that have instances here with another record, and hands them the demand for those. The
-    /// current record takes over from no version, since the callers of a version stay with it.
+    /// Marks the new pools of functions that have instances here with another record, and hands them the demand for those. A
+    /// version takes over from itself or an earlier one. The current record takes over from no version, whose callers stay with it.
     pub(super) fn start_ahead(&mut self, opened: &[InstanceKey]) {
         if opened.is_empty() {
             return;
         }
         let id = |entry: &PoolEntry| {
-            let is_version = entry.registered.function.version.is_some();
-            (name_of(&entry.registered), is_version)
+            let version = entry.registered.function.version;
+            (name_of(&entry.registered), version)
         };
         let with_instances = self.active_entries().filter_map(|(_, entry)| {
             let pool = entry.pool.pool().filter(|pool| pool.status().open > 0)?;
@@ -126,12 +126,16 @@ impl State {
             pool.note_need(needed);
             Some((id(entry), (entry.demand.clone(), needed)))
         });
-        let mut running: HashMap<_, _> = with_instances.collect();
-        for key in opened {
-            if let Some(entry) = self.entries.get_mut(key)
-                && let Some((demand, needed)) = running
-                    .remove(&id(entry))
-                    .or_else(|| running.remove(&(name_of(&entry.registered), false)))
+        let mut running: BTreeMap<_, _> = with_instances.collect();
+        let with_id = |key: &InstanceKey| Some((*key, id(self.entries.get(key)?)));
+        let mut opened: Vec<_> = opened.iter().filter_map(with_id).collect();
+        // A changed secret opens a pool for every version, and those that ran come first.
+        opened.sort_by_key(|(_, own)| !running.contains_key(own));
+        for (key, (name, version)) in opened {
+            let mut earlier = running.range((name.clone(), None)..=(name, version));
+            let nearest = earlier.next_back().map(|(nearest, _)| nearest.clone());
+            if let Some((demand, needed)) = nearest.and_then(|nearest| running.remove(&nearest))
+                && let Some(entry) = self.entries.get_mut(&key)
                 && let PoolKind::Pool(pool) = &entry.pool
             {
                 pool.note_need(needed);

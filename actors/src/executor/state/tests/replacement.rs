@@ -126,3 +126,21 @@ async fn instances_of_a_version_start_the_next_version_but_not_the_current_recor
         assert_eq!(starts(&fixture.set_registry(&[&new])), expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn change_of_all_versions_restarts_only_the_one_that_ran() {
+    let version = |number: u32, memory_mb: u32| {
+        function(json!({"version": number, "limits": {"memoryMb": memory_mb}}))
+    };
+    let live = version(2, 32);
+    let mut fixture = StateFixture::new(&[&live]);
+    fixture.start_instance(&live).await.finish(true);
+    let keys = [1, 3, 2].map(|number| {
+        let changed = version(number, 64);
+        assert!(fixture.state.set_record(&changed));
+        changed.key
+    });
+    fixture.state.start_ahead(&keys);
+    let starts_ahead = keys.map(|key| fixture.state.entries[&key].starts_ahead);
+    assert_eq!(starts_ahead, [false, false, true]);
+}

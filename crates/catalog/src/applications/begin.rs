@@ -6,6 +6,7 @@ use config::store::retry::pause_after_conflict;
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
+    ReleasedFunction,
 };
 use protocol::function::Provider;
 use protocol::{ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version};
@@ -16,13 +17,19 @@ use super::lease::Lease;
 use super::plan::{Owners, bounded, dropped_functions, record_change};
 use super::{in_field, refused};
 use crate::records::contended;
-use crate::versions::encode;
+use crate::versions::{encode, is_unchanged};
 use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Rules};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
 
 /// The most bytes of the records of a release. The switch writes them twice, and etcd takes 1.5 MiB.
 const RELEASE_BYTES_MAX: usize = 256 * 1024;
+
+/// The most records of an application. Each function costs the lookup of an image, and each route is compared with all others.
+const RECORDS_MAX: usize = 400;
+
+/// How a client ends the name of an image that it has not built yet.
+const UNBUILT_TAG: &str = ":unbuilt";
 
 /// A deploy or a rollback, as a client asks for it.
 #[derive(Debug, Clone)]
@@ -151,6 +158,12 @@ impl Catalog {
                 "the records of the application have {bytes} bytes, expected at most {RELEASE_BYTES_MAX}"
             )));
         }
+        let count: usize = functions.values().map(count_records).sum();
+        if count > RECORDS_MAX {
+            return Err(invalid(format!(
+                "the application has {count} functions, domains, subscriptions and schedules, expected at most {RECORDS_MAX}"
+            )));
+        }
         for (id, function) in &mut functions {
             let resolved = match request.mode {
                 ReleaseMode::Unbuilt => self.reuse_digest(&mut function.record).await,
@@ -175,14 +188,16 @@ impl Catalog {
         })
     }
 
-    /// Assumes that an image with the name of the stored one is the same.
+    /// Assumes that an image with the name of the stored one is the same, and so is one that is not built. Otherwise that would
+    /// count as a change, for which the caller may lack the rights, or the transaction the room.
     async fn reuse_digest(&self, function: &mut Function) -> Result<(), Error> {
         let (space, id) = (function.space.as_str(), function.function_id.as_str());
         let stored = self.read::<Function>(space, id).await?;
         if let Some(Provider::Container(stored)) = stored.map(|stored| stored.provider)
             && let Provider::Container(container) = &mut function.provider
-            && container.image == stored.image
+            && (container.image == stored.image || container.image.ends_with(UNBUILT_TAG))
         {
+            container.image = stored.image;
             container.digest = stored.digest;
         }
         Ok(())
@@ -222,13 +237,11 @@ impl Catalog {
         };
         for (id, function) in &mut release.functions {
             function.command.clear();
-            // A version that is gone is published again, and the space may no longer use its image.
+            // A version that is gone is published again, and the space may no longer use its image. A function that was deleted
+            // since then may have another version with that number.
             let version = function.version.map_or(0, Version::number);
-            if self
-                .stored_version(space, id.as_str(), version)
-                .await?
-                .is_none()
-            {
+            let stored = self.stored_version(space, id.as_str(), version).await?;
+            if stored.is_none_or(|stored| !is_unchanged(&stored.record, &function.record)) {
                 let checked = function.record.check_adjusted(None, self).boxed().await;
                 checked.map_err(|error| in_field(id, "function", error))?;
             }
@@ -297,6 +310,10 @@ pub(super) fn require_unclaimed(application: &Application) -> Result<(), Error> 
         }
     };
     Err(refused(ErrorCode::Conflict, why))
+}
+
+fn count_records(function: &ReleasedFunction) -> usize {
+    1 + function.domains.len() + function.subscriptions.len() + function.schedules.len()
 }
 
 fn require_room(owners: &Owners) -> Result<(), Error> {

@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use config::Store;
 use config::store::MemoryStore;
 use parking_lot::Mutex;
@@ -7,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::testing::TestCatalog;
-use crate::{Backup, Expected};
+use crate::{Backup, Capabilities, Expected};
 
 /// Notes what it runs, and rejects a program with the word `broken`.
 #[derive(Default)]
@@ -38,6 +40,31 @@ impl Verifier for Runs {
     }
 }
 
+/// A registry that has every image, until it is closed.
+#[derive(Debug, Default)]
+struct Images {
+    is_closed: AtomicBool,
+}
+
+#[async_trait::async_trait]
+impl Capabilities for Images {
+    async fn resolve_image(&self, _: &str) -> Result<String, Failure> {
+        if self.is_closed.load(Ordering::SeqCst) {
+            let (code, effect) = (ErrorCode::ImageNotFound, Effect::Refused);
+            return Err(Failure::new(code, Component::Provider, effect, "closed"));
+        }
+        Ok(format!("sha256:{}", "0".repeat(64)))
+    }
+
+    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
+        self.resolve_image(image).await
+    }
+
+    fn allows_processes(&self) -> bool {
+        false
+    }
+}
+
 struct Shop {
     node: TestCatalog,
     store: Arc<dyn Store>,
@@ -49,6 +76,15 @@ impl Shop {
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
         Self {
             node: TestCatalog::start(Arc::clone(&store)),
+            store,
+            runs: Runs::default(),
+        }
+    }
+
+    fn with_images(images: Arc<Images>) -> Self {
+        let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+        Self {
+            node: TestCatalog::start_with(Arc::clone(&store), images),
             store,
             runs: Runs::default(),
         }
@@ -99,6 +135,11 @@ impl Shop {
 
 fn record(program: &str) -> Value {
     json!({"type": "process", "provider": {"command": [program]}})
+}
+
+/// The spec of a function that runs an image.
+fn container(image: &str) -> Value {
+    json!({"function": {"type": "container", "provider": {"image": image}}})
 }
 
 fn unowned(id: &str) -> Function {
@@ -264,7 +305,9 @@ async fn refused_release_names_its_field_and_stores_nothing() {
     let mut secret = record("api");
     secret["provider"]["secrets"] = json!([{"name": "missing", "env": "A"}]);
     let many = (0..50).map(|n| (format!("f{n}"), json!({"function": record("a")})));
+    let too_many = (0..401).map(|n| (format!("f{n}"), json!({"function": record("a")})));
     for (functions, expected) in [
+        (Value::Object(too_many.collect()), "the application has 401"),
         (
             json!({"web": serving("one", "/")}),
             "functions.web.function: Function \"web\" exists",
@@ -389,4 +432,43 @@ async fn imported_application_is_deleted_with_its_own_records_only() {
     ] {
         assert_eq!(shop.store.count(prefix).await.unwrap(), 0, "{prefix}");
     }
+}
+
+#[tokio::test]
+async fn unbuilt_image_counts_as_unchanged() {
+    let shop = Shop::with_images(Arc::default());
+    shop.apply(deploy(json!({"web": container("web:1")}))).await;
+    for (image, expected) in [("web:unbuilt", 0), ("web:1", 0), ("web:2", 1)] {
+        let request = ReleaseRequest {
+            mode: ReleaseMode::Unbuilt,
+            ..deploy(json!({"web": container(image)}))
+        };
+        let (plan, _) = shop.begin(request).await.unwrap();
+        assert_eq!(plan.changes.len(), expected, "{image}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_checks_the_image_of_a_version_whose_number_was_used_again() {
+    let images = Arc::new(Images::default());
+    let shop = Shop::with_images(Arc::clone(&images));
+    // A personal space uses only public images.
+    let space = accounts::UserId::random().own_space();
+    let in_space = |request: ReleaseRequest| ReleaseRequest {
+        space: space.clone(),
+        ..request
+    };
+    for functions in [
+        json!({"web": container("web:1")}),
+        json!({"api": container("api:1")}),
+        json!({"web": container("web:2")}),
+    ] {
+        let (_, begun) = shop.begin(in_space(deploy(functions))).await.unwrap();
+        begun.unwrap().run(&shop.runs).await.unwrap();
+    }
+    images.is_closed.store(true, Ordering::SeqCst);
+    let rollback = in_space(request(ReleaseSource::Rollback(Some(1))));
+    let why = shop.refusal(rollback).await;
+    let field = "functions.web.function.provider.image: ";
+    assert!(why.starts_with(field), "{why}");
 }

@@ -22,7 +22,7 @@ use crate::{placement, sources};
 
 /// Checks everything but whether the images exist, and stores nothing.
 const DRY_RUN: &str = "dryRun=true&unbuilt=true";
-/// The tag of an image, or the hash of a directory, before the build.
+/// The tag of an image, or the hash of a directory, before the build. The node takes such an image for the one in service.
 const UNBUILT: &str = "unbuilt";
 /// Time limit for git, and for lists that the deploy can do without.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);

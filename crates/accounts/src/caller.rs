@@ -207,6 +207,18 @@ impl Caller {
         })
     }
 
+    /// The caller as people recognise it: its email with the name of its API key, or the kind of its token.
+    pub fn label(&self) -> String {
+        match &self.0 {
+            CallerKind::Operator => "admin token".to_owned(),
+            CallerKind::Instance(_) => "function".to_owned(),
+            CallerKind::Account(account) => match &account.credential {
+                Credential::Session(_) => account.email.clone(),
+                Credential::Key { name, .. } => format!("{} (key {name})", account.email),
+            },
+        }
+    }
+
     /// The caller as the audit log names it.
     pub(crate) fn actor(&self) -> AuditActor {
         let (kind, key) = match &self.0 {
@@ -312,6 +324,14 @@ mod tests {
             expected,
             "{caller:?} {name} {scope:?}"
         );
+    }
+
+    #[test]
+    fn label_names_the_credential() {
+        assert_eq!(caller(Role::Member, session()).label(), "a@b.example");
+        let with_key = caller(Role::Member, key(&[], None));
+        assert_eq!(with_key.label(), "a@b.example (key k)");
+        assert_eq!(Caller::operator().label(), "admin token");
     }
 
     #[test]

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::Catalog;
-use catalog::applications::ReleaseRequest;
+use catalog::applications::{Deploy, ReleaseRequest};
 use futures_util::FutureExt;
 use gateway_core::{Error, Shared};
 use protocol::application::ReleasePlan;
-use tokio::sync::oneshot;
 
 use self::verify::NodeVerifier;
 
@@ -30,31 +29,22 @@ pub async fn sweep(shared: Arc<Shared>) {
     }
 }
 
-/// Begins a release with the rights of `catalog`. It goes on in a task, also when the client disconnects.
+/// Begins a release with the rights of `catalog`. Until it has claimed its application, it ends with the request, so that clients
+/// that disconnect leave no work behind. Then it goes on in a task.
 pub(crate) async fn start(
     shared: &Arc<Shared>,
-    catalog: Catalog,
+    catalog: &Catalog,
     request: ReleaseRequest,
 ) -> Result<ReleasePlan, Error> {
-    let (sender, receiver) = oneshot::channel();
-    let job = run(Arc::clone(shared), catalog, request, sender);
-    shared.tasks.spawn(job.boxed());
-    Ok(receiver.await.map_err(|_| Error::lost())??)
+    let (plan, deploy) = catalog.begin_release(&request).boxed().await?;
+    if let Some(deploy) = deploy {
+        let job = run(NodeVerifier(Arc::clone(shared)), deploy, request);
+        shared.tasks.spawn(job.boxed());
+    }
+    Ok(plan)
 }
 
-async fn run(
-    shared: Arc<Shared>,
-    catalog: Catalog,
-    request: ReleaseRequest,
-    sender: oneshot::Sender<Result<ReleasePlan, catalog::Error>>,
-) {
-    let (answer, deploy) = match catalog.begin_release(&request).boxed().await {
-        Ok((plan, deploy)) => (Ok(plan), deploy),
-        Err(error) => (Err(error), None),
-    };
-    let _ = sender.send(answer);
-    let Some(deploy) = deploy else { return };
-    let verifier = NodeVerifier(shared);
+async fn run(verifier: NodeVerifier, deploy: Deploy, request: ReleaseRequest) {
     if let Err(error) = deploy.run(&verifier).boxed().await {
         tracing::warn!(space = %request.space, application = %request.name, %error, "end of release not stored; a sweep ends it");
     }

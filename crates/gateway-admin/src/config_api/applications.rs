@@ -22,8 +22,8 @@ use utoipa_axum::routes;
 
 use super::{JsonLine, gone, read_body, read_json};
 
-/// The author of a release whose caller has no account.
-const OPERATOR: &str = "operator";
+/// The author of a release on a node without authentication.
+const ANONYMOUS: &str = "anonymous";
 
 /// The applications of a space.
 #[derive(Serialize, ToSchema)]
@@ -242,15 +242,20 @@ async fn release(
         (true, true) => ReleaseMode::Unbuilt,
         (false, true) => return Err(Error::invalid("unbuilt is true, expected dryRun=true too")),
     };
+    let author = if shared.requires_token {
+        caller.label()
+    } else {
+        ANONYMOUS.to_owned()
+    };
     let request = ReleaseRequest {
         space,
         name,
-        author: caller.email().unwrap_or(OPERATOR).to_owned(),
+        author,
         source,
         mode,
     };
     let catalog = shared.catalog().on_behalf_of(caller);
-    let plan = crate::releases::start(shared, catalog, request).await?;
+    let plan = crate::releases::start(shared, &catalog, request).await?;
     let status = match plan.release {
         Some(_) => StatusCode::ACCEPTED,
         None => StatusCode::OK,

@@ -44,6 +44,7 @@ pub use pools::Pools;
 pub use runs::Runs;
 
 use crate::function_log;
+use crate::log_sweep::LogSweep;
 use crate::remotes::Remotes;
 use crate::router::RouteTable;
 use crate::router::site_reader::SiteReader;
@@ -74,6 +75,7 @@ pub(crate) struct Args {
     pub(crate) pool_checks: PoolChecks,
     pub(crate) journal: Journal,
     pub(crate) outputs: Outputs,
+    pub(crate) log_sweep: LogSweep,
     pub(crate) remotes: Remotes,
     pub(crate) secrets: SecretResolver,
     pub(crate) registry: Reader<Registry>,
@@ -192,6 +194,7 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
         Message::ReconcileDue,
     );
     spawn(Box::pin(args.journal.clone().lower_records_later()));
+    spawn(Box::pin(args.log_sweep.clone().run()));
     let (executor, mut changes) = (mailbox.clone(), args.registry.changes());
     changes.mark_changed();
     spawn(Box::pin(async move {
@@ -341,8 +344,13 @@ impl Incarnation {
 
     fn execute(&self, action: Action) {
         match action {
-            Action::Forget { space, id } => {
-                self.args.outputs.forget(&space, &id);
+            Action::Forget { name, keeps_logs } => {
+                let (space, id) = name;
+                if keeps_logs {
+                    self.args.outputs.forget_in_memory(&space, &id);
+                } else {
+                    self.args.outputs.forget(&space, &id);
+                }
                 self.args.remotes.forget(&space, &id);
             }
             Action::Start {

@@ -9,6 +9,7 @@ mod fixtures;
 mod function_log;
 pub mod images;
 pub mod invoker;
+mod log_sweep;
 pub mod output;
 pub mod processors;
 pub mod queries;

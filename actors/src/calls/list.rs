@@ -2,6 +2,7 @@
 
 use catalog::{Reader, Registry};
 use log_store::{CALLER_LEFT, Call, Functions, LogStore};
+use protocol::application::Application;
 use protocol::{Failure, InvocationId, Version};
 use providers::output::now_us;
 
@@ -55,7 +56,7 @@ pub struct ListedCall<'a> {
 }
 
 /// Answers the log store from the registry.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RegisteredFunctions(pub(crate) Reader<Registry>);
 
 impl<'a> ListedCall<'a> {
@@ -128,7 +129,12 @@ impl Drop for ListedCall<'_> {
 impl Functions for RegisteredFunctions {
     fn may_exist(&self, space: &str, id: &str) -> bool {
         let registry = self.0.load();
-        !registry.is_loaded || registry.functions.get(space, id).is_some()
+        // The function may be one that a release has removed, and its records explain why the release failed.
+        let has_application = || {
+            let mut applications = registry.table::<Application>().of_space(space);
+            applications.next().is_some()
+        };
+        !registry.is_loaded || registry.functions.get(space, id).is_some() || has_application()
     }
 
     fn release(&self, space: &str, id: &str, version: Option<Version>) -> Option<u64> {

@@ -17,6 +17,7 @@ use super::pool::Pool;
 use super::pool_checks::PoolChecks;
 use super::runs::Runs;
 use super::{PoolKind, Pools};
+use crate::calls::FunctionKey;
 use crate::router::plan::Plan;
 
 mod active;
@@ -58,8 +59,8 @@ pub(super) enum Action {
     },
     /// Freeze or thaw an instance, or take memory back from it.
     Freezer { kind: Kind, task: FreezerTask },
-    /// Delete what is kept of a function that is gone.
-    Forget { space: Space, id: FunctionId },
+    /// Delete what is kept of a function that is gone; with `keeps_logs`, not its logs and calls on the disk.
+    Forget { name: FunctionKey, keeps_logs: bool },
 }
 
 /// What the executor needs besides its own state; each incarnation gets a copy.
@@ -415,8 +416,8 @@ impl State {
             let name = name_of(&entry.registered);
             // A start that was under way when the function was deleted may have written output since.
             if self.clear_history_if_deleted(&entry.registered) {
-                let (space, id) = name.clone();
-                actions.push(Action::Forget { space, id });
+                let (name, keeps_logs) = (name.clone(), true);
+                actions.push(Action::Forget { name, keeps_logs });
             }
             if entry.pool.pool().is_some()
                 && let Some((_, pools)) = self.histories.get_mut(&name)

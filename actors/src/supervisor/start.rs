@@ -29,6 +29,7 @@ use crate::executor::pool_checks::PoolChecks;
 use crate::executor::{self, Budget, Journal, Launchers, Pools};
 use crate::images::Images;
 use crate::invoker::{self, InFlight, Invoker, Propagate};
+use crate::log_sweep::LogSweep;
 use crate::output::ClusterOutput;
 use crate::processors::ProcessorMeter;
 use crate::queries::PeerQueries;
@@ -203,6 +204,12 @@ impl Startup {
                 pool_checks: PoolChecks::default(),
                 journal: parts.journal.clone(),
                 outputs: parts.outputs.clone(),
+                log_sweep: LogSweep {
+                    disk: parts.outputs.disk().clone(),
+                    functions: RegisteredFunctions(self.registry.reader()),
+                    store: Arc::clone(&parts.store),
+                    age_max: settings.logs.disk_age_max,
+                },
                 remotes: parts.remotes.clone(),
                 secrets: self.secrets.clone(),
                 registry: self.registry.reader(),

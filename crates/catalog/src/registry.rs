@@ -9,6 +9,7 @@ use protocol::subscription::EventType;
 use protocol::{
     EventTypeRecord, Function, FunctionId, InstanceKey, Record, ScheduleRecord, SecretRecord, Space,
 };
+use tokio::time::Instant;
 
 mod changes;
 mod cors;
@@ -42,6 +43,8 @@ pub struct Registry {
     pub is_loaded: bool,
     /// The functions.
     pub functions: Table<Function>,
+    /// When a listing last replaced them. A function that a listing lacks was not always deleted: the store may have been restored.
+    pub functions_listed_at: Option<Instant>,
     /// The subscriptions.
     pub subscriptions: Subscriptions,
     /// The CORS configurations.

@@ -70,7 +70,7 @@ pub(crate) fn open(path: &Path) -> Result<(Database, Sizes), redb::Error> {
     Ok((database, sizes))
 }
 
-fn read_sizes(database: &Database) -> Result<Sizes, redb::Error> {
+pub(crate) fn read_sizes(database: &Database) -> Result<Sizes, redb::Error> {
     let transaction = database.begin_read()?;
     let table = transaction.open_table(SIZES)?;
     let mut sizes = Sizes::new();

@@ -1,5 +1,6 @@
 //! The handle by which a node adds and searches records.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -19,6 +20,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::buffer::{Added, Buffers, Key};
+use crate::file;
 use crate::record::{Call, FunctionKey, Kind, Line};
 use crate::search::{Filter, Found, FoundCall, FoundLine, Search};
 use crate::writer::{Request, Writer};
@@ -50,7 +52,7 @@ pub struct Args {
 
 /// What the store needs to know of the cluster's functions. Never asked while a record is added.
 pub trait Functions: Send + Sync + fmt::Debug {
-    /// False only if the function is known not to exist.
+    /// Whether records of a function are written and shown. Stored ones stay until they expire or [`LogStore::forget`] is called.
     fn may_exist(&self, space: &str, id: &str) -> bool;
 
     /// The release that runs this version.
@@ -160,6 +162,19 @@ impl LogStore {
             handle.shared.buffers.forget((space.clone(), id.clone()));
             handle.request_write();
         }
+    }
+
+    /// Lists the functions that have records, also those that no longer exist.
+    ///
+    /// # Errors
+    /// As [`Self::lines`].
+    pub async fn stored_functions(&self) -> Result<BTreeSet<FunctionKey>, Error> {
+        let searched = self.search(|search| file::read_sizes(search.database));
+        let (sizes, _) = searched.await?;
+        let names = sizes.into_keys().filter_map(|(space, id, _)| {
+            Some((space.parse::<Space>().ok()?, id.parse::<FunctionId>().ok()?))
+        });
+        Ok(names.collect())
     }
 
     /// Finds the newest lines that pass a filter.

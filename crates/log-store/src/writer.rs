@@ -23,7 +23,7 @@ use crate::store::{Error, Shared};
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait after a failure or when a buffer fills, which limits the commits per second.
 const EARLY_WRITE_DELAY: Duration = Duration::from_millis(100);
-/// How often expired records and those of deleted functions are removed.
+/// How often expired records are removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(3600);
 /// What the file may take besides one and a half times its limit before it is compacted.
@@ -188,11 +188,6 @@ impl Writer {
             let series = |kind: u8| (space.to_string(), function.to_string(), kind);
             let stored = self.sizes.range(series(0)..=series(u8::MAX));
             change.removed.extend(stored.map(|(key, _)| key.clone()));
-        }
-        if is_sweep {
-            let all = self.sizes.keys();
-            let deleted = all.filter(|series| !self.shared.exists(&series.0, &series.1));
-            change.removed.extend(deleted.cloned());
         }
         for (key, batch) in batches {
             let (space, function) = names(key);

@@ -208,6 +208,11 @@ impl Outputs {
         self.shared.disk.forget(space, function_id);
     }
 
+    /// Like [`Self::forget`], but leaves what is on the disk.
+    pub fn forget_in_memory(&self, space: &Space, function_id: &FunctionId) {
+        self.shared.store.lock().forget(space, function_id);
+    }
+
     /// The text without line ends, and cut at the limit of a line.
     fn one_line(&self, text: &str) -> String {
         let mut line = text.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use catalog::registry::{FunctionChanges, Registered, Registry};
+use protocol::application::Application;
 use protocol::{FunctionId, Space};
 
 use super::{Action, name_of};
@@ -36,12 +37,30 @@ impl KnownFunctions {
     pub(super) fn on_registry(&mut self, registry: &Registry) -> (FunctionChanges, Vec<Action>) {
         let mut changes = registry.function_changes_since(&self.registry);
         changes.removed.append(&mut self.inherited);
-        self.registry = registry.clone();
+        let earlier = std::mem::replace(&mut self.registry, registry.clone());
+        let is_listed = earlier.functions_listed_at != registry.functions_listed_at;
         let gone = changes.removed.iter().filter(|old| is_gone(old, registry));
         let gone: BTreeSet<_> = gone.map(|old| name_of(old)).collect();
-        let forget = |(space, id)| Action::Forget { space, id };
+        let forget = |(space, id): (Space, FunctionId)| Action::Forget {
+            keeps_logs: is_listed
+                || is_in_release(&earlier, &space, &id)
+                || is_in_release(registry, &space, &id),
+            name: (space, id),
+        };
         (changes, gone.into_iter().map(forget).collect())
     }
+}
+
+/// Whether a release that is under way replaces or removes a function.
+fn is_in_release(registry: &Registry, space: &Space, id: &FunctionId) -> bool {
+    let mut applications = registry.table::<Application>().of_space(space.as_str());
+    applications.any(|stored| {
+        let application = &stored.record;
+        application.claim.as_ref().is_some_and(|claim| {
+            claim.release.is_some()
+                && (claim.leftovers.contains(id) || application.functions.contains_key(id))
+        })
+    })
 }
 
 /// The type of webhooks. What is kept of a webhook belongs to its URL.
@@ -76,9 +95,9 @@ mod tests {
         let new = new.map(|new| registered("f", new));
         let (_, actions) = known.on_registry(&registry(&new.iter().collect::<Vec<_>>()));
         assert!(
-            actions
-                .iter()
-                .all(|action| matches!(action, Action::Forget { id, .. } if id.as_str() == "f"))
+            actions.iter().all(
+                |action| matches!(action, Action::Forget { name, .. } if name.1.as_str() == "f")
+            )
         );
         actions.len()
     }
@@ -98,6 +117,37 @@ mod tests {
         let slower =
             json!({"type": "http", "provider": {"url": "http://a"}, "limits": {"timeoutMs": 7}});
         assert_eq!(forgotten(&webhook("http://a"), Some(&slower)), 0);
+    }
+
+    #[test]
+    fn logs_stay_unless_a_user_deletes_the_function_or_its_application() {
+        let release = json!({"lease": "l", "release": 1, "leftovers": ["f"]});
+        let other_release = json!({"lease": "l", "release": 1, "leftovers": ["g"]});
+        let deletion = json!({"lease": "l", "leftovers": ["f"]});
+        for (claim, is_listed, expected) in [
+            (Value::Null, false, false),
+            (Value::Null, true, true),
+            (release, false, true),
+            (other_release, false, false),
+            (deletion, false, false),
+        ] {
+            let application = json!({"space": "default", "name": "shop", "claim": claim});
+            let application: Application = serde_json::from_value(application).unwrap();
+            let mut before = registry(&[&registered("f", &json!({}))]);
+            before.insert::<Application>(catalog::Versioned {
+                record: Arc::new(application),
+                revision: config::Revision(1),
+            });
+            let mut after = registry(&[]);
+            after.functions_listed_at = is_listed.then(tokio::time::Instant::now);
+            let mut known = KnownFunctions::default();
+            known.on_registry(&before);
+            let (_, actions) = known.on_registry(&after);
+            assert!(
+                matches!(actions[..], [Action::Forget { keeps_logs, .. }] if keeps_logs == expected),
+                "{claim} {is_listed}"
+            );
+        }
     }
 
     #[test]

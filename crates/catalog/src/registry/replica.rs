@@ -95,6 +95,9 @@ impl Replica {
         let mut registry = Registry::clone(&self.registry);
         let changed = match prefix {
             Function::PREFIX => {
+                if events.iter().any(|it| matches!(it, WatchEvent::Reset(_))) {
+                    registry.functions_listed_at = Some(begun);
+                }
                 let applied = self.functions.apply(events);
                 let secrets = registry.tables.get::<SecretRecord>();
                 let complete = |stored: &Arc<Registered>| with_secrets(stored, secrets, None);

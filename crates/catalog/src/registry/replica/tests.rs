@@ -35,6 +35,7 @@ fn changes_and_resets_are_applied() {
             revision: Revision(2),
         },
     );
+    let listed_at = state.registry().functions_listed_at.unwrap();
     let changes = vec![
         Change::Deleted("functions/default/a".into()),
         Change::Put(entry("c", 3)),
@@ -48,6 +49,7 @@ fn changes_and_resets_are_applied() {
     );
     assert_eq!(ids(&state), ["b", "c"]);
     assert_eq!(state.registry().revision, Revision(3));
+    assert_eq!(state.registry().functions_listed_at, Some(listed_at));
     state.on_listing(
         Function::PREFIX,
         Listing {
@@ -60,6 +62,7 @@ fn changes_and_resets_are_applied() {
         ["d"],
         "a reset removes records that were deleted in between"
     );
+    assert_ne!(state.registry().functions_listed_at, Some(listed_at));
 }
 
 #[test]

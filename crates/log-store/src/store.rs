@@ -1,15 +1,15 @@
 //! The handle by which a node adds and searches records.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use metrics::Counter;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use protocol::time::duration_ms;
 use protocol::{FunctionId, Space, Version};
 use redb::Database;
@@ -75,6 +75,8 @@ struct Handle {
     shared: Arc<Shared>,
     requests: SyncSender<Request>,
     searches: Arc<Semaphore>,
+    /// One permit for each space that searches now, so that no space has all of `searches`. The whole node counts as one.
+    space_searches: Mutex<HashMap<Option<Space>, Weak<Semaphore>>>,
 }
 
 /// What the handles share with the writer.
@@ -118,6 +120,7 @@ impl LogStore {
             shared,
             requests,
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            space_searches: Mutex::default(),
         }))))
     }
 
@@ -169,7 +172,7 @@ impl LogStore {
     /// # Errors
     /// As [`Self::lines`].
     pub async fn stored_functions(&self) -> Result<BTreeSet<FunctionKey>, Error> {
-        let searched = self.search(|search| file::read_sizes(search.database));
+        let searched = self.search(None, |search| file::read_sizes(search.database));
         let (sizes, _) = searched.await?;
         let names = sizes.into_keys().filter_map(|(space, id, _)| {
             Some((space.parse::<Space>().ok()?, id.parse::<FunctionId>().ok()?))
@@ -182,7 +185,8 @@ impl LogStore {
     /// # Errors
     /// When the file cannot be searched now.
     pub async fn lines(&self, filter: Filter) -> Result<Found<FoundLine>, Error> {
-        let searched = self.search(move |search| search.lines(&filter, false));
+        let space = Some(filter.space.clone());
+        let searched = self.search(space, move |search| search.lines(&filter, false));
         let (mut found, is_complete) = searched.await?;
         found.is_partial |= !is_complete;
         Ok(found)
@@ -193,7 +197,8 @@ impl LogStore {
     /// # Errors
     /// As [`Self::lines`].
     pub async fn earlier_lines(&self, filter: Filter) -> Result<Vec<FoundLine>, Error> {
-        let searched = self.search(move |search| search.lines(&filter, true));
+        let space = Some(filter.space.clone());
+        let searched = self.search(space, move |search| search.lines(&filter, true));
         Ok(searched.await?.0.records)
     }
 
@@ -202,7 +207,9 @@ impl LogStore {
     /// # Errors
     /// As [`Self::lines`].
     pub async fn calls(&self, filter: Filter) -> Result<Found<FoundCall>, Error> {
-        let (mut found, is_complete) = self.search(move |search| search.calls(&filter)).await?;
+        let space = Some(filter.space.clone());
+        let searched = self.search(space, move |search| search.calls(&filter));
+        let (mut found, is_complete) = searched.await?;
         found.is_partial |= !is_complete;
         Ok(found)
     }
@@ -217,7 +224,7 @@ impl LogStore {
         since_ms: u64,
         add: impl Fn(&mut Sum, u64, T) + Send + 'static,
     ) -> Result<Sum, Error> {
-        let searched = self.search(move |search| {
+        let searched = self.search(space.clone(), move |search| {
             let mut sum = Sum::default();
             let space = space.as_ref().map_or("", Space::as_str);
             let function = function.as_ref().map(FunctionId::as_str);
@@ -251,24 +258,27 @@ impl LogStore {
     /// Reads the file on a blocking thread, after the waiting records were written. Also returns whether they were.
     async fn search<T: Send + 'static>(
         &self,
+        space: Option<Space>,
         read: impl FnOnce(&Search<'_>) -> Result<T, redb::Error> + Send + 'static,
     ) -> Result<(T, bool), Error> {
         let closed = || Error::Unavailable("it is closed".to_owned());
         let handle = self.0.as_ref().ok_or_else(closed)?;
-        let turn = async {
+        let of_space = handle.searches_of(space);
+        let turn = async move {
+            let space_permit = of_space.acquire_owned().await.map_err(|_| closed())?;
             let permit = Arc::clone(&handle.searches).acquire_owned().await;
             let permit = permit.map_err(|_| closed())?;
             let (reply, flushed) = oneshot::channel();
             let asked = handle.requests.try_send(Request::Flush(reply));
             asked.map_err(|_| Error::Busy)?;
             let is_complete = flushed.await.map_err(|_| closed())??;
-            Ok::<_, Error>((permit, is_complete))
+            Ok::<_, Error>(((space_permit, permit), is_complete))
         };
         let turn = timeout(STEP_TIME_MAX, turn).await;
-        let (permit, is_complete) = turn.map_err(|_| Error::Busy)??;
+        let (permits, is_complete) = turn.map_err(|_| Error::Busy)??;
         let shared = Arc::clone(&handle.shared);
         let reading = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
+            let _permits = permits;
             let deadline = Instant::now() + STEP_TIME_MAX;
             let database = shared.database.read();
             let search = Search {
@@ -286,6 +296,17 @@ impl LogStore {
 }
 
 impl Handle {
+    fn searches_of(&self, space: Option<Space>) -> Arc<Semaphore> {
+        let mut all = self.space_searches.lock();
+        if let Some(in_use) = all.get(&space).and_then(Weak::upgrade) {
+            return in_use;
+        }
+        all.retain(|_, semaphore| semaphore.strong_count() > 0);
+        let semaphore = Arc::new(Semaphore::new(1));
+        all.insert(space, Arc::downgrade(&semaphore));
+        semaphore
+    }
+
     /// Wakes the writer, once between two writes.
     fn request_write(&self) {
         let is_requested = &self.shared.is_write_requested;

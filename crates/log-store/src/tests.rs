@@ -1,4 +1,5 @@
 use std::path::Path;
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use protocol::Version;
@@ -146,6 +147,29 @@ async fn counts_of_node_and_space_are_summed_separately() {
         let sum = store.sum_counts((space, None), now, add).await;
         assert_eq!(sum.unwrap(), expected);
     }
+}
+
+#[tokio::test]
+async fn slow_searches_of_one_space_do_not_block_another() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path());
+    store.add_counts(Some(key("shop", "web")), now_ms(), &1_u64);
+    let slow = |gate: Receiver<()>| {
+        let add = move |sum: &mut u64, _: u64, count: u64| {
+            gate.recv().unwrap_err();
+            *sum += count;
+        };
+        store.sum_counts((Some(shop().space), None), 0, add)
+    };
+    let ((first_hold, first), (second_hold, second)) = (channel::<()>(), channel::<()>());
+    let other = async {
+        let found = store.lines(Filter::new(key("other", "web").0, 1)).await;
+        drop((first_hold, second_hold));
+        found
+    };
+    let (first, second, other) = tokio::join!(slow(first), slow(second), other);
+    assert!(other.unwrap().records.is_empty());
+    assert_eq!((first.unwrap(), second.unwrap()), (1, 1));
 }
 
 #[tokio::test]

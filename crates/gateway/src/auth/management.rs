@@ -1,7 +1,7 @@
 //! What a request to the management APIs concerns, by its method and path alone.
 
 use accounts::Caller;
-use http::Method;
+use http::{Method, Uri};
 use protocol::Space;
 
 use super::required_access::QUERIES;
@@ -26,12 +26,33 @@ pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool
         ] if is_lambda => !is_post,
         ["api", "v1", "functions", _, ..]
         | ["api", "v1", "users", "login" | "refresh" | "logout"] => !is_post,
+        ["v1", "spaces", _, "functions", _, "check"] | ["v1", "spaces", _, "missing-blobs"] => {
+            !is_post
+        }
         ["v1", "spaces", _, ref below @ ..] => {
             !(is_post && QUERIES.contains(&below.join("/").as_str()))
         }
         ["v1" | "api", ..] => true,
         _ => is_lambda || listener == Listener::Config,
     }
+}
+
+/// Whether a request asks for a dry run, of a route that has them. Others would ignore the parameter, and change something.
+pub(crate) fn is_dry_run(method: &Method, uri: &Uri) -> bool {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    *method == Method::POST
+        && parameters.any(|pair| pair == "dryRun=true")
+        && matches!(
+            segments(uri.path())[..],
+            [
+                "v1",
+                "spaces",
+                _,
+                "applications",
+                _,
+                "releases" | "rollback"
+            ]
+        )
 }
 
 /// The space that a request acts in; `None` if it concerns the cluster or an account.
@@ -56,6 +77,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_releases_have_dry_runs() {
+        for (target, expected) in [
+            ("applications/a/releases?dryRun=true&unbuilt=true", true),
+            ("applications/a/rollback?dryRun=true", true),
+            ("applications/a/releases?dryRun=false", false),
+            ("applications/a/releases?x=dryRun=true", false),
+            ("functions?dryRun=true", false),
+        ] {
+            let uri: Uri = format!("/v1/spaces/team/{target}").parse().unwrap();
+            assert_eq!(is_dry_run(&Method::POST, &uri), expected, "{target}");
+        }
+    }
+
+    #[test]
     fn all_but_reads_and_calls_are_changes() {
         use Listener::{Config, Events, Functions};
         for (listener, line, expected) in [
@@ -63,6 +98,8 @@ mod tests {
             (Config, "PATCH /v1/users/7", true),
             (Config, "POST /v1/spaces/team/added-later", true),
             (Config, "POST /v1/spaces/team/events/match", false),
+            (Config, "POST /v1/spaces/team/functions/f/check", false),
+            (Config, "POST /v1/spaces/team/missing-blobs", false),
             (Config, "POST /debug/actors/router/kill", true),
             (Events, "POST /v1/spaces/team/functions", false),
             (Functions, "POST /api/v1/functions", true),

@@ -9,7 +9,7 @@ use http::{Method, Response, StatusCode, Uri};
 use serde_json::Value;
 
 use super::json;
-use crate::auth::management::{is_change, space_of};
+use crate::auth::management::{is_change, is_dry_run, space_of};
 use crate::listener::Listener;
 
 /// The most bytes of a path or a name in an entry.
@@ -19,13 +19,12 @@ const TEXT_BYTES_MAX: usize = 400;
 const METHOD_BYTES_MAX: usize = 16;
 
 /// The parameters of a query that say what a request changes. Others may be credentials.
-const RECORDED_PARAMETERS: [&str; 8] = [
+const RECORDED_PARAMETERS: [&str; 7] = [
     "name",
     "id",
     "space",
     "function",
     "force",
-    "dryRun",
     "Qualifier",
     "tagKeys",
 ];
@@ -55,7 +54,7 @@ impl PendingEntry {
     /// `None` if the request changes nothing. Client and caller are in its extensions.
     pub(super) fn begin(shared: &Shared, listener: Listener, parts: &Parts) -> Option<Self> {
         let path = parts.uri.path();
-        if !is_change(listener, &parts.method, path) {
+        if !is_change(listener, &parts.method, path) || is_dry_run(&parts.method, &parts.uri) {
             return None;
         }
         let caller = parts.extensions.get::<Caller>();

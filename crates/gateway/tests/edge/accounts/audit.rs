@@ -34,11 +34,13 @@ async fn changes_of_all_apis_are_recorded_without_bodies() {
     let create = || Call::post("/v1/spaces/team/functions?token=s3cret", record.to_string());
     let delete = |path: &str| Call::new("DELETE", path);
     let invoke = Call::post("/invoke", r#"{"function_name":"f","space":"team"}"#);
+    let dry_run = Call::post("/v1/spaces/team/applications/a/rollback?dryRun=true", "");
     let new_key = Call::post("/api/v1/keys", "{}");
     for (address, call, token, status) in [
         (config, create(), "", 401),
         (config, create(), stranger, 403),
         (config, create(), member, 201),
+        (config, dry_run, member, 404),
         (config, Call::get("/v1/audit"), member, 403),
         (functions, invoke, member, 200),
         (functions, new_key, member, 400),

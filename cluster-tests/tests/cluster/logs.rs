@@ -55,3 +55,20 @@ async fn failed_call_and_its_output_are_found_after_a_restart() {
     assert_eq!(steps.len(), 168);
     assert!(steps.iter().any(|step| step["p50Ms"].is_number()), "{week}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_run_is_listed_with_its_trigger() {
+    let sandbox = Sandbox::processes(1).await;
+    let record = Record::command("report", ["/bin/sh", "-c", "cat"]).stdio();
+    sandbox.register(&record).await;
+    let node = sandbox.node(0);
+    let schedule = json!({"scheduleId": "often", "every": "1s", "eventType": "report.due", "functionId": "report"});
+    let path = "/v1/spaces/default/schedules";
+    let created = node.config(Method::POST, path, Some(&schedule)).await;
+    assert_eq!(created.status, 201, "{created:?}");
+    until("the run is listed", WAIT_MAX, || async {
+        let list = read_json(&node, "calls?function=report").await;
+        list["calls"][0]["trigger"] == "schedule"
+    })
+    .await;
+}

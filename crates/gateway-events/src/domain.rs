@@ -163,6 +163,7 @@ pub async fn answer_domain(
         let target = ProxyTarget {
             space: &domain.space,
             function_id: &domain.function_id,
+            alias: domain.alias.as_ref(),
             version: callee.version,
             begun: callee.admitted.begun,
             authorization: authorization

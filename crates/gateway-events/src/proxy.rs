@@ -11,6 +11,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Response, header};
 use http1::server::Incoming;
 use protocol::function::Contract;
+use protocol::id::AliasName;
 use protocol::invocation::{AnswerRule, Call, RequestStream, TraceContext};
 use protocol::{Function, FunctionId, InvocationId, Space, Version};
 use tokio::time::Instant;
@@ -20,6 +21,7 @@ use crate::call::streamed;
 use crate::request_headers::passed_headers;
 
 mod answer;
+mod close_frame;
 mod upload;
 mod websocket;
 
@@ -30,6 +32,8 @@ const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) struct ProxyTarget<'a> {
     pub(crate) space: &'a Space,
     pub(crate) function_id: &'a FunctionId,
+    /// The alias that led to the version.
+    pub(crate) alias: Option<&'a AliasName>,
     pub(crate) version: Option<Version>,
     /// When the client's request began, if an authorizer was called.
     pub(crate) begun: Option<Instant>,

@@ -1,4 +1,4 @@
-//! Passes a WebSocket through as bytes. The function makes the handshake, and frames are not parsed.
+//! Passes a WebSocket through as bytes. The function makes the handshake.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,6 +21,7 @@ use protocol::time::duration_ms;
 use protocol::{Alias, FunctionId, Space, Version};
 use tokio::time::{Instant, sleep};
 
+use super::close_frame::end_with_close_frame;
 use super::{ProxyRequest, ProxyTarget, answer, takes_streams};
 
 /// When a byte last passed in either direction.
@@ -29,12 +30,12 @@ struct Traffic {
     last_ms: AtomicU64,
 }
 
-/// The version that a WebSocket goes to, and the aliases that led there when it was opened.
+/// The version that a WebSocket goes to, and the alias that led there.
 struct Route {
     space: Space,
     function_id: FunctionId,
     version: Option<Version>,
-    aliases: Vec<AliasName>,
+    alias: Option<AliasName>,
 }
 
 /// Counts an open WebSocket until it is dropped.
@@ -64,7 +65,7 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
         return Err(Error::upgrade("websocket"));
     }
     let permit = shared.shares.enter_websocket(request.target.space)?;
-    let route = Route::new(&shared.node.registry(), request.target);
+    let route = Route::new(request.target);
     let traffic = Arc::new(Traffic::new());
     let (tunnel, from_client) = Tunnel::new();
     let kind = StreamKind::WebSocket {
@@ -86,6 +87,7 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
     };
     let body = close_when_idle(from_function, traffic, limits.websocket_idle_timeout);
     let body = close_when_retired(body, limits.websocket_grace, is_retired);
+    let body = end_with_close_frame(body);
     let (open, invocation) = (OpenSocket::new(permit), request.id.clone());
     let body = body.on_end(move |ended| {
         drop(open);
@@ -148,25 +150,21 @@ impl Traffic {
 }
 
 impl Route {
-    fn new(registry: &Registry, target: &ProxyTarget<'_>) -> Self {
-        let versions = registry.versions_of(target.space, target.function_id);
-        let aliases = versions.into_iter().flat_map(|versions| &versions.aliases);
-        let aliases = aliases.filter(|(_, alias)| leads_to(&alias.record, target.version));
+    fn new(target: &ProxyTarget<'_>) -> Self {
         Self {
             space: target.space.clone(),
             function_id: target.function_id.clone(),
             version: target.version,
-            aliases: aliases.map(|(name, _)| name.clone()).collect(),
+            alias: target.alias.cloned(),
         }
     }
 
-    /// Whether an alias has left the version. Domains reach versions only through aliases, so one without any was just left.
+    /// Whether the alias has left the version.
     fn has_moved(&self, registry: &Registry) -> bool {
-        let has_left = |name: &AliasName| {
+        self.alias.as_ref().is_some_and(|name| {
             let alias = registry.alias(&self.space, &self.function_id, name);
             alias.is_none_or(|alias| !leads_to(&alias.record, self.version))
-        };
-        (self.version.is_some() && self.aliases.is_empty()) || self.aliases.iter().any(has_left)
+        })
     }
 }
 

@@ -42,3 +42,4 @@ mod spaceless;
 mod subscriptions;
 mod support;
 mod versions;
+mod websockets;

@@ -9,7 +9,6 @@ use std::time::Duration;
 use gateway_core::AnswerBody;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body;
-use http_body_util::BodyExt;
 use http1::server::{FieldLines, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
@@ -23,9 +22,11 @@ use super::connection::{CLOSE_DELAY, Connected, Welcome};
 use crate::surface::Surface;
 
 mod pace;
+mod request_body;
 mod streams;
 
 use pace::Paced;
+use request_body::RequestBody;
 use streams::{Executor, Streams};
 
 /// Bytes that a client may send before they are read: of one request's body, and of all bodies on a connection.
@@ -56,7 +57,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     // Cancelled with the listener, or alone: when the process runs short of files, and when the node drains.
     let close = surface.closing.child_token();
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
-        let mut request = request.map(|body| Incoming::new(body.map_err(std::io::Error::other)));
+        let mut request = request.map(|body| Incoming::new(RequestBody(body)));
         let (surface, sender, close) = (Arc::clone(&surface), Arc::clone(&sender), close.clone());
         async move {
             let is_head = request.method() == Method::HEAD;

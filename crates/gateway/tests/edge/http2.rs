@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use protocol::invocation::StreamKind;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -275,4 +277,36 @@ async fn domain_is_found_by_its_authority_and_gets_no_hsts() {
         let other = send(&mut client, request("GET", "/", "")).await;
         assert_eq!(other.status(), StatusCode::NOT_FOUND);
     }
+}
+
+#[tokio::test]
+async fn upload_larger_than_the_windows_is_streamed() {
+    const BYTES: usize = 3 << 20;
+    let secure = Secure::start();
+    let (sandbox, addresses) = (&secure.sandbox, secure.sandbox.addresses);
+    let (mut admin, _task) = secure.client(addresses.config).await;
+    let domain = serde_json::json!({"name": "shop.example", "functionId": "web"});
+    let function = crate::websockets::web_server("1");
+    for (kind, record) in [("functions", function), ("domains", domain)] {
+        let path = format!("/v1/spaces/default/{kind}");
+        let answer = send(&mut admin, request("POST", &path, record.to_string())).await;
+        assert_eq!(answer.status(), StatusCode::CREATED, "{answer:?}");
+    }
+    crate::domains::serve_records(sandbox).await;
+    sandbox
+        .node
+        .on_invoke(async |request: actors::invoker::Request| {
+            let sent = request.call.and_then(|call| call.stream.clone()).unwrap();
+            assert_eq!(sent.kind, StreamKind::Length(BYTES as u64));
+            let (mut pieces, mut bytes) = (sent.take().unwrap(), 0_usize);
+            while let Some(piece) = pieces.next().await {
+                bytes += piece.unwrap().len();
+            }
+            Ok(replied(Some("text/plain"), bytes.to_string()))
+        });
+    let (mut client, _task) = secure.client(addresses.https.unwrap()).await;
+    let body = Full::new(Bytes::from(vec![7_u8; BYTES]));
+    let upload = Request::put("https://shop.example/").body(body).unwrap();
+    let answer = send(&mut client, upload).await;
+    assert_eq!(*answer.body(), BYTES.to_string());
 }

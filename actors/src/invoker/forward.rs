@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::decline::{DECLINES_MAX, is_declined};
+use super::request_stream::is_upload;
 use super::{Attempt, AttemptOutcome, Completed, Invoker, micros, transient_failure};
 use crate::executor::PoolKind;
 use crate::router::slots::{Counts, Slots};
@@ -92,7 +93,7 @@ impl Invoker {
                 {
                     route.health.note_draining();
                 }
-                self.learn(&route, &head, registered.key);
+                self.learn(&route, &head, registered.key, invocation);
                 self.on_reply(
                     &route.peer.name,
                     (id, may_start),
@@ -130,7 +131,13 @@ impl Invoker {
     }
 
     /// Corrects what is known of a peer by its reply.
-    fn learn(&self, route: &PeerRoute, head: &ReplyHead, key: InstanceKey) {
+    fn learn(
+        &self,
+        route: &PeerRoute,
+        head: &ReplyHead,
+        key: InstanceKey,
+        invocation: &Invocation,
+    ) {
         let routes = self.parts.routes.load();
         // Gossip may have replaced the route since the call began.
         let newest = routes.peers.get(&route.peer.id);
@@ -143,7 +150,8 @@ impl Invoker {
         });
         let has_failed =
             !matches!(head.outcome, ReplyOutcome::Replied { status, .. } if status < 500);
-        if (head.phases.run).is_some_and(|run_us| slots.stats().add(run_us, has_failed)) {
+        let run_us = head.phases.run.filter(|_| !is_upload(invocation));
+        if run_us.is_some_and(|run_us| slots.stats().add(run_us, has_failed)) {
             let usable = routes.peers.values().filter(|route| route.is_usable());
             let of_peers: Vec<_> = usable.filter_map(|route| route.slots(key)).collect();
             let pools = self.parts.pools.load();

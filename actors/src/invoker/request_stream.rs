@@ -61,6 +61,11 @@ pub(super) fn check_contract(function: &Function) -> Result<(), Failure> {
     Err(refusal(ErrorCode::Overloaded, Component::Gateway, message).retry_after_ms(100))
 }
 
+/// Whether the client decides how long a call takes, and can make it fail. Such a call says nothing about its node.
+pub(super) fn is_upload(invocation: &Invocation) -> bool {
+    (invocation.request_stream()).is_some_and(|stream| !stream.is_websocket())
+}
+
 /// Whether a peer with these features takes streamed requests.
 pub(super) fn takes_streams(features: &[String]) -> bool {
     let wanted = Feature::StreamedRequests.name();

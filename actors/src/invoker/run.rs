@@ -12,6 +12,7 @@ use providers::{Error as ProviderError, LaunchSpec};
 use tokio::time::{Duration, Instant};
 use tracing::Instrument;
 
+use super::request_stream::is_upload;
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, transient_failure};
 use crate::executor::{Checkout, Kind, Pool, PoolKind, Runs, THAW_TIMEOUT, WaitError};
 use crate::function_log;
@@ -102,7 +103,9 @@ impl Invoker {
         invocation.trace = caller_trace;
         let run_us = micros(begun.elapsed());
         attempt.phases.run = Some(run_us);
-        checkout.note_outcome(run_us, !matches!(&result, Ok(reply) if reply.status < 500));
+        if !is_upload(invocation) {
+            checkout.note_outcome(run_us, !matches!(&result, Ok(reply) if reply.status < 500));
+        }
         let start = checkout.start();
         match result {
             Ok(mut reply) => {

@@ -57,6 +57,41 @@ async fn peer_without_the_feature_gets_no_stream() {
     assert!(!completed.is_forwarded && called_peers(&node).is_empty());
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_upload_does_not_make_this_node_look_slow() {
+    let node = TestNode::start().await;
+    let key = node.register("echo", json!({})).await;
+    node.provider.delay_runs(Duration::from_secs(1));
+    let invoker = &node.running.control.invoker;
+    let (upload, _) = streamed(&node, StreamKind::Chunked);
+    for (request, is_counted) in [(upload, false), (node.request("echo", ""), true)] {
+        invoker.invoke(request).await.unwrap();
+        let pools = invoker.parts.pools.load();
+        let pool = pools.get(key).unwrap().pool().unwrap();
+        assert_eq!(pool.stats().are_calls_long(), is_counted);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_upload_does_not_make_a_peer_look_slow() {
+    let node = node_without_provider().await;
+    let key = node.register("echo", json!({})).await;
+    node.set_members([member("n2", &[(key, 1, 1)])]).await;
+    let PeerStep::Answer(mut slow) = PeerStep::reply("") else {
+        panic!("a reply is an answer");
+    };
+    (slow.0.phases.run, slow.0.free_slots) = (Some(1_000_000), 1);
+    node.peers.script(&node_id("n2"), [PeerStep::Answer(slow)]);
+    let invoker = &node.running.control.invoker;
+    let (upload, _) = streamed(&node, StreamKind::Chunked);
+    for (request, is_counted) in [(upload, false), (node.request("echo", ""), true)] {
+        invoker.invoke(request).await.unwrap();
+        let routes = invoker.parts.routes.load();
+        let slots = routes.peers[&node_id("n2")].slots(key).unwrap();
+        assert_eq!(slots.stats().are_calls_long(), is_counted);
+    }
+}
+
 /// Opens a WebSocket, and checks that it stays open.
 async fn open_websocket(node: &TestNode) -> (BodyStream, UnboundedSender<Result<Bytes, Failure>>) {
     let pieces = node.provider.stream_next_run();

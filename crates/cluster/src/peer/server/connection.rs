@@ -1,5 +1,6 @@
 //! One connection of a peer.
 
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use http1::WhenWoken;
 use http1::server::{Activity, Options};
+use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
@@ -21,6 +23,10 @@ use crate::peer::frame::Refusal;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the refusal of a non-member may take.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The silence before each TCP keepalive probe, and the unanswered probes after which a connection fails.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+const KEEPALIVE_PROBES_MAX: u32 = 3;
 
 /// A caller cancels its call by closing the connection.
 const OPTIONS: Options = Options {
@@ -50,7 +56,7 @@ async fn admit(
     shared: &Shared,
 ) -> Option<(TlsStream<TcpStream>, Option<CancellationToken>)> {
     let handshake = async {
-        stream.set_nodelay(true)?;
+        configure(&stream)?;
         shared.acceptor.accept(stream).await
     };
     let stream = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
@@ -65,6 +71,15 @@ async fn admit(
     let fingerprint = Fingerprint::of(certificate);
     let gone = shared.callers.admit(fingerprint).await;
     Some((stream, gone))
+}
+
+/// Only the caller limits the pauses of an upload or a WebSocket. Without keepalive, a caller that vanishes would keep their slots.
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES_MAX)?;
+    stream.set_nodelay(true)
 }
 
 async fn serve_member(stream: TlsStream<TcpStream>, shared: Arc<Shared>, gone: CancellationToken) {
@@ -88,8 +103,26 @@ async fn refuse_non_member(stream: TlsStream<TcpStream>) {
     log_end(http1::server::serve(stream, OPTIONS, &Activity::default(), handler).await);
 }
 
-fn log_end(ended: std::io::Result<()>) {
+fn log_end(ended: io::Result<()>) {
     if let Err(error) = ended {
         tracing::debug!(%error, "peer connection failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn silent_connection_is_probed() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let _caller = TcpStream::connect(address).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        configure(&stream).unwrap();
+        assert!(sockopt::socket_keepalive(&stream).unwrap());
+        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), KEEPALIVE_INTERVAL);
     }
 }

@@ -15,10 +15,10 @@ const FLAGS = [
 ]
 
 class Chromium {
-  static start () {
+  static start (flags = []) {
     const browser = new Chromium()
     browser.profile = fs.mkdtempSync(path.join(os.tmpdir(), 'hearth-chromium-'))
-    browser.process = spawn('chromium', [...FLAGS, `--user-data-dir=${browser.profile}`], {
+    browser.process = spawn('chromium', [...FLAGS, ...flags, `--user-data-dir=${browser.profile}`], {
       stdio: ['ignore', 'ignore', 'ignore', 'pipe', 'pipe']
     })
     browser.waiting = new Map()

@@ -2,6 +2,7 @@
 //! `make test` installs into `target`.
 
 mod accounts;
+mod applications;
 mod aws_api;
 mod backups;
 mod clients;

@@ -2,7 +2,7 @@
 
 mod dependencies;
 mod images;
-mod user;
+pub(crate) mod user;
 
 use std::path::Path;
 

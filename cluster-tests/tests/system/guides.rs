@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster_tests::node::hearth;
+use cluster_tests::program::library;
 
 /// Sections whose commands are not run, and why.
 const NOT_RUN: [(&str, &str); 3] = [
@@ -29,6 +30,15 @@ start() {
   echo "the node is not ready" >&2
   return 1
 }
+"#;
+
+/// Stands in for a clone of the repository. Without a network, the shop gets the packages of `scripts/clients.sh`.
+const CLONE: &str = r#"mkdir -p ~/src/hearth/examples
+ln -s ~/src/hearth/examples examples
+tar --create --directory "$repository/examples" --exclude .packages --exclude .hearth shop | tar --extract --directory examples/
+mkdir examples/shop/web/.packages
+ln -s "$libraries"/python3*/site-packages/* examples/shop/web/.packages
+cp examples/shop/web/requirements.txt examples/shop/web/.packages
 "#;
 
 /// Stands in for `sudo` and systemd, which `make test-vm` has: each address is a machine with a directory, whose node starts at once.
@@ -93,7 +103,11 @@ fn check(page: &str, blocks_min: usize) {
     let blocks = blocks(&std::fs::read_to_string(path).expect("read the page"));
     let is_run = |block: &&Block| NOT_RUN.iter().all(|(name, _)| *name != block.section);
     let blocks: Vec<_> = blocks.iter().filter(is_run).collect();
-    let mut script = BEGIN.to_owned();
+    let mut script = format!(
+        "{BEGIN}repository='{}/..'\nlibraries='{}'\n{CLONE}",
+        env!("CARGO_MANIFEST_DIR"),
+        library("venv/lib").display()
+    );
     let commands = blocks.iter().filter(|block| block.language == "sh");
     let mut count = 0;
     for Block { section, text, .. } in commands {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use actors::invoker::Propagate;
 use config::Settings;
 use config::settings::LogFormat;
+use log_store::LogStore;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
 use opentelemetry::trace::TracerProvider;
@@ -20,7 +21,9 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
+mod logs;
 pub mod meters;
+mod otlp;
 mod traces;
 
 /// Targets without logs and spans: the exporter's own traffic must not create spans that are exported in turn.
@@ -34,6 +37,7 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Metrics {
     prometheus: PrometheusHandle,
     traces: Option<Traces>,
+    logs: Option<Arc<logs::LogQueue>>,
 }
 
 /// Running telemetry of the process; flushed by [`Telemetry::shutdown`].
@@ -81,7 +85,9 @@ impl Telemetry {
         meters::register();
         // The start of the export warns about invalid variables, before the subscriber of the process can exist.
         let early = tracing_subscriber::registry().with(log_layer(settings)?);
-        let provider = tracing::subscriber::with_default(early, || traces::start(settings))?;
+        let (provider, logs) = tracing::subscriber::with_default(early, || {
+            anyhow::Ok((traces::start(settings)?, logs::start(settings)?))
+        })?;
         let traces = provider.map(|provider| Traces { provider });
         let spans = traces.as_ref().map(|traces| {
             let tracer = traces.provider.tracer("hearth");
@@ -98,12 +104,19 @@ impl Telemetry {
             None => subscriber.try_init()?,
         }
         Ok(Self {
-            metrics: Metrics { prometheus, traces },
+            metrics: Metrics {
+                prometheus,
+                traces,
+                logs: logs.map(Arc::new),
+            },
         })
     }
 
-    /// Sends the remaining spans. That blocks, so it runs on a blocking thread.
+    /// Sends the remaining lines and spans. The latter blocks, so it runs on a blocking thread.
     pub async fn shutdown(self) {
+        if let Some(logs) = &self.metrics.logs {
+            logs.flush().await;
+        }
         let Some(Traces { provider }) = self.metrics.traces else {
             return;
         };
@@ -146,7 +159,7 @@ fn log_layer(settings: &Settings) -> anyhow::Result<Box<dyn Layer<Registry> + Se
 /// Whether a directive may enable a log line.
 fn may_log(target: &str, level: Level, name: &str) -> bool {
     if target.starts_with("opentelemetry") {
-        // Its lower levels show the collector's URL and responses, and `traces` logs failed exports itself.
+        // Its lower levels show the collector's URL and responses, and we log failed exports ourselves.
         return level <= Level::WARN && !name.starts_with("Export.Failed.");
     }
     // bollard logs its requests, which contain the environment of containers, and AWS's libraries log responses with credentials.
@@ -166,6 +179,13 @@ impl Metrics {
     pub fn render(&self) -> Arc<dyn Fn() -> String + Send + Sync> {
         let prometheus = self.prometheus.clone();
         Arc::new(move || prometheus.render())
+    }
+
+    /// Sends the lines of this store to the collector, if logs are exported.
+    pub fn export_logs(&self, store: &LogStore) {
+        if let Some(queue) = &self.logs {
+            store.set_sink(Arc::<logs::LogQueue>::clone(queue));
+        }
     }
 
     /// Links spans to trace context inside the node; `None` if no traces are exported.

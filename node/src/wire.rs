@@ -311,6 +311,7 @@ impl Backends<'_> {
             path: logs_path,
             why: error.to_string(),
         })?;
+        metrics.export_logs(&disk);
         let outputs = Outputs::with_disk(&settings.logs, &settings.node.name, disk);
         let secrets = SecretDirs::open(&settings.secrets.dir, self.identity.node_id());
         let answer_limits = AnswerLimits::new(&settings.limits);

@@ -1,6 +1,7 @@
-//! Traces: one tree from the caller's context through forwarding to the function's start and run.
+//! Traces: one tree from the caller's context through forwarding to the function's start and run. Also the export of logs.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,28 +103,70 @@ async fn refused_export_to_the_standard_endpoint_is_logged() {
     assert!(!spans.lock().is_empty());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn output_of_a_function_reaches_the_collector() {
+    let (endpoint, lines) = collector_of("logs", "200 OK", log_record).await;
+    let sandbox = Sandbox::builder()
+        .nodes(1)
+        .embedded()
+        .env("HEARTH_TELEMETRY__OTLP_LOGS_ENDPOINT", &endpoint)
+        .start()
+        .await;
+    let script = "echo KeyError: currency >&2; exit 1";
+    let record = Record::command("nightly", ["/bin/sh", "-c", script]).stdio();
+    sandbox.register(&record).await;
+    let node = sandbox.node(0);
+    let id = node.invoke("nightly", json!({})).await.invocation.unwrap();
+    let exported = || {
+        let all = lines.lock().clone();
+        all.into_iter()
+            .find(|line| line["body"] == "KeyError: currency")
+    };
+    until("the line is exported", Duration::from_secs(20), || async {
+        exported().is_some()
+    })
+    .await;
+    let line = exported().unwrap();
+    assert_eq!(line["hearth.space"], "default");
+    assert_eq!(line["hearth.stream"], "stderr");
+    assert_eq!(line["hearth.node"], node.name());
+    assert_eq!(line["faas.name"], "nightly");
+    assert_eq!(line["faas.invocation_id"], id);
+    assert!(line.contains_key("faas.instance"), "{line:?}");
+}
+
 /// Starts a server for OTLP over HTTP that collects the spans, and responds with this status.
 async fn collector(status: &'static str) -> (String, Arc<Mutex<Vec<Span>>>) {
+    collector_of("traces", status, |_, item| span(item)).await
+}
+
+/// The same for any signal. `decode` gets a resource and one of its items.
+async fn collector_of<T: Send + 'static>(
+    signal: &str,
+    status: &'static str,
+    decode: fn(&[u8], &[u8]) -> T,
+) -> (String, Arc<Mutex<Vec<T>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = format!("http://{}/v1/traces", listener.local_addr().unwrap());
-    let spans = Arc::new(Mutex::new(Vec::new()));
-    let collected = Arc::clone(&spans);
+    let endpoint = format!("http://{}/v1/{signal}", listener.local_addr().unwrap());
+    let items = Arc::new(Mutex::new(Vec::<T>::new()));
+    let collected = Arc::clone(&items);
     tokio_util::task::TaskTracker::new().spawn(async move {
         while let Ok((connection, _)) = listener.accept().await {
             let collected = Arc::clone(&collected);
             tokio_util::task::TaskTracker::new().spawn(async move {
                 // The exporter reconnects after a broken connection.
-                let _ = receive(connection, status, &collected).await;
+                let _ = receive(connection, status, decode, &collected).await;
             });
         }
     });
-    (endpoint, spans)
+    (endpoint, items)
 }
 
-async fn receive(
+async fn receive<T>(
     connection: TcpStream,
     status: &str,
-    collected: &Mutex<Vec<Span>>,
+    decode: fn(&[u8], &[u8]) -> T,
+    collected: &Mutex<Vec<T>>,
 ) -> std::io::Result<()> {
     let mut connection = BufReader::new(connection);
     loop {
@@ -143,10 +186,11 @@ async fn receive(
         }
         let mut body = vec![0; length];
         connection.read_exact(&mut body).await?;
-        // ExportTraceServiceRequest.resource_spans = 1, ResourceSpans.scope_spans = 2, ScopeSpans.spans = 2.
+        // ExportTraceServiceRequest.resource_spans = 1, ResourceSpans.scope_spans = 2, ScopeSpans.spans = 2. Logs have the same numbers.
         for resource in fields(&body, 1) {
             for scope in fields(resource, 2) {
-                collected.lock().extend(fields(scope, 2).map(span));
+                let items = fields(scope, 2).map(|item| decode(resource, item));
+                collected.lock().extend(items);
             }
         }
         let answer = format!(
@@ -165,6 +209,22 @@ fn span(bytes: &[u8]) -> Span {
         parent: first(4),
         name: String::from_utf8(first(5)).unwrap(),
     }
+}
+
+/// The text attributes of a log record and of its resource, and its `body`. ResourceLogs.resource = 1, Resource.attributes = 1,
+/// LogRecord.body = 5, attributes = 6, KeyValue.key = 1, value = 2, AnyValue.string_value = 1.
+fn log_record(resource: &[u8], record: &[u8]) -> BTreeMap<String, String> {
+    let text = |message: &[u8]| {
+        let bytes = fields(message, 1).next().unwrap_or_default();
+        String::from_utf8(bytes.to_vec()).unwrap()
+    };
+    let of_resource = fields(fields(resource, 1).next().unwrap(), 1);
+    let mut all: BTreeMap<_, _> = of_resource
+        .chain(fields(record, 6))
+        .map(|pair| (text(pair), text(fields(pair, 2).next().unwrap())))
+        .collect();
+    all.insert("body".to_owned(), text(fields(record, 5).next().unwrap()));
+    all
 }
 
 /// The length-delimited fields of a protobuf message that have a number.

@@ -4,6 +4,7 @@
 //! sees all that was added before it, and nothing of a function that was forgotten.
 
 mod buffer;
+mod export;
 mod file;
 mod record;
 mod search;
@@ -12,6 +13,7 @@ mod store;
 mod tests;
 mod writer;
 
+pub use export::{LineBatch, LineSink};
 pub use record::{CALLER_LEFT, Call, FunctionKey, Line};
 pub use search::{Filter, Found, FoundCall, FoundLine, StatusFilter};
 pub use store::{Args, Error, Functions, LogStore, SEARCH_TIME_MAX};

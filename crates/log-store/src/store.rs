@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::buffer::{Added, Buffers, Key};
 use crate::file;
+use crate::export::LineSink;
 use crate::record::{Call, FunctionKey, Kind, Line};
 use crate::search::{Filter, Found, FoundCall, FoundLine, Search};
 use crate::writer::{Request, Writer};
@@ -87,6 +88,7 @@ pub(crate) struct Shared {
     /// Locked for writing only to open, close or compact the file.
     pub(crate) database: RwLock<Option<Database>>,
     pub(crate) functions: OnceLock<Box<dyn Functions>>,
+    pub(crate) sink: OnceLock<Arc<dyn LineSink>>,
     pub(crate) is_write_requested: AtomicBool,
     /// The number of this process's first batch: its start in microseconds, so those of earlier processes are smaller.
     pub(crate) first_number: u64,
@@ -107,6 +109,7 @@ impl LogStore {
             buffers: Buffers::default(),
             database: RwLock::new(None),
             functions: OnceLock::new(),
+            sink: OnceLock::new(),
             is_write_requested: AtomicBool::new(false),
             first_number: u64::try_from(since_1970.as_micros()).unwrap_or(0),
             dropped,
@@ -128,6 +131,13 @@ impl LogStore {
     pub fn set_functions(&self, functions: Box<dyn Functions>) {
         if let Some(handle) = &self.0 {
             handle.shared.functions.get_or_init(|| functions);
+        }
+    }
+
+    /// Passes all lines to a sink too, unless the store has one already.
+    pub fn set_sink(&self, sink: Arc<dyn LineSink>) {
+        if let Some(handle) = &self.0 {
+            handle.shared.sink.get_or_init(|| sink);
         }
     }
 

@@ -131,8 +131,10 @@ impl Writer {
         }
         self.shared.is_write_requested.store(false, Relaxed);
         let (forgotten, pending) = self.shared.buffers.take();
-        // Each batch passes here once, before the disk can fail: the place to export it. Those of `Kind::Lines` are `Vec<Line>`.
         let batches = self.batches(pending);
+        if let Some(sink) = self.shared.sink.get() {
+            crate::export::offer_lines(sink.as_ref(), &batches);
+        }
         let is_sweep = Instant::now() >= self.sweep_at;
         if forgotten.is_empty() && batches.is_empty() && !is_sweep {
             return Ok(());

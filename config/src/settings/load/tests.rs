@@ -80,7 +80,11 @@ fn credentials_of_aws_have_the_names_that_people_know() {
 
 #[test]
 fn refused_endpoint_is_shown_without_its_credentials() {
-    for name in ["AWS_ENDPOINT_URL", "HEARTH_TELEMETRY__OTLP_ENDPOINT"] {
+    for name in [
+        "AWS_ENDPOINT_URL",
+        "HEARTH_TELEMETRY__OTLP_ENDPOINT",
+        "HEARTH_TELEMETRY__OTLP_LOGS_ENDPOINT",
+    ] {
         let message = refused("", &[(name, "grpc://me:hidden@host:1/hidden?hidden")], &[]);
         assert!(
             message.contains("grpc://host:1…") && !message.contains("hidden"),

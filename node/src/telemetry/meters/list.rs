@@ -172,6 +172,11 @@ pub const METERS: &[Meter] = &[
         "orders of certificates that this node has finished",
     ),
     counter(
+        "hearth_log_export_dropped_total",
+        &[("reason", &["queue_full", "failed"])],
+        "lines of functions that did not reach the OTLP collector, as it was too slow or failed",
+    ),
+    counter(
         "hearth_log_records_dropped_total",
         &[("kind", &["line", "call", "failed_call", "counts"])],
         "records that this node did not write to its log store, as the disk was too slow or failed",

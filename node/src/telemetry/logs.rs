@@ -1,0 +1,276 @@
+//! The export of the output of functions. It has its own queue and thread, since the SDK's batch processor limits records rather
+//! than bytes, and does not report what it drops.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::Context;
+use config::Settings;
+use log_store::{FunctionKey, Line, LineBatch, LineSink};
+use metrics::Counter;
+use opentelemetry::InstrumentationScope;
+use opentelemetry::logs::{AnyValue, LogRecord, Logger, LoggerProvider};
+use opentelemetry_otlp::{Protocol, WithExportConfig};
+use opentelemetry_sdk::logs::{LogBatch, LogExporter, SdkLogRecord, SdkLogger, SdkLoggerProvider};
+use support::failure_log::{FailureLog, FailureSummary};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::otlp::{origin, resource, standard_endpoint};
+
+/// The size of the queue up to which it takes any batch, and a small one. The reserve is for functions that write little.
+const ANY_BYTES_MAX: usize = 12 << 20;
+const SMALL_BYTES_MAX: usize = 16 << 20;
+const SMALL_BATCH_BYTES: usize = 4 << 10;
+/// What a batch counts besides its lines.
+const BATCH_OVERHEAD_BYTES: usize = 256;
+/// A request takes no further batch once it has this many lines or bytes.
+const REQUEST_LINES: u64 = 2_048;
+const REQUEST_BYTES: usize = 1 << 20;
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The lines that wait for the collector.
+#[derive(Debug)]
+pub(super) struct LogQueue {
+    /// Bounded by `bytes`.
+    messages: Sender<Message>,
+    bytes: Arc<AtomicUsize>,
+    dropped: Counter,
+}
+
+#[derive(Debug)]
+enum Message {
+    Lines(LineBatch),
+    /// Answered once all earlier lines were sent or lost.
+    Flush(oneshot::Sender<()>),
+}
+
+/// The thread that sends the lines.
+struct Worker {
+    exporter: opentelemetry_otlp::LogExporter,
+    /// Only creates records.
+    logger: SdkLogger,
+    /// Scheme, host and port. The rest of the URL may be a credential.
+    collector: String,
+    failures: FailureLog,
+    queued_bytes: Arc<AtomicUsize>,
+    dropped: Counter,
+}
+
+/// Starts the export, if the settings or the environment ask for it.
+///
+/// # Errors
+/// When `telemetry.otlp_logs_endpoint` cannot be used. An unusable variable is only logged, since it may be meant for other programs.
+pub(super) fn start(settings: &Settings) -> anyhow::Result<Option<LogQueue>> {
+    if let Some(endpoint) = &settings.telemetry.otlp_logs_endpoint {
+        return start_worker(settings, endpoint)
+            .map(Some)
+            .context("cannot use telemetry.otlp_logs_endpoint");
+    }
+    let Some(endpoint) = requested_endpoint(|name| std::env::var(name).ok()) else {
+        return Ok(None);
+    };
+    let queue = start_worker(settings, &endpoint).inspect_err(|error| {
+        tracing::warn!(%error, "ignoring the collector in the OTEL variables, logs are not exported");
+    });
+    Ok(queue.ok())
+}
+
+/// The URL that the standard variables give, if one of them names logs: output may be confidential, so a collector for traces is
+/// not enough.
+fn requested_endpoint(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let is_set = |name: &str| variable(name).is_some_and(|value| !value.is_empty());
+    let is_requested = is_set("OTEL_LOGS_EXPORTER") || is_set("OTEL_EXPORTER_OTLP_LOGS_ENDPOINT");
+    standard_endpoint("logs", variable).filter(|_| is_requested)
+}
+
+fn start_worker(settings: &Settings, endpoint: &str) -> anyhow::Result<LogQueue> {
+    let collector = origin(endpoint).context("the endpoint is not an http or https URL")?;
+    let mut exporter = opentelemetry_otlp::LogExporter::builder()
+        .with_http()
+        .with_protocol(Protocol::HttpBinary)
+        .with_endpoint(endpoint)
+        .build()?;
+    exporter.set_resource(&resource(settings));
+    let (queue, received) = LogQueue::new();
+    let worker = Worker {
+        exporter,
+        logger: SdkLoggerProvider::builder().build().logger("hearth"),
+        collector,
+        failures: FailureLog::default(),
+        queued_bytes: Arc::clone(&queue.bytes),
+        dropped: metrics::counter!("hearth_log_export_dropped_total", "reason" => "failed"),
+    };
+    std::thread::Builder::new()
+        .name("log-export".to_owned())
+        .spawn(move || worker.run(&received))?;
+    Ok(queue)
+}
+
+impl LogQueue {
+    fn new() -> (Self, Receiver<Message>) {
+        let (messages, received) = channel();
+        let queue = Self {
+            messages,
+            bytes: Arc::default(),
+            dropped: metrics::counter!("hearth_log_export_dropped_total", "reason" => "queue_full"),
+        };
+        (queue, received)
+    }
+
+    /// Waits a few seconds at most until the queued lines are sent.
+    pub(super) async fn flush(&self) {
+        let (reply, flushed) = oneshot::channel();
+        let is_asked = self.messages.send(Message::Flush(reply)).is_ok();
+        if is_asked && timeout(FLUSH_TIMEOUT, flushed).await.is_err() {
+            tracing::warn!("the last logs were not exported in time");
+        }
+    }
+}
+
+impl LineSink for LogQueue {
+    fn offer(&self, batch: LineBatch) {
+        let (bytes, line_count) = (queued_size(&batch), batch.line_count);
+        let bytes_max = if bytes <= SMALL_BATCH_BYTES {
+            SMALL_BYTES_MAX
+        } else {
+            ANY_BYTES_MAX
+        };
+        let has_room = self.bytes.fetch_add(bytes, Relaxed) < bytes_max;
+        if !has_room || self.messages.send(Message::Lines(batch)).is_err() {
+            self.bytes.fetch_sub(bytes, Relaxed);
+            self.dropped.increment(line_count);
+        }
+    }
+}
+
+impl Worker {
+    /// Runs until the queue is dropped.
+    fn run(mut self, messages: &Receiver<Message>) {
+        while let Ok(first) = messages.recv() {
+            let (mut batches, mut line_count, mut bytes) = (Vec::new(), 0, 0);
+            let mut flush = None;
+            for message in std::iter::once(first).chain(messages.try_iter()) {
+                match message {
+                    Message::Lines(batch) => {
+                        line_count += batch.line_count;
+                        bytes += queued_size(&batch);
+                        batches.push(batch);
+                    }
+                    Message::Flush(reply) => flush = Some(reply),
+                }
+                if flush.is_some() || line_count >= REQUEST_LINES || bytes >= REQUEST_BYTES {
+                    break;
+                }
+            }
+            if line_count > 0 {
+                self.send(&batches, line_count);
+            }
+            self.queued_bytes.fetch_sub(bytes, Relaxed);
+            if let Some(reply) = flush {
+                // An error means that the node has stopped waiting.
+                let _ = reply.send(());
+            }
+        }
+    }
+
+    /// Sends one request. The exporter retries it within its time limit.
+    fn send(&mut self, batches: &[LineBatch], line_count: u64) {
+        let mut records = Vec::new();
+        for batch in batches {
+            for line in batch.lines() {
+                records.push(self.record(&batch.function, &line));
+            }
+        }
+        let scope = InstrumentationScope::builder("hearth").build();
+        let scoped: Vec<_> = records.iter().map(|record| (record, &scope)).collect();
+        let outcome = futures_executor::block_on(self.exporter.export(LogBatch::new(&scoped)));
+        let collector = &self.collector;
+        let Err(error) = outcome else {
+            if let Some(seconds) = self.failures.reset(Instant::now()) {
+                tracing::info!(%collector, seconds, "export of logs works again");
+            }
+            return;
+        };
+        self.dropped.increment(line_count);
+        if let Some(FailureSummary { times, seconds }) = self.failures.record(Instant::now()) {
+            tracing::warn!(%collector, %error, times, seconds, "export of logs failed, lines are lost");
+        }
+    }
+
+    fn record(&self, (space, function): &FunctionKey, line: &Line<'_>) -> SdkLogRecord {
+        let mut record = self.logger.create_log_record();
+        let time = UNIX_EPOCH + Duration::from_millis(line.at_ms);
+        record.set_timestamp(time);
+        record.set_observed_timestamp(time);
+        record.set_body(AnyValue::from(line.text.to_owned()));
+        record.add_attribute("hearth.space", space.to_string());
+        record.add_attribute("hearth.stream", line.stream.to_owned());
+        record.add_attribute("faas.name", function.to_string());
+        if !line.instance.is_empty() {
+            record.add_attribute("faas.instance", line.instance.to_owned());
+        }
+        match line.invocations.as_slice() {
+            [] => {}
+            [id] => record.add_attribute("faas.invocation_id", (*id).to_owned()),
+            ids => {
+                let ids: AnyValue = ids.iter().map(|id| (*id).to_owned()).collect();
+                record.add_attribute("hearth.invocations", ids);
+            }
+        }
+        record
+    }
+}
+
+fn queued_size(batch: &LineBatch) -> usize {
+    batch.encoded.len() + BATCH_OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics_exporter_prometheus::PrometheusBuilder;
+
+    use super::*;
+
+    #[test]
+    fn logs_are_exported_only_if_a_variable_names_them() {
+        let check = |variables: &[(&str, &str)], expected: Option<&str>| {
+            let endpoint = requested_endpoint(|name| {
+                let found = variables.iter().find(|(known, _)| *known == name);
+                found.map(|(_, value)| (*value).to_owned())
+            });
+            assert_eq!(endpoint.as_deref(), expected, "{variables:?}");
+        };
+        let base = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c");
+        let own = ("OTEL_EXPORTER_OTLP_LOGS_ENDPOINT", "http://l");
+        let exporter = "OTEL_LOGS_EXPORTER";
+        check(&[base], None);
+        check(&[base, (exporter, "")], None);
+        check(&[base, (exporter, "console")], None);
+        check(&[base, (exporter, "otlp")], Some("http://c/v1/logs"));
+        check(&[base, own], Some("http://l"));
+        check(&[own, (exporter, "none")], None);
+        check(&[own, ("OTEL_SDK_DISABLED", "true")], None);
+    }
+
+    #[test]
+    fn full_queue_counts_dropped_lines_and_takes_small_batches() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let (queue, received) = metrics::with_local_recorder(&recorder, LogQueue::new);
+        let batch = |bytes: usize| LineBatch {
+            function: ("shop".parse().unwrap(), "web".parse().unwrap()),
+            line_count: 7,
+            encoded: vec![0; bytes],
+        };
+        for bytes in [ANY_BYTES_MAX, SMALL_BATCH_BYTES, 100] {
+            queue.offer(batch(bytes));
+        }
+        assert_eq!(received.try_iter().count(), 2);
+        let queued = ANY_BYTES_MAX + 100 + 2 * BATCH_OVERHEAD_BYTES;
+        assert_eq!(queue.bytes.load(Relaxed), queued);
+        let text = recorder.handle().render();
+        assert!(text.contains(r#"{reason="queue_full"} 7"#), "{text}");
+    }
+}

@@ -1,0 +1,91 @@
+//! What the exports of traces and of logs share: the address of the collector, and the description of the node.
+
+use config::Settings;
+use opentelemetry::{Key, KeyValue, Value};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::resource::{ResourceDetector, SdkProvidedResourceDetector};
+use reqwest::Url;
+
+/// The URL for `traces` or `logs` that the standard variables give, unless they turn the export off.
+pub(super) fn standard_endpoint(
+    signal: &str,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Option<String> {
+    let upper = signal.to_ascii_uppercase();
+    let value_of = |name: &str| variable(name).filter(|value| !value.is_empty());
+    let lists = |name: &str, item: &str| {
+        let is_item = |listed: &str| listed.trim().eq_ignore_ascii_case(item);
+        value_of(name).map(|value| value.split(',').any(is_item))
+    };
+    if lists("OTEL_SDK_DISABLED", "true") == Some(true)
+        || lists(&format!("OTEL_{upper}_EXPORTER"), "otlp") == Some(false)
+    {
+        return None;
+    }
+    value_of(&format!("OTEL_EXPORTER_OTLP_{upper}_ENDPOINT")).or_else(|| {
+        let base = value_of("OTEL_EXPORTER_OTLP_ENDPOINT")?;
+        Some(format!("{}/v1/{signal}", base.trim_end_matches('/')))
+    })
+}
+
+/// The origin of a URL that the exporter accepts. Its own error would quote the whole URL.
+pub(super) fn origin(endpoint: &str) -> Option<String> {
+    let url = Url::parse(endpoint).ok()?;
+    let is_valid =
+        matches!(url.scheme(), "http" | "https") && endpoint.parse::<http::Uri>().is_ok();
+    is_valid.then(|| url.origin().ascii_serialization())
+}
+
+/// Describes this node to the collector.
+pub(super) fn resource(settings: &Settings) -> Resource {
+    Resource::builder()
+        .with_service_name(service_name())
+        .with_attribute(KeyValue::new("hearth.node", settings.node.name.clone()))
+        .build()
+}
+
+/// The name in `OTEL_SERVICE_NAME` or `OTEL_RESOURCE_ATTRIBUTES`, else ours.
+fn service_name() -> Value {
+    let detected = SdkProvidedResourceDetector.detect();
+    detected
+        .get(&Key::from_static_str("service.name"))
+        .filter(|name| !name.as_str().starts_with("unknown_service"))
+        .unwrap_or_else(|| Value::from("hearth"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn standard_variables_name_the_collector() {
+        let check = |variables: &[(&str, &str)], expected: Option<&str>| {
+            let endpoint = standard_endpoint("traces", |name| {
+                let found = variables.iter().find(|(known, _)| *known == name);
+                found.map(|(_, value)| (*value).to_owned())
+            });
+            assert_eq!(endpoint.as_deref(), expected, "{variables:?}");
+        };
+        let base = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c/base/");
+        let (own, joined) = (
+            "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+            Some("http://c/base/v1/traces"),
+        );
+        check(&[], None);
+        check(&[base], joined);
+        check(&[base, (own, "")], joined);
+        check(&[base, (own, "http://t")], Some("http://t"));
+        check(&[base, ("OTEL_SDK_DISABLED", "false")], joined);
+        check(&[base, ("OTEL_SDK_DISABLED", "TRUE")], None);
+        check(&[base, ("OTEL_TRACES_EXPORTER", "console, otlp")], joined);
+        check(&[base, ("OTEL_TRACES_EXPORTER", "none")], None);
+    }
+
+    #[test]
+    fn collector_is_named_by_its_origin() {
+        let named = origin("https://me:hidden@c:4318/hidden?hidden");
+        assert_eq!(named.as_deref(), Some("https://c:4318"));
+        assert_eq!(origin("c:4317"), None);
+        assert_eq!(origin("http://c/a b"), None);
+    }
+}

@@ -88,6 +88,33 @@ def calls():
     check("the end of the log comes along", log, "hello\nlog\n")
 
 
+def logs():
+    """The calls of `aws logs tail`, which only version 2 of that command has. They find the lines of `calls`."""
+    readers = itertools.cycle(
+        boto3.client("logs", endpoint_url=node["functions"].rstrip("/"), region_name="eu-central-1", config=config)
+        for node in nodes
+    )
+    group = {"logGroupName": "/aws/lambda/worker", "interleaved": True, "startTime": int(time.time() - 600) * 1000}
+
+    def events(**members):
+        pages = next(readers).get_paginator("filter_log_events").paginate(**group, **members)
+        return [event for page in pages for event in page["events"]]
+
+    last = until("the log has the last line", lambda: [e for e in events() if e["message"] == "log\n"])[-1]
+    whole = events(endTime=last["timestamp"])
+    said = [event["message"] for event in whole if event["message"] in ("hello\n", "log\n")]
+    check("log events are in order", said, ["hello\n", "log\n"])
+    check("pages of another node have the same events", events(endTime=last["timestamp"], PaginationConfig={"PageSize": 1}), whole)
+    check("a pattern selects events", events(filterPattern="hello"), [e for e in whole if "hello" in e["message"]])
+    reader = next(readers)
+    try:
+        reader.filter_log_events(**group, filterPattern="{ $.a = 1 }")
+    except reader.exceptions.InvalidParameterException as error:
+        assert "not supported" in str(error), error
+    else:
+        raise AssertionError("a JSON pattern was not refused")
+
+
 def queued():
     answer, _ = invoke({"say": "queued"}, InvocationType="Event")
     check("a call need not be waited for", answer["StatusCode"], 202)
@@ -299,5 +326,5 @@ def lists():
     refused("it is removed", "ResourceNotFoundException", 404, "second", "get_function", FunctionName="second")
 
 
-for part in [calls, queued, streams, lambdas, changes, limits, versions, errors, lists]:
+for part in [calls, logs, queued, streams, lambdas, changes, limits, versions, errors, lists]:
     part()

@@ -20,6 +20,7 @@ mod function_request;
 mod invoke;
 mod layer_name;
 mod layers;
+mod log_events;
 mod log_tail;
 mod mappings;
 mod name;
@@ -37,5 +38,6 @@ mod urls;
 mod versions;
 
 pub use context::LambdaCaller;
+pub use log_events::{filter_log_events, is_logs_call};
 pub use request::{add_request_id, is_download, is_path, prepare, read_body};
 pub use routes::{ErrorBody, routes};

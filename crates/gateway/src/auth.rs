@@ -61,6 +61,8 @@ pub(crate) enum Entrance<'a> {
     Instance(&'a dyn Callers, IpAddr, InnerApi),
     /// An operation of AWS Lambda's API.
     Lambda,
+    /// `FilterLogEvents` of CloudWatch Logs, with the checks of Lambda's API.
+    Logs,
     /// A download of Lambda's API, whose path has its only credential.
     Download,
     FunctionUrl(Box<UrlLookup>),
@@ -118,6 +120,7 @@ impl<'a> Entrance<'a> {
             }
             (Listener::Functions, _) if gateway_lambda::is_download(path) => Self::Download,
             (Listener::Functions, _) if gateway_lambda::is_path(path) => Self::Lambda,
+            (Listener::Functions, _) if gateway_lambda::is_logs_call(parts) => Self::Logs,
             (Listener::Events, _) => match UrlLookup::of(shared, parts) {
                 Some(lookup) => Self::FunctionUrl(lookup),
                 None => match DomainLookup::of(shared, parts) {
@@ -157,7 +160,9 @@ impl Guard {
             Entrance::Instance(callers, from, api) => {
                 Box::pin(self.admit_instance(*callers, *from, *api, parts, admission)).await
             }
-            Entrance::Lambda => Box::pin(self.admit_lambda(parts, body, admission)).await,
+            Entrance::Lambda | Entrance::Logs => {
+                Box::pin(self.admit_lambda(parts, body, admission)).await
+            }
             Entrance::Download => Ok(Destination::Router(None)),
             Entrance::FunctionUrl(lookup) => {
                 Box::pin(self.admit_url(lookup, parts, body, admission)).await

@@ -148,6 +148,14 @@ impl Surface {
                 sender.name_client(&mut parts);
                 Box::pin(self.route(&id, Request::from_parts(parts, Body::new(body)))).await
             }
+            Ok(Destination::Lambda(call)) if matches!(entrance, Entrance::Logs) => {
+                let (caller, body) = *call;
+                let answered = Box::pin(gateway_lambda::filter_log_events(
+                    shared, &id, &body, caller,
+                ))
+                .await;
+                answered.unwrap_or_else(|error| error.answer_cloudwatch(&id, shared.node.name()))
+            }
             Ok(Destination::Lambda(call)) => {
                 let (caller, body) = *call;
                 sender.name_client(&mut parts);
@@ -192,7 +200,10 @@ impl Surface {
                     Entrance::Instance(.., api) => api.shape(),
                     _ => self.shape(parts.uri.path()),
                 };
-                let response = self.render(&error, &id, shape);
+                let response = match &entrance {
+                    Entrance::Logs => error.answer_cloudwatch(&id, shared.node.name()),
+                    _ => self.render(&error, &id, shape),
+                };
                 self.audit_refusal(&mut parts, sender, response.status());
                 response
             }
@@ -208,7 +219,9 @@ impl Surface {
             response = response.map(|body| admission.share.hold(body));
         }
         match entrance {
-            Entrance::Lambda => gateway_lambda::add_request_id(response.headers_mut(), &id),
+            Entrance::Lambda | Entrance::Logs => {
+                gateway_lambda::add_request_id(response.headers_mut(), &id);
+            }
             Entrance::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
             _ => {}
         }
@@ -222,6 +235,7 @@ impl Surface {
         if self.listener == Listener::Functions
             && let Some(service) = OtherService::of(fields)
             && (!gateway_lambda::is_path(path) || service.has_dated_xml_paths())
+            && !gateway_lambda::is_logs_call(parts)
         {
             return Some(service.answer(id));
         }

@@ -13,6 +13,8 @@ use crate::file::{BATCH_SPAN_MS_MAX, BATCHES, SIZES};
 use crate::record::{Call, Kind, Line};
 use crate::store::Shared;
 
+mod oldest;
+
 /// The most bytes of one result. As JSON it is at most six times as large, which a peer still accepts.
 const RESULT_BYTES_MAX: usize = 4 << 20;
 /// What a record counts in a result besides its texts, and what the id of an invocation counts.

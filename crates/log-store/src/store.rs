@@ -212,6 +212,18 @@ impl LogStore {
         Ok(searched.await?.0.records)
     }
 
+    /// Finds the oldest lines of the filter's function. The result is truncated if newer ones pass the filter too.
+    ///
+    /// # Errors
+    /// As [`Self::lines`].
+    pub async fn oldest_lines(&self, filter: Filter) -> Result<Found<FoundLine>, Error> {
+        let space = Some(filter.space.clone());
+        let searched = self.search(space, move |search| search.oldest_lines(&filter));
+        let (mut found, is_complete) = searched.await?;
+        found.is_partial |= !is_complete;
+        Ok(found)
+    }
+
     /// Finds the newest calls that pass a filter.
     ///
     /// # Errors

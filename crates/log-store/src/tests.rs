@@ -62,6 +62,32 @@ impl Functions for Registered {
 }
 
 #[tokio::test]
+async fn oldest_lines_are_found_across_overlapping_batches() {
+    let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
+    let store = start(dir.path());
+    let oldest = async |since_ms: u64, limit: usize| {
+        let filter = Filter {
+            function: Some("web".parse().unwrap()),
+            since_ms,
+            limit,
+            ..shop()
+        };
+        let found = store.oldest_lines(filter).await.unwrap();
+        assert!(!found.is_partial);
+        let joined: String = found.records.into_iter().map(|line| line.text).collect();
+        (joined, found.is_truncated)
+    };
+    add_line(&store, key("shop", "web"), now - 9, "a");
+    add_line(&store, key("shop", "web"), now - 1, "d");
+    add_line(&store, key("shop", "web2"), now - 9, "x");
+    assert_eq!(oldest(0, 9).await, ("ad".to_owned(), false));
+    add_line(&store, key("shop", "web"), now - 5, "b");
+    add_line(&store, key("shop", "web"), now - 5, "c");
+    assert_eq!(oldest(0, 2).await, ("ab".to_owned(), true));
+    assert_eq!(oldest(now - 5, 3).await, ("bcd".to_owned(), false));
+}
+
+#[tokio::test]
 async fn lines_are_found_after_a_restart() {
     let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
     let store = start(dir.path());

@@ -16,6 +16,7 @@ mod live;
 mod logs;
 pub mod matching;
 mod monitor;
+mod oldest_lines;
 mod query;
 
 pub use doctor::{CHECKS, DoctorArgs, MachineList};
@@ -24,3 +25,4 @@ pub use live::STREAMS_MAX;
 pub use log_store::{Filter, FoundLine, StatusFilter};
 pub use logs::Merged;
 pub use monitor::{Monitor, Scope};
+pub use oldest_lines::OldestLines;

@@ -41,6 +41,7 @@ pub(crate) enum Query {
     Probe,
     Lines(Filter),
     Calls(Filter),
+    OldestLines(Filter),
 }
 
 /// The answers of the nodes.
@@ -63,7 +64,7 @@ impl Monitor {
                 dead_letters::TIME_MAX * 2 + TIMEOUT
             }
             Query::Findings => doctor::TIME_MAX + TIMEOUT,
-            Query::Lines(_) | Query::Calls(_) => SEARCH_TIME_MAX + TIMEOUT,
+            Query::Lines(_) | Query::Calls(_) | Query::OldestLines(_) => SEARCH_TIME_MAX + TIMEOUT,
             Query::History { range, .. } if range.is_saved() => SEARCH_TIME_MAX + TIMEOUT,
             _ => TIMEOUT,
         };
@@ -103,6 +104,7 @@ impl QueryHandler for Monitor {
             Query::Findings => encode(&self.findings_here().await),
             Query::Probe => encode(&self.doctor.answer_probe()),
             Query::Lines(filter) => encode(&self.lines_here(filter).await),
+            Query::OldestLines(filter) => encode(&self.oldest_lines_here(filter).await),
             Query::Calls(filter) => encode(&self.calls_here(filter).await),
         })
     }

@@ -1,10 +1,10 @@
 //! Errors by AWS Lambda's model: type, status and body, which its clients turn into exceptions.
 
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
-use protocol::{Component, Effect, ErrorCode, Failure};
+use protocol::{Component, Effect, ErrorCode, Failure, InvocationId};
 use serde_json::json;
 
-use super::{BodyFormat, Error};
+use super::{BodyFormat, Error, Shape};
 use crate::answer_body::AnswerBody;
 
 /// The header that names the error's type.
@@ -136,6 +136,24 @@ impl Error {
             "there is no operation at {path}; docs/lambda/compatibility.md lists the supported ones of AWS Lambda"
         );
         Self::aws(Kind::UnknownOperation, message)
+    }
+
+    /// Builds the answer as CloudWatch Logs does, whose clients read the type from the body.
+    pub fn answer_cloudwatch(&self, id: &InvocationId, node: &str) -> Response<AnswerBody> {
+        let mut response = self.answer(Shape::Aws, id, node);
+        let name = match self.aws_kind() {
+            Kind::InvalidParameterValue | Kind::Validation => "InvalidParameterException",
+            Kind::Service => "ServiceUnavailableException",
+            Kind::TooManyRequests => "ThrottlingException",
+            kind => kind.name_and_status().0,
+        };
+        let body = json!({"__type": name, "message": self.failure.message});
+        *response.body_mut() = AnswerBody::full(body.to_string());
+        let fields = response.headers_mut();
+        fields.insert(ERROR_TYPE, HeaderValue::from_static(name));
+        let content_type = HeaderValue::from_static("application/x-amz-json-1.1");
+        fields.insert(header::CONTENT_TYPE, content_type);
+        response
     }
 
     /// The type for AWS's clients.

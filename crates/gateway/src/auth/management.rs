@@ -102,6 +102,7 @@ mod tests {
             (Config, "POST /v1/spaces/team/missing-blobs", false),
             (Config, "POST /debug/actors/router/kill", true),
             (Events, "POST /v1/spaces/team/functions", false),
+            (Functions, "POST /", false),
             (Functions, "POST /api/v1/functions", true),
             (Functions, "POST /api/v1/functions/f", false),
             (Functions, "DELETE /api/v1/functions/f", true),

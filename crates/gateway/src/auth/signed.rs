@@ -22,6 +22,9 @@ use crate::listener::Listener;
 /// The service that requests are signed for.
 const SERVICE: &str = "lambda";
 
+/// The service that calls of CloudWatch Logs are signed for.
+const LOGS_SERVICE: &str = "logs";
+
 /// Larger bodies are hashed on a blocking thread, so that they delay no other request.
 const HASHED_INLINE_MAX: usize = 256 * 1024;
 
@@ -40,6 +43,12 @@ impl Guard {
     /// # Errors
     /// When a credential is missing or invalid; without auth, when the Host is not a loopback name.
     pub(super) async fn enter(&self, parts: &Parts) -> Result<UnverifiedCaller, Error> {
+        let is_logs = gateway_lambda::is_logs_call(parts);
+        let service = if is_logs { LOGS_SERVICE } else { SERVICE };
+        self.enter_service(service, parts).await
+    }
+
+    async fn enter_service(&self, service: &str, parts: &Parts) -> Result<UnverifiedCaller, Error> {
         if !self.shared.requires_token {
             check_host(&parts.uri, &parts.headers)?;
             // The signature is not verified, and only names the region that the client expects.
@@ -64,7 +73,7 @@ impl Guard {
             });
         };
         let skew_max = self.shared.lambda.clock_skew_max;
-        let checked = claim.check(SERVICE, &parts.headers, SystemTime::now(), skew_max);
+        let checked = claim.check(service, &parts.headers, SystemTime::now(), skew_max);
         checked.map_err(refused)?;
         if claim.has_session_token {
             return Err(unrecognized());
@@ -98,7 +107,11 @@ impl Guard {
         // For the audit log, also of a refusal, and for the filter of responses to viewers.
         parts.extensions.insert(caller.clone());
         if self.shared.requires_token {
-            let access = RequiredAccess::of(Listener::Functions, &parts.method, parts.uri.path());
+            let access = if gateway_lambda::is_logs_call(parts) {
+                RequiredAccess::Any(Scope::Read)
+            } else {
+                RequiredAccess::of(Listener::Functions, &parts.method, parts.uri.path())
+            };
             check(&access, &caller)?;
             // Also for an operation whose handler checks too little.
             let space = caller.home_space();
@@ -117,7 +130,7 @@ impl Guard {
         if token(&parts.headers).is_none() && !matches!(Claim::read(parts), Ok(Some(_))) {
             return Err(Error::url_forbidden());
         }
-        self.enter(parts).await
+        self.enter_service(SERVICE, parts).await
     }
 }
 

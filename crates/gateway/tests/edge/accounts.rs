@@ -18,6 +18,7 @@ use vault::Vault;
 use crate::support::{Answer, Call, PATIENCE, Sandbox};
 
 mod audit;
+mod aws_logs;
 mod shares;
 mod viewers;
 

@@ -96,7 +96,8 @@ impl Engine {
         program::run(build, limit).await?;
         let id = std::fs::read_to_string(id_file.path()).map_err(failed)?;
         let image = format!("{name}:{}", content_tag(&id)?);
-        self.tag(&latest, &image).await?;
+        // Another build may have moved `latest` since.
+        self.tag(id.trim(), &image).await?;
         Ok(image)
     }
 

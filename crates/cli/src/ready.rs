@@ -33,12 +33,14 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let give_up = args.wait.map(|wait| Instant::now() + wait);
+    let mut last_failure = None;
     loop {
         let outcome = match give_up {
             None => check(&api).await,
             Some(moment) => match tokio::time::timeout_at(moment, check(&api)).await {
                 Ok(outcome) => outcome,
-                Err(_) => Err(api.no_answer()),
+                // An attempt that the end of the wait cuts short says less than the one before.
+                Err(_) => Err(last_failure.take().unwrap_or_else(|| api.no_answer())),
             },
         };
         match (outcome, give_up) {
@@ -46,6 +48,7 @@ pub(crate) async fn run(
                 if failure.exit != Exit::Unauthorised
                     && Instant::now() + POLL_INTERVAL < moment =>
             {
+                last_failure = Some(failure);
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             (outcome, _) => {
@@ -136,7 +139,7 @@ mod tests {
 
     #[test]
     fn wait_ends_with_the_last_failure() {
-        assert_eq!(Server::new(&[DRAINING]).run("ready --wait 150ms").code, 1);
+        assert_eq!(Server::new(&[DRAINING]).run("ready --wait 1s").code, 1);
         assert_eq!(
             Server::raw(vec![String::new()])
                 .run("ready --wait 150ms")

@@ -20,8 +20,8 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::buffer::{Added, Buffers, Key};
-use crate::file;
 use crate::export::LineSink;
+use crate::file;
 use crate::record::{Call, FunctionKey, Kind, Line};
 use crate::search::{Filter, Found, FoundCall, FoundLine, Search};
 use crate::writer::{Request, Writer};

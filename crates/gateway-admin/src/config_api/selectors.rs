@@ -99,6 +99,7 @@ mod tests {
             "after",
             "range",
             "follow",
+            "etcd",
             "name",
             "id",
             "force",

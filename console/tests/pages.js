@@ -9,6 +9,7 @@ import {
   SPACE,
   addUser,
   api,
+  deploy,
   invoke,
   keepBusy,
   nodes,
@@ -16,6 +17,7 @@ import {
   record,
   settle,
   submit,
+  visitDomain,
   waitForExecution,
 } from './support/cluster.js';
 import { eventually, step } from './support/wait.js';
@@ -110,6 +112,67 @@ await step('axe-core finds no violation', async () => {
   return `${checks} views`;
 });
 
+await step('an application is rolled back, and its failed call leads to its logs', async () => {
+  const main = page.getByRole('main');
+  const site = (DATABASE, commit, release) => {
+    const web = { ...record('web', { DATABASE, DELAY_MS: '200' }), eventFormat: 'raw' };
+    return deploy('site', { commit, functions: { web: { function: web, domains: ['site.localhost'], release } } });
+  };
+  await site('db-main', 'aaaa111');
+  await site('db-old', 'bbbb222');
+  await eventually(async () => assert.equal(await visitDomain('site.localhost', '/cart'), 500));
+  const migration = [process.execPath, '-e', 'console.log(process.argv[1]); process.exitCode = 3', FOREIGN];
+  assert.equal((await site('db-new', 'cccc333', migration)).status, 'failed');
+
+  await visit(page, 'applications');
+  await check('applications', 'site.localhost');
+  await link(main, 'site').click();
+  const release = (number) => page.getByRole('listitem').filter({ hasText: new RegExp(`^Release ${number}`) });
+  await see(page.getByRole('row', { name: 'http://site.localhost' }), 'missing');
+  await see(release(2), 'bbbb222');
+  await see(release(2), 'update function web: provider.env');
+  await see(release(3), 'the command failed');
+  await check('application', `${MARKUP}\\u202e`);
+  await button(release(1), 'Roll back to this').click();
+  await see(page.getByRole('dialog'), 'version 2 → version 1');
+  await button(page.getByRole('dialog'), 'Roll back').click();
+  await see(release(4), `${ada.email} · aaaa111 · restores release 1`);
+  await see(release(4), /^live$/);
+  await eventually(async () => assert.equal(await visitDomain('site.localhost', '/home'), 200));
+
+  const search = async (text) => {
+    await page.getByRole('searchbox').fill(text);
+    await page.keyboard.press('Enter');
+  };
+  await link(main, 'Its calls').click();
+  await see(main, 'GET /home');
+  await page.getByRole('combobox', { name: 'Status' }).selectOption('failed');
+  await page.getByRole('row', { name: 'GET /home 200' }).waitFor({ state: 'detached' });
+  await search('/nothing');
+  await see(main, 'No call matches');
+  await search('/CART');
+  await check('calls', 'GET /cart');
+  await link(main, 'Its logs').click();
+  await see(page.getByRole('log'), 'cannot connect to db-old');
+  await visit(page, 'logs');
+  await see(page.getByRole('log'), 'received');
+  await search('Connection Refused');
+  await page.getByRole('log').filter({ hasNotText: 'received' }).waitFor();
+  await check('logs', 'web stderr');
+  await visit(page, 'audit');
+  await page.getByRole('row', { name: `${ada.email} POST applications/site/rollback` }).waitFor();
+  await check('audit', 'admin token');
+
+  await visit(page, 'functions/web');
+  for (const [range, days] of Object.entries({ '1 day': 1, '7 days': 7 })) {
+    await button(page, range).click();
+    await eventually(async () => {
+      const start = await page.locator('.chart > small time').first().getAttribute('datetime');
+      assert.equal(Math.round((Date.now() - Date.parse(start)) / 86_400_000), days);
+    });
+  }
+});
+
 await step('markup, direction marks and long lines stay text', async () => {
   const echo = record('echo', { DATABASE: 'db-old', ECHO: FOREIGN, DELAY_MS: '50' });
   await api('POST', `${SPACE}/functions`, { ...echo, delivery: { attempts: 1 }, metadata: { [FOREIGN]: FOREIGN } });
@@ -157,6 +220,21 @@ await step('markup, direction marks and long lines stay text', async () => {
   }
   assert.ok(slowestMs < 1500, `${slowestMs} ms`);
   return `${paths.length} pages, the slowest took ${Math.round(slowestMs)} ms of processor time`;
+});
+
+await step('a viewer is offered no rollback, call or event', async () => {
+  await api('PATCH', `/v1/users/${ada.id}`, { role: 'member' });
+  await api('PUT', `${SPACE}/viewers/${ada.id}`);
+  await visit(page, 'applications/site');
+  await page.reload();
+  await see(page, 'Release 4');
+  assert.equal(await button(page, 'Roll back to this').count(), 0);
+  await visit(page, 'functions/web/call');
+  await see(page, 'Last failures');
+  assert.equal(await link(page, 'Call').or(button(page, 'Call function')).count(), 0);
+  await visit(page, 'events');
+  await see(page, 'Recent deliveries');
+  assert.equal(await button(page, 'Publish').count(), 0);
 });
 
 await finish();

@@ -211,4 +211,11 @@ await task('see a node die and its work move', 1, async () => {
   await see(moved, /warm|frozen/);
 });
 
+await step('calls and logs name the dead node', async () => {
+  for (const noun of ['call', 'line']) {
+    await visit(page, noun === 'call' ? 'calls' : 'logs');
+    await see(page, `No complete answer from ${home.name}, so ${noun}s may be missing`);
+  }
+});
+
 await finish();

@@ -33,6 +33,7 @@ interface Problem {
 /** The state of a GET request. */
 interface Resource<Body> {
   data?: Body;
+  headers?: Headers;
   etag?: string;
   error?: Error;
   reload: () => void;
@@ -52,4 +53,6 @@ interface LogLine {
   node: string;
   stream: string;
   text: string;
+  /** Only stored lines have it. */
+  function_id?: string;
 }

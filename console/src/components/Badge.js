@@ -1,8 +1,8 @@
 import { html } from '../lib/html.js';
 
 const TONES = Object.entries({
-  good: ['live', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded'],
-  info: ['frozen', 'queued', 'started', 'running', 'admin'],
+  good: ['live', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded', 'valid'],
+  info: ['frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering'],
   warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning'],
   bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error'],
 });

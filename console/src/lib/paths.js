@@ -33,3 +33,11 @@ export const widestPath = (space) => (isAdmin() ? '/v1/cluster' : spacePath(spac
  * @param {Query} [query]
  */
 export const pageUrl = (space, segments, query) => withQuery(`#/${join(segments)}`, { space, ...query });
+
+/**
+ * The `untilMs` of the next page. The pages overlap by a millisecond, so that no record of it is skipped, unless that
+ * would repeat the page.
+ * @param {number} oldestMs the time of this page's oldest record
+ * @param {string} [untilMs] that of this page
+ */
+export const olderUntilMs = (oldestMs, untilMs) => (oldestMs === Number(untilMs) ? oldestMs - 1 : oldestMs);

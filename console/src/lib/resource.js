@@ -34,8 +34,18 @@ export function useResource(path, intervalMs, isFinal) {
 async function read(path) {
   try {
     const response = await sendChecked(path);
-    return { data: await response.json(), etag: response.headers.get('etag'), error: undefined };
+    const { headers } = response;
+    const isLines = headers.get('content-type') === 'application/x-ndjson';
+    const data = isLines ? parseLines(await response.text()) : await response.json();
+    return { data, headers, etag: headers.get('etag'), error: undefined };
   } catch (error) {
     return { error };
   }
 }
+
+/** @param {string} text */
+const parseLines = (text) =>
+  text
+    .split('\n')
+    .filter(Boolean)
+    .map((line) => JSON.parse(line));

@@ -4,6 +4,12 @@ import { access, hasUserSession, request, send, setCredential } from './api.js';
 
 export const isAdmin = () => Boolean(access.value?.admin);
 
+/**
+ * Whether the user may only read a space.
+ * @param {string} space
+ */
+export const isViewer = (space) => Boolean(access.value?.viewerSpaces?.includes(space));
+
 /** Asks the node what the user may see. */
 export async function loadAccess() {
   access.set(await request('GET', '/v1/access'));

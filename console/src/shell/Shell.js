@@ -2,6 +2,7 @@ import { Page } from '../components/Page.js';
 import { Toast } from '../components/Toast.js';
 import { html } from '../lib/html.js';
 import { useRoute } from '../lib/route.js';
+import { isViewer } from '../lib/session.js';
 import { Sidebar } from './Sidebar.js';
 import { PAGES } from './pages.js';
 
@@ -15,11 +16,11 @@ export function Shell({ caller }) {
   const page = pages.find(({ name }) => name === route.page);
   const view = ((route.id && page?.detail) || page)?.view;
   const notFound = html`<${Page} title="No such page" about="It does not exist, or it is for admins." />`;
-  const isViewer = page?.group !== 'access' && caller.viewerSpaces?.includes(route.space);
+  const isReadOnly = page?.group !== 'access' && isViewer(route.space);
   return html`
     <div class="shell">
       <${Sidebar} pages=${pages} route=${route} caller=${caller} />
-      <main class=${isViewer ? 'stack viewer' : 'stack'} key="${route.space}/${route.page}/${route.id}">
+      <main class=${isReadOnly ? 'stack viewer' : 'stack'} key="${route.space}/${route.page}/${route.id}">
         ${view ? html`<${view} ...${route} />` : notFound}
       </main>
     </div>

@@ -1,3 +1,7 @@
+import { ApplicationPage } from '../pages/applications/ApplicationPage.js';
+import { ApplicationsPage } from '../pages/applications/ApplicationsPage.js';
+import { AuditPage } from '../pages/audit/AuditPage.js';
+import { CallsPage } from '../pages/calls/CallsPage.js';
 import { ClusterPage } from '../pages/cluster/ClusterPage.js';
 import { DeadLetterPage } from '../pages/dead-letters/DeadLetterPage.js';
 import { DeadLettersPage } from '../pages/dead-letters/DeadLettersPage.js';
@@ -8,6 +12,7 @@ import { ExecutionsPage } from '../pages/executions/ExecutionsPage.js';
 import { FunctionPage } from '../pages/function/FunctionPage.js';
 import { FunctionsPage } from '../pages/functions/FunctionsPage.js';
 import { KeysPage } from '../pages/keys/KeysPage.js';
+import { LogsPage } from '../pages/logs/LogsPage.js';
 import { MembersPage } from '../pages/members/MembersPage.js';
 import { OverviewPage } from '../pages/overview/OverviewPage.js';
 import { QueuesPage } from '../pages/queues/QueuesPage.js';
@@ -28,12 +33,22 @@ export const PAGES = [
     view: DeadLettersPage,
     detail: { view: DeadLetterPage },
   },
+  {
+    group: 'space',
+    name: 'applications',
+    title: 'Applications',
+    view: ApplicationsPage,
+    detail: { view: ApplicationPage },
+  },
   { group: 'space', name: 'functions', title: 'Functions', view: FunctionsPage, detail: { view: FunctionPage } },
+  { group: 'space', name: 'calls', title: 'Calls', view: CallsPage },
+  { group: 'space', name: 'logs', title: 'Logs', view: LogsPage },
   { group: 'space', name: 'events', title: 'Events', view: EventsPage, detail: { view: EventPage } },
   { group: 'space', name: 'executions', title: 'Executions', view: ExecutionsPage, detail: { view: ExecutionPage } },
   { group: 'space', name: 'schedules', title: 'Schedules', view: SchedulesPage },
   { group: 'space', name: 'secrets', title: 'Secrets', view: SecretsPage },
   { group: 'space', name: 'members', title: 'Members', view: MembersPage },
+  { group: 'space', name: 'audit', title: 'Audit log', view: AuditPage },
   { group: 'access', name: 'spaces', title: 'Spaces', view: SpacesPage },
   { group: 'access', name: 'users', title: 'Users', view: UsersPage, isForAdmins: true },
   { group: 'access', name: 'keys', title: 'API keys', view: KeysPage },

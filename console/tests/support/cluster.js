@@ -1,7 +1,9 @@
 // The cluster that the program's argument describes, and a small shop that runs on it.
 
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
+import { get } from 'node:http';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { eventually } from './wait.js';
@@ -70,6 +72,23 @@ export async function settle() {
       assert.equal(view.nodes.filter(({ state }) => state === 'alive').length, nodes.length);
     });
   }
+}
+
+/** Deploys an application, and returns its release once that has ended. */
+export async function deploy(name, spec) {
+  const path = `${SPACE}/applications/${name}/releases`;
+  const { number } = (await api('POST', path, spec)).release;
+  return eventually(async () => {
+    const release = await api('GET', `${path}/${number}`);
+    assert.notEqual(release.status, 'checking');
+    return release;
+  });
+}
+
+/** Sends `GET` to a domain, and returns the status. `fetch` cannot set the host. */
+export async function visitDomain(host, path) {
+  const [response] = await once(get(new URL(path, nodes[0].events), { headers: { host } }), 'response');
+  return response.resume().statusCode;
 }
 
 export const addUser = (email, role) => api('POST', '/v1/users', { email, role, password: PASSWORD });

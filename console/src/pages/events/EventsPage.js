@@ -12,6 +12,7 @@ import { plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
+import { isViewer } from '../../lib/session.js';
 import { Publisher } from './Publisher.js';
 
 /** @param {Route} route */
@@ -44,12 +45,12 @@ export function EventsPage({ space }) {
   const rows = lastSteps && [...lastSteps.values()].reverse();
   return html`
     <${Page} title="Events" about="Space ${space}">
-      <${Publisher} space=${space} onPublished=${list.reload} />
+      ${!isViewer(space) && html`<${Publisher} space=${space} onPublished=${list.reload} />`}
       <${Card} title="Recent deliveries" actions=${actions}>
         <${Pending} resource=${list} />
         <${MissingNodes} nodes=${list.data?.missing} />
         <${Table} label="Recent deliveries" columns=${columns} rows=${rows} keys=${['eventId', 'delivery']} step=${10}>
-          <${Empty} title="No recent events">Publish one above.<//>
+          <${Empty} title="No recent events">${isViewer(space) ? 'Events appear here once they are published.' : 'Publish one above.'}<//>
         <//>
       <//>
     <//>

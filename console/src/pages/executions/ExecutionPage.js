@@ -11,6 +11,7 @@ import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 import { Logs } from '../function/Logs.js';
+import { InvocationLogs } from '../logs/InvocationLogs.js';
 import { AttemptTable } from './AttemptTable.js';
 import { ContentCard } from './ContentCard.js';
 import { ExecutionActions } from './ExecutionActions.js';
@@ -48,6 +49,9 @@ function Details({ execution }) {
     'Retried as': retriedAs && html`<${ExecutionLink} space=${space} id=${retriedAs} />`,
   };
   const isPayloadMissing = hasFailed(execution) && !payload && !retriedAs;
+  const logs = hasEnded(execution)
+    ? html`<${InvocationLogs} space=${space} functionId=${functionId} invocation=${id} />`
+    : html`<${Logs} path=${spacePath(space, 'functions', functionId)} invocation=${id} />`;
   return html`
     <${Card}><${Facts} facts=${facts} /><//>
     ${isPayloadMissing && html`<p class="notice warn">Its payload is not kept, so it cannot be retried.</p>`}
@@ -55,6 +59,6 @@ function Details({ execution }) {
     ${result && html`<${ContentCard} title="Result" content=${result} />`}
     ${!result && error?.answer && html`<${Card} title="Last answer"><${Payload} text=${error.answer} /><//>`}
     <${AttemptTable} execution=${execution} />
-    <${Logs} path=${spacePath(space, 'functions', functionId)} invocation=${id} />
+    ${logs}
   `;
 }

@@ -1,18 +1,22 @@
 import { Badge } from '../../components/Badge.js';
 import { Card } from '../../components/Card.js';
 import { Empty } from '../../components/Empty.js';
+import { Filter } from '../../components/Filter.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
 import { Page } from '../../components/Page.js';
+import { Pager } from '../../components/Pager.js';
 import { Pending } from '../../components/Pending.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
-import { ExecutionFilter } from './ExecutionFilter.js';
 import { ExecutionLink } from './ExecutionLink.js';
 
 const PAGE_LEN = 50;
+
+/** @type {Api['Execution']['status'][]} */
+const STATUSES = ['accepted', 'queued', 'running', 'succeeded', 'failed', 'cancelled', 'expired'];
 
 /** @type {Column<Api['Execution']>[]} */
 const COLUMNS = [
@@ -48,18 +52,11 @@ export function ExecutionsPage({ space, query }) {
   return html`
     <${Page} title="Executions" about="Space ${space}" actions=${html`<button onClick=${list.reload}>Refresh</button>`}>
       <${Card}>
-        <${ExecutionFilter} space=${space} filter=${filter} />
+        <${Filter} space=${space} page="executions" filter=${filter} statuses=${STATUSES} />
         <${Pending} resource=${list} />
         <${Table} label="Executions" columns=${COLUMNS} rows=${list.data?.executions} keys=${['id']}>${empty}<//>
-        ${
-          (after || next) &&
-          html`
-          <nav class="row" aria-label="Pages">
-            ${after && html`<a href=${pageUrl(space, ['executions'], filter)}>Newest</a>`}
-            ${next && html`<a href=${pageUrl(space, ['executions'], { ...filter, after: next })}>Older</a>`}
-          </nav>
-        `
-        }
+        <${Pager} newest=${after && pageUrl(space, ['executions'], filter)}
+          older=${next && pageUrl(space, ['executions'], { ...filter, after: next })} />
       <//>
     <//>
   `;

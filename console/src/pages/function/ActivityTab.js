@@ -36,14 +36,14 @@ export function ActivityTab({ space, id, live }) {
   ];
   return html`
     <${Traffic} live=${live} />
-    <${Card} title="Last failures">
+    <${Card} title="Last failures" actions=${html`<a href=${pageUrl(space, ['calls'], { function: id })}>All its calls</a>`}>
       <${Table} label="Last failures" columns=${failureColumns} rows=${live.history?.failures} keys=${['invocation', 'atMs']} step=${5}>
         <p class="muted">No call has failed lately.</p>
       <//>
     <//>
     <${Card} title="Instances">
       <${Table} label="Instances" columns=${PLACEMENT_COLUMNS} rows=${live.activity && placements} keys=${['node']}>
-        <p class="muted">None is running. <a href=${pageUrl(space, ['functions', id, 'call'])}>Call the function</a> to try it.</p>
+        <p class="muted">None is running. <span data-changes="yes"><a href=${pageUrl(space, ['functions', id, 'call'])}>Call the function</a> to try it.</span></p>
       <//>
     <//>
   `;

@@ -7,6 +7,7 @@ import { html } from '../../lib/html.js';
 import { useLive } from '../../lib/live.js';
 import { pageUrl, spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
+import { isViewer } from '../../lib/session.js';
 import { ActivityTab } from './ActivityTab.js';
 import { CallTab } from './CallTab.js';
 import { LogsTab } from './LogsTab.js';
@@ -36,8 +37,9 @@ export function FunctionPage(route) {
   /** @type {Resource<Api['Function']>} */
   const resource = useResource(path);
   const { data: record, etag, reload } = resource;
-  const tab = TABS.find(({ name }) => name === route.tab) ?? TABS[0];
-  const links = TABS.map(
+  const tabs = TABS.filter(({ name }) => name !== 'call' || !isViewer(space));
+  const tab = tabs.find(({ name }) => name === route.tab) ?? tabs[0];
+  const links = tabs.map(
     ({ name, title }) => html`
       <a href=${pageUrl(space, ['functions', id, name])} aria-current=${name === tab.name ? 'page' : undefined}
         onClick=${reload}>${title}</a>

@@ -1,0 +1,61 @@
+import { html } from '../lib/html.js';
+import { pageUrl, spacePath } from '../lib/paths.js';
+import { useResource } from '../lib/resource.js';
+import { useLayoutEffect, useState } from '../vendor/hooks.js';
+import { Field } from './Field.js';
+
+/** No function has this name, since it has a space. */
+const ANY = 'Show all';
+
+/**
+ * Selects the rows of a page by function, status and text. The selection is in the address, so that it can be linked to.
+ * @param {{ space: string, page: string, filter: Fields, statuses?: string[], searchLabel?: string }} props
+ */
+export function Filter({ space, page, filter, statuses, searchLabel }) {
+  /** @type {Resource<Api['Functions']>} */
+  const list = useResource(spacePath(space, 'functions'));
+  const functionIds = list.data?.functions.flatMap(({ functionId }) => functionId ?? []) ?? [];
+  const [search, setSearch] = useState(filter.search);
+  useLayoutEffect(() => setSearch(filter.search), [filter.search]);
+
+  /** @param {Fields} changed */
+  const apply = (changed) => location.assign(pageUrl(space, [page], { ...filter, search, ...changed }));
+
+  /**
+   * @param {string} label
+   * @param {string} name
+   * @param {string[]} values
+   */
+  function select(label, name, values) {
+    const selected = filter[name] || ANY;
+    /** @param {{ currentTarget: HTMLSelectElement }} event */
+    const change = ({ currentTarget: { value } }) => apply({ [name]: value === ANY ? '' : value });
+    // The address may name a function that was deleted.
+    const options = [...new Set([ANY, ...values, selected])];
+    return html`<${Field} label=${label} options=${options} value=${selected} onChange=${change} />`;
+  }
+
+  /** @param {{ currentTarget: HTMLInputElement }} event */
+  const type = ({ currentTarget }) => setSearch(currentTarget.value);
+
+  // A search reads the disks of all nodes, so it does not run at each key.
+  /** @param {SubmitEvent} event */
+  function submit(event) {
+    event.preventDefault();
+    apply({});
+  }
+
+  const searchForm = html`
+    <form class="search" role="search" onSubmit=${submit}>
+      <${Field} label=${searchLabel} type="search" value=${search ?? ''} onInput=${type} />
+      <button>Search</button>
+    </form>
+  `;
+  return html`
+    <div class="columns">
+      ${select('Function', 'function', functionIds)}
+      ${statuses && select('Status', 'status', statuses)}
+      ${searchLabel && searchForm}
+    </div>
+  `;
+}

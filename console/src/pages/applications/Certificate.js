@@ -1,0 +1,21 @@
+import { Badge } from '../../components/Badge.js';
+import { Time } from '../../components/Time.js';
+import { plain } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+
+/** @param {{ certificate: Api['CertificateStatus'] }} props */
+export function Certificate({ certificate: { source, state, expiresAtMs, error, nextAttemptAtMs } }) {
+  const remedy = html`
+    <p class="muted">For HTTPS, run <code>hearth certificate upload</code> or, for a public name, <code>hearth certificate acme enable</code>.</p>
+  `;
+  return html`
+    <p>
+      <${Badge} state=${state} />
+      ${source !== 'none' && (source === 'acme' ? ' by ACME' : ' uploaded')}
+      ${expiresAtMs && html`, valid until <${Time} at=${expiresAtMs} />`}
+    </p>
+    ${error && html`<p class="bad">The last order failed: ${plain(error, 1000)}</p>`}
+    ${nextAttemptAtMs && html`<p class="muted">Next attempt: <${Time} at=${nextAttemptAtMs} /></p>`}
+    ${(state === 'missing' || state === 'expired') && remedy}
+  `;
+}

@@ -1,0 +1,35 @@
+import { DialogButton } from '../../components/DialogButton.js';
+import { Facts } from '../../components/Facts.js';
+import { request } from '../../lib/api.js';
+import { html } from '../../lib/html.js';
+import { spacePath } from '../../lib/paths.js';
+
+/**
+ * Puts an earlier release into service again, after showing which versions change.
+ * @param {{ application: Api['ApplicationView'], release: Api['ReleaseView'], onDone: () => void }} props
+ */
+export function RollBack({ application, release, onDone }) {
+  const { space, name, functions: before = {} } = application;
+  const { number, functions: after = {} } = release;
+
+  async function rollBack() {
+    /** @type {Api['ReleasePlan']} */
+    const plan = await request('POST', spacePath(space, 'applications', name, 'rollback'), { release: number });
+    onDone();
+    return plan.release
+      ? `The rollback has begun, as release ${plan.release.number}.`
+      : `Release ${number} does not differ from what is in service.`;
+  }
+
+  /** @param {number} [version] */
+  const describe = (version) => (version ? `version ${version}` : 'absent');
+  const changed = Object.keys({ ...before, ...after }).filter((id) => before[id] !== after[id]);
+  const facts = Object.fromEntries(changed.map((id) => [id, `${describe(before[id])} → ${describe(after[id])}`]));
+  return html`
+    <${DialogButton} label="Roll back to this" title="Roll ${name} back to release ${number}" submit="Roll back" onSubmit=${rollBack}>
+      <p>A new release restores its functions, domains, subscriptions and schedules, and deletes those that came later.</p>
+      <p>It does not undo release commands, such as migrations.</p>
+      ${changed.length > 0 && html`<${Facts} facts=${facts} />`}
+    <//>
+  `;
+}

@@ -1,0 +1,39 @@
+import { Card } from '../../components/Card.js';
+import { Empty } from '../../components/Empty.js';
+import { Filter } from '../../components/Filter.js';
+import { Gaps } from '../../components/Gaps.js';
+import { Page } from '../../components/Page.js';
+import { Pager } from '../../components/Pager.js';
+import { Pending } from '../../components/Pending.js';
+import { html } from '../../lib/html.js';
+import { olderUntilMs, pageUrl, spacePath, withQuery } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+import { CallTable } from './CallTable.js';
+
+const PAGE_LEN = 50;
+
+/** @param {Route} route */
+export function CallsPage({ space, query }) {
+  const { untilMs } = query;
+  const filter = { function: query.function, status: query.status, search: query.search };
+  /** @type {Resource<Api['CallList']>} */
+  const list = useResource(withQuery(spacePath(space, 'calls'), { ...filter, untilMs, limit: PAGE_LEN }));
+  const { calls, truncated, missingNodes, dropped } = list.data ?? {};
+  const oldest = truncated ? calls?.at(-1) : undefined;
+  const older = oldest && pageUrl(space, ['calls'], { ...filter, untilMs: olderUntilMs(oldest.startedAtMs, untilMs) });
+  const empty =
+    untilMs || Object.values(filter).some(Boolean)
+      ? html`<${Empty} title="No call matches">Nodes keep calls for 7 days by default.<//>`
+      : html`<${Empty} title="No calls yet" command="hearth invoke hello">Each call of a function appears here:<//>`;
+  return html`
+    <${Page} title="Calls" about="Space ${space}" actions=${html`<button onClick=${list.reload}>Refresh</button>`}>
+      <${Card}>
+        <${Filter} space=${space} page="calls" filter=${filter} statuses=${['failed']} searchLabel="Path, error or invocation ID" />
+        <${Pending} resource=${list} />
+        <${Gaps} noun="call" missingNodes=${missingNodes?.join(', ')} dropped=${dropped} />
+        <${CallTable} space=${space} calls=${calls}>${empty}<//>
+        <${Pager} newest=${untilMs && pageUrl(space, ['calls'], filter)} older=${older} />
+      <//>
+    <//>
+  `;
+}

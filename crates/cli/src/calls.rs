@@ -151,7 +151,7 @@ mod tests {
         let row = outcome.out.lines().last().unwrap().split_whitespace();
         assert_eq!(
             row.collect::<Vec<_>>().join(" "),
-            "1970-01-01T00:00:00.000Z web 4 GET /cart 500 1.2ms a1"
+            "1970-01-01T00:00:00.000Z web 4 GET /cart 500 1.2ms a1 -"
         );
         assert!(outcome.err.contains("3 calls") && outcome.err.ends_with("nodes: n2\n"));
     }

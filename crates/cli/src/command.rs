@@ -122,14 +122,14 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     Alias(AliasCommand),
 
-    /// Restore the previous release of an application, or version of an alias
+    /// Restore the previous release, or version of an alias
     Rollback(RollbackArgs),
 
     /// Manage subscriptions, which send events to functions
     #[command(subcommand, after_help = EXIT_CODES)]
     Subscription(SubscriptionCommand),
 
-    /// Manage domains, which send all requests for a host name to a function
+    /// Manage domains, which send a host's requests to a function
     #[command(subcommand, after_help = EXIT_CODES)]
     Domain(DomainCommand),
 

@@ -518,7 +518,9 @@ fn check_destination_fields(body: &Value) -> Result<(), Invalid> {
     for field in ["onSuccess", "onFailure"] {
         let members = body["delivery"][field].as_object().into_iter().flatten();
         let mut names = members.map(|(name, _)| name.as_str());
-        if let Some(name) = names.find(|name| !["function", "event", "url", "arn"].contains(name)) {
+        if let Some(name) =
+            names.find(|name| !["function", "alias", "event", "url", "arn"].contains(name))
+        {
             return Err(Invalid(format!(
                 "delivery.{field}.{name}: unknown field `{name}`, expected one of `function`, `event`, `url`, `arn`"
             )));

@@ -96,6 +96,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("release::ReleasedFunction", Harmless, "record version check domains subscriptions schedules"),
     ("schedule::ScheduleRecord", Harmless, "space schedule_id cron time_zone every function_id event_type data missed enabled"),
     ("schedule::ScheduleRecord", Harmless, "alias overlap metadata"),
+    ("certificate::UploadedCertificate", Harmless, "space host chain sealed version"),
     ("secret::SecretRecord", SECRET, "sealed"),
     ("secret::SecretRecord", Harmless, "space name version created_at_ms updated_at_ms"),
     ("secret::SecretUse", Harmless, "name env file"),

@@ -28,6 +28,8 @@ fn line(command: &str) -> String {
         "schedule create" => "s --every 1m --function f",
         "domain add" => "a.example f",
         "domain remove" => "a.example",
+        "certificate upload" => "a.example --chain - --key -",
+        "certificate acme enable" => "--email ada@example.com",
         "secret set" => "s --file -",
         "key create" => "k --scope read",
         "space set" => "--rate 1",

@@ -132,7 +132,10 @@ fn new_function_is_built_registered_and_invoked() {
         [
             "version",
             "build --file Dockerfile --tag hearth/greet:latest --iidfile .",
-            "tag hearth/greet:latest hearth/greet:0123456789ab",
+            &format!(
+                "tag sha256:{} hearth/greet:0123456789ab",
+                "0123456789abcdef".repeat(4)
+            ),
         ]
     );
 }

@@ -1,6 +1,7 @@
 'use strict'
 // A browser opens examples/shop in both environments over HTTPS through each node, uploads a file and gets a WebSocket message.
 // usage: node shop.js '[{"name": …, "httpsPort": PORT}, …]' CERTIFICATE
+/* global DataTransfer, document */
 
 const crypto = require('node:crypto')
 const fs = require('node:fs')

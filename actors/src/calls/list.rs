@@ -30,6 +30,8 @@ pub enum Trigger<'a> {
     Schedule,
     /// A batch of SQS messages.
     Sqs,
+    /// A release command, or the check of a new version of an application.
+    Release,
 }
 
 /// The request of a function's visitor.
@@ -103,6 +105,7 @@ impl<'a> ListedCall<'a> {
             Trigger::Event => ("event", None),
             Trigger::Schedule => ("schedule", None),
             Trigger::Sqs => ("sqs", None),
+            Trigger::Release => ("release", None),
         };
         let call = Call {
             started_at_ms: self.started_us / 1_000,

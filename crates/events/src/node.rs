@@ -10,7 +10,7 @@ use actors::invoker::{Completed, Failed, Request, StartGate};
 use async_trait::async_trait;
 use catalog::quotas::Admitted;
 use catalog::{Quotas, Registry};
-use protocol::invocation::Body;
+use protocol::invocation::{Body, Outcome};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Phases, Reply};
 use queue::Leased;
 use serde::Deserialize;
@@ -52,6 +52,14 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
         self.invoke(request).await
     }
 
+    /// Like [`Node::invoke`], for a release command or a check: the list of calls gets the trigger `release`.
+    ///
+    /// # Errors
+    /// As [`Node::invoke`].
+    async fn invoke_for_release(&self, request: Request) -> Result<Completed, Box<Failed>> {
+        self.invoke(request).await
+    }
+
     /// Runs a queued event, invocation or SQS batch, once it has a slot and the gate lets it start.
     ///
     /// # Errors
@@ -90,6 +98,10 @@ impl Node for Control {
         http: HttpRequest<'_>,
     ) -> Result<Completed, Box<Failed>> {
         invoke_counted(self, request, Trigger::Http(http)).await
+    }
+
+    async fn invoke_for_release(&self, request: Request) -> Result<Completed, Box<Failed>> {
+        invoke_counted(self, request, Trigger::Release).await
     }
 
     async fn invoke_job(
@@ -148,11 +160,29 @@ fn list(
 ) {
     match outcome {
         Ok(Completed { reply, node, .. }) => {
+            if let Some(failure) = run_failure(reply, node) {
+                listed.failed(&failure);
+                return;
+            }
             let in_body = has_status_in_body.then(|| status_in_body(reply)).flatten();
             listed.answered(in_body.unwrap_or(reply.status), node);
         }
         Err(failed) => listed.failed(&failed.failure),
     }
+}
+
+/// The failure of a run that answers with its output however it ended.
+fn run_failure(reply: &Reply, node: &str) -> Option<Failure> {
+    let ended = reply.ended.as_deref()?;
+    let (code, effect) = match ended.outcome {
+        Outcome::Ok => return None,
+        Outcome::Failed => (ErrorCode::FunctionFailed, Effect::Finished),
+        Outcome::Timeout => (ErrorCode::DeadlineExceeded, Effect::Interrupted),
+    };
+    let why = ended.why.as_deref().unwrap_or(ended.outcome.as_str());
+    let mut failure = Failure::new(code, Component::Function, effect, why);
+    failure.node = Some(node.to_owned());
+    Some(failure)
 }
 
 /// The `statusCode` of an answer in the form of Event Gateway or of AWS's gateways.
@@ -232,5 +262,33 @@ pub(crate) fn loaded(node: &dyn Node) -> Result<Arc<Registry>, Failure> {
             Effect::Refused,
             "this node has not loaded the subscriptions yet: neither the store nor a snapshot was read",
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::invocation::RunExit;
+
+    use super::*;
+
+    #[test]
+    fn run_that_ended_badly_is_listed_as_a_failure() {
+        let code = |outcome: Outcome| {
+            let ended = RunExit {
+                outcome,
+                exit_code: None,
+                why: None,
+                cut_bytes: 0,
+            };
+            let reply = Reply {
+                status: 200,
+                ended: Some(Box::new(ended)),
+                ..Reply::default()
+            };
+            run_failure(&reply, "n1").map(|failure| failure.code)
+        };
+        assert_eq!(code(Outcome::Ok), None);
+        assert_eq!(code(Outcome::Failed), Some(ErrorCode::FunctionFailed));
+        assert_eq!(code(Outcome::Timeout), Some(ErrorCode::DeadlineExceeded));
     }
 }

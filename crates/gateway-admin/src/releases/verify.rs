@@ -112,7 +112,7 @@ impl NodeVerifier {
     async fn invoke(&self, request: &Request, until: Instant) -> Result<Reply, Failure> {
         let mut pauses = PAUSES;
         loop {
-            let failure = match self.0.node.invoke(request.clone()).await {
+            let failure = match self.0.node.invoke_for_release(request.clone()).await {
                 Ok(completed) => return Ok(completed.reply),
                 Err(failed) => failed.failure,
             };

@@ -224,7 +224,7 @@ impl Catalog {
             };
             match (alias, &domain.alias) {
                 (None, _) if is_target || is_authorizer => {
-                    return Err(Error::in_use::<Function>(why("Function")));
+                    return Err(Error::in_use::<Function>(why(&format!("Function {id}"))));
                 }
                 (Some(alias), Some(named)) if is_target && named.as_str() == alias => {
                     return Err(Error::in_use::<Alias>(why("Alias")));

@@ -56,6 +56,10 @@ pub struct ReleasesArgs {
     #[arg(value_name = "APP")]
     app: Option<ApplicationName>,
 
+    /// Name of the application, as `hearth rollback` takes it
+    #[arg(long = "app", value_name = "APP", conflicts_with_all = ["app", "environment"])]
+    app_option: Option<ApplicationName>,
+
     /// Environment of ./hearth.toml
     #[arg(long, value_name = "NAME", conflicts_with = "app")]
     environment: Option<String>,
@@ -66,16 +70,11 @@ pub struct ReleasesArgs {
 #[command(after_help = ROLLBACK_EXAMPLES)]
 pub struct RollbackArgs {
     /// ID of a function, to roll back one of its aliases and not an application
-    #[arg(
-        value_name = "FUNCTION",
-        value_parser = function_id,
-        requires = "alias",
-        conflicts_with_all = ["app", "environment", "to"]
-    )]
+    #[arg(value_name = "FUNCTION", value_parser = function_id)]
     function: Option<FunctionId>,
 
     /// Name of the alias
-    #[arg(value_name = "ALIAS")]
+    #[arg(value_name = "ALIAS", conflicts_with_all = ["app", "environment", "to"])]
     alias: Option<AliasName>,
 
     /// Name of the application [default: the one of ./hearth.toml]
@@ -144,8 +143,8 @@ pub(crate) async fn list_releases(
     args: &ReleasesArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (app, environment) = (args.app.as_ref(), args.environment.as_deref());
-    let (options, name) = select(options, app, environment, console)?;
+    let app = args.app.as_ref().or(args.app_option.as_ref());
+    let (options, name) = select(options, app, args.environment.as_deref(), console)?;
     let space = options.space.as_str();
     let path = [
         "v1",
@@ -173,7 +172,12 @@ pub(crate) async fn roll_back(
     args: &RollbackArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    if let Some((function, name)) = args.function.clone().zip(args.alias.clone()) {
+    if let Some(function) = args.function.clone() {
+        let Some(name) = args.alias.clone() else {
+            return Err(Failure::usage(format!(
+                "expected `hearth rollback --app {function}` for an application, or `hearth rollback {function} ALIAS` for a function"
+            )));
+        };
         return alias::roll_back(options, &AliasArgs { function, name }, console).await;
     }
     let (app, environment) = (args.app.as_ref(), args.environment.as_deref());
@@ -182,6 +186,25 @@ pub(crate) async fn roll_back(
     let body = body.unwrap_or_default().into_bytes();
     let plan = release::post(&options, &name, "rollback", None, body).await?;
     release::finish(&options, &name, plan, console).await
+}
+
+/// The options with the space of an environment of `./hearth.toml`, if one is named.
+///
+/// # Errors
+/// When the file cannot be read, or lacks the environment.
+pub(crate) fn select_environment(
+    options: &Options,
+    environment: Option<&str>,
+    console: &mut Console<'_>,
+) -> Result<Options, Failure> {
+    if environment.is_none() {
+        return Ok(options.clone());
+    }
+    match select(options, None, environment, console) {
+        Ok((options, _)) => Ok(options),
+        Err(failure) => Err(Failure::usage(failure.message)
+            .hint("--environment reads ./hearth.toml; or name the space with --space alone")),
+    }
 }
 
 /// The named application, or else that of the current directory, and the options with its space.
@@ -269,18 +292,36 @@ mod tests {
 
     #[test]
     fn rollback_takes_an_alias_or_an_application() {
-        for line in [
-            "shop",
-            "f live --to 1",
-            "--app shop --environment e",
-            "--to 0",
-        ] {
+        for line in ["f live --to 1", "--app shop --environment e", "--to 0"] {
             assert!(parse(&format!("rollback {line}")).is_err(), "{line}");
         }
         let server = Server::new(&[("200 OK", &[], "{}")]);
         let outcome = server.run("rollback");
         assert_eq!(outcome.code, 64, "{}", outcome.err);
         assert!(outcome.err.contains("--app APP"), "{}", outcome.err);
+        for line in ["rollback shop", "rollback shop --to 1"] {
+            let outcome = server.run(line);
+            assert_eq!(outcome.code, 64, "{}", outcome.err);
+            assert!(outcome.err.contains("--app shop"), "{}", outcome.err);
+        }
+        assert!(server.requests().is_empty());
+    }
+
+    #[test]
+    fn releases_takes_the_option_of_rollback() {
+        let server = Server::new(&[("200 OK", &[], r#"{"releases":[]}"#)]);
+        server.run("releases --app shop");
+        assert_eq!(server.request().line, format!("GET {SHOP}/releases"));
+    }
+
+    #[test]
+    fn environment_without_a_manifest_points_to_the_space() {
+        let server = Server::new(&[("200 OK", &[], "")]);
+        for command in ["logs worker", "calls"] {
+            let outcome = server.run(&format!("{command} --environment staging"));
+            assert_eq!(outcome.code, 64, "{}", outcome.err);
+            assert!(outcome.err.contains("--space"), "{}", outcome.err);
+        }
     }
 
     #[test]

@@ -5,9 +5,12 @@ use protocol::FunctionId;
 use serde::Deserialize;
 
 use crate::api::{Api, Call};
+use crate::app::select_environment;
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::function::logs::{missing_nodes_warning, query, shown_time, time_ms, warn};
+use crate::function::logs::{
+    check_period, missing_nodes_warning, query, shown_time, time_ms, warn,
+};
 use crate::options::Options;
 use crate::table::table;
 
@@ -37,6 +40,10 @@ pub struct CallsArgs {
     /// List the newest N calls, at most 1000; by default 100
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
+
+    /// Environment of ./hearth.toml, whose space is read
+    #[arg(long, value_name = "NAME")]
+    environment: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -72,6 +79,8 @@ pub(crate) async fn run(
     args: &CallsArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    check_period(args.since, args.until)?;
+    let options = &select_environment(options, args.environment.as_deref(), console)?;
     let query = query(&[
         ("function", args.id.as_ref().map(ToString::to_string)),
         ("status", args.status.clone()),

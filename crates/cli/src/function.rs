@@ -68,7 +68,7 @@ pub(crate) async fn run(
         }
         FunctionCommand::Delete(args) => delete(options, args, console).await,
         FunctionCommand::Invoke(args) => invoke::run(options, args, console).await,
-        FunctionCommand::Logs(args) => logs::run(options, args, console).await,
+        FunctionCommand::Logs(args) => Box::pin(logs::run(options, args, console)).await,
         FunctionCommand::Scaling(args) => scaling::run(options, &args.id, console).await,
     }
 }

@@ -149,6 +149,12 @@ impl Project {
         let path = dir.join(FILE);
         let shown = path.display().to_string();
         let text = console.read(&path).map_err(|failure| {
+            if let Some(file) = application_above(dir).filter(|_| !path.exists()) {
+                return failure.hint(format!(
+                    "{} describes an application; run the command in its directory",
+                    file.display()
+                ));
+            }
             failure
                 .hint("write a hearth.toml for a directory with a Dockerfile with `hearth init`")
                 .hint(
@@ -347,6 +353,12 @@ impl Manifest {
             provider.insert("contract".to_owned(), json!(contract));
         }
         if let Some(secrets) = &file.secrets {
+            let items = secrets.as_array();
+            if !items.is_some_and(|items| items.iter().all(Value::is_object)) {
+                return Err(self.wrong(
+                    "secrets is not an array of tables, expected one such as [{ name = \"db\", env = \"DATABASE_URL\" }]",
+                ));
+            }
             provider.insert("secrets".to_owned(), secrets.clone());
         }
         let mut metadata = file.metadata.clone();
@@ -412,6 +424,16 @@ impl Manifest {
         self.locator
             .wrong(&format!("functions.{}{separator}{what}", self.id))
     }
+}
+
+/// The nearest file of an application in the parents of a directory.
+fn application_above(dir: &Path) -> Option<PathBuf> {
+    let dir = dir.canonicalize().ok()?;
+    let mut files = dir.ancestors().skip(1).map(|parent| parent.join(FILE));
+    files.find(|file| {
+        let text = std::fs::read_to_string(file).unwrap_or_default();
+        document::parse(String::new(), &text).is_ok_and(|(_, values)| values.contains_key("app"))
+    })
 }
 
 /// Whether `hearth up` registered this record.

@@ -333,8 +333,21 @@ async fn register(
     } else if says("already registered") || says("changed meanwhile") || says("not found") {
         failure.hint("somebody else changed the function during the build; check it with `hearth function get`, and run this command again")
     } else {
-        failure
+        hint_at_secret(options, failure)
     })
+}
+
+/// If the API misses a secret, adds the command that sets it.
+fn hint_at_secret(options: &Options, failure: Failure) -> Failure {
+    let missing = failure
+        .message
+        .split_once("\", expected a secret that is set");
+    let Some((_, name)) = missing.and_then(|(before, _)| before.rsplit_once('"')) else {
+        return failure;
+    };
+    let space = &options.space;
+    let hint = format!("set it with `hearth secret set {name} --space {space}`");
+    failure.hint(hint)
 }
 
 #[cfg(test)]

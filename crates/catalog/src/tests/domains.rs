@@ -182,6 +182,8 @@ async fn function_alias_and_authorizer_exist_as_long_as_their_domain() {
     ] {
         assert!(message(refused).ends_with("domain a.example uses it."));
     }
+    let refused = catalog.delete::<Function>("default", "gate", None).await;
+    assert!(message(refused).starts_with("Function gate cannot be deleted"));
     catalog
         .update(domain("default", "a.example"), None)
         .await

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use url::form_urlencoded;
 
 use crate::api::{Api, Call};
+use crate::app::select_environment;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, duration};
@@ -27,11 +28,7 @@ const DATE_MS_MAX: u64 = 253_402_300_799_999;
 #[derive(Debug, Clone, Default, Args)]
 pub struct LogsArgs {
     /// ID of the function; without it, all functions of the space are searched
-    #[arg(
-        value_name = "ID",
-        value_parser = super::function_id,
-        required_unless_present_any = ["search", "since", "until", "invocation"]
-    )]
+    #[arg(value_name = "ID", value_parser = super::function_id)]
     id: Option<FunctionId>,
 
     /// Continue to print new lines, until interrupted
@@ -57,6 +54,10 @@ pub struct LogsArgs {
     /// Print only output from the time of this invocation; for an execution, use its ID
     #[arg(long, value_name = "ID")]
     invocation: Option<InvocationId>,
+
+    /// Environment of ./hearth.toml, whose space is read
+    #[arg(long, value_name = "NAME")]
+    environment: Option<String>,
 }
 
 /// One line of output, in the format of the API.
@@ -104,6 +105,8 @@ pub(crate) async fn run(
     args: &LogsArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    check_period(args.since, args.until)?;
+    let options = &select_environment(options, args.environment.as_deref(), console)?;
     let api = Api::config(options)?;
     let mut lines = LineReader::open(&api, options, args, &args.query()).await?;
     let warnings = std::mem::take(&mut lines.warnings);
@@ -141,6 +144,21 @@ pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
     let age = duration(text)
         .map_err(|why| format!("{why}, or a time in UTC such as 2027-01-31T03:00:00Z"))?;
     Ok(unix_ms(SystemTime::now()).saturating_sub(duration_ms(age)))
+}
+
+/// Checks the times of `--since` and `--until`.
+///
+/// # Errors
+/// When the period ends before it begins.
+pub(crate) fn check_period(since_ms: Option<u64>, until_ms: Option<u64>) -> Result<(), Failure> {
+    match since_ms.zip(until_ms) {
+        Some((since_ms, until_ms)) if since_ms > until_ms => {
+            let (since, until) = (shown_time(since_ms), shown_time(until_ms));
+            let message = format!("--since is {since}, expected a time before --until, {until}");
+            Err(Failure::usage(message).hint("ages count back from now: --since 1h --until 1m"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Encodes the parameters that have a value.

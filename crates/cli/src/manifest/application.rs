@@ -174,6 +174,14 @@ impl Application {
 
     /// Adds file and line to an error of the API about a function, and gives its field the name that the file has.
     pub(crate) fn locate(&self, mut failure: Failure) -> Failure {
+        // The other space is probably production, which must keep its domains.
+        if self.base.is_some() && failure.message.contains("belongs to another space") {
+            let advice = ", which must remove its domains first";
+            failure.message = failure.message.replace(advice, "");
+            failure = failure.hint(
+                "give the environment a domain of its own, in its table: functions.ID.domains = [\"staging.example.com\"]",
+            );
+        }
         if let Some((function, rest)) = self.subject(&failure.message) {
             let message = format!("functions.{}{}", function.id, function.own_field(rest));
             failure.message = self.locator.locate(&message);

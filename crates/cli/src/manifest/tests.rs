@@ -233,6 +233,7 @@ fn invalid_manifest_values_are_named_with_their_location() {
         &["process.command: ", "expected a sequence"],
     );
     check("secrets = [{}]", &["secrets"]);
+    check("secrets = [\"db\"]", &["such as [{ name = \"db\", env = "]);
     check("health = \"up\"", &["health is \"up\", expected a path"]);
     check("domains = []", &["domains is set, but only an application"]);
 }

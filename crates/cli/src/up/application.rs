@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use protocol::application::{ApplicationSpec, ReleasePlan};
+use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan};
 use protocol::{DomainName, FunctionId};
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::{UpArgs, compile, send_image};
+use super::{UpArgs, compile, hint_at_secret, send_image};
 use crate::api::{Api, Call, is_loopback};
 use crate::app::release;
 use crate::build::{self, ImageOptions};
@@ -67,13 +67,17 @@ pub(super) async fn run(
         commit: commit(&application.dir).await,
     };
     let checked = deploy.post(&deploy.spec(&unbuilt)?, Some(DRY_RUN)).await;
-    checked.map_err(|failure| application.locate(failure))?;
+    let explain = |failure: Failure| hint_at_secret(options, application.locate(failure));
+    let checked = checked.map_err(explain)?;
     let builds = if args.process {
         deploy.build_programs(console).await?
     } else {
         deploy.build_images(console).await?
     };
-    let spec = deploy.spec(&builds)?;
+    let mut spec = deploy.spec(&builds)?;
+    if is_loopback(&options.api) {
+        keep_local_names(&mut spec, &checked.changes);
+    }
     for function in spec.functions.values() {
         let record = serde_json::to_vec(&function.function).expect("a JSON object has a JSON form");
         placement::warn_if_unsatisfied(options, &record).await;
@@ -83,7 +87,7 @@ pub(super) async fn run(
     } else {
         Box::pin(deploy.send(&spec, builds, console)).await
     };
-    let plan = plan.map_err(|failure| application.locate(failure))?;
+    let plan = plan.map_err(explain)?;
     release::finish(options, &application.name, plan, console).await?;
     if !args.dry_run && !options.json {
         deploy.print_urls(&spec, console).await?;
@@ -277,6 +281,24 @@ fn is_local(name: &DomainName) -> bool {
 fn local_name(name: &DomainName) -> Option<DomainName> {
     let local = format!("{}.localhost{}", name.host(), name.prefix());
     local.parse().ok().filter(|_| !is_local(name))
+}
+
+/// Keeps the names that `hearth dev` gave to the domains, which these changes would delete.
+fn keep_local_names(spec: &mut ApplicationSpec, changes: &[RecordChange]) {
+    let is_deleted = |name: &DomainName| {
+        changes
+            .iter()
+            .any(|it| it.action == "delete" && it.kind == "domain" && it.name == name.as_str())
+    };
+    for function in spec.functions.values_mut() {
+        let local = function.domains.iter().filter_map(local_name);
+        let kept: Vec<_> = local.filter(is_deleted).collect();
+        if !kept.is_empty() {
+            function.domains.extend(kept);
+            // The order of `--localhost`.
+            function.domains.sort();
+        }
+    }
 }
 
 /// The commit of a directory, with `-dirty` if its files differ from it.

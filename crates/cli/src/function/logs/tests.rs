@@ -191,7 +191,26 @@ fn search_of_a_space_shows_functions_and_names_missing_nodes() {
         server.request().line,
         "GET /v1/spaces/default/logs?search=keyerror%3A&untilMs=1000"
     );
-    for line in ["logs", "logs --search x --follow", "logs f -f --until 1h"] {
+    for line in ["logs --search x --follow", "logs f -f --until 1h"] {
         assert!(parse(line).is_err(), "{line}");
+    }
+}
+
+#[test]
+fn space_is_read_without_an_id() {
+    for (line, count) in [("logs", 2), ("logs --tail 1", 1)] {
+        let server = Server::new(&[("200 OK", &[], LINES)]);
+        assert_eq!(server.run(line).out.lines().count(), count, "{line}");
+        assert_eq!(server.request().line, "GET /v1/spaces/default/logs");
+    }
+}
+
+#[test]
+fn period_that_ends_before_it_begins_is_refused() {
+    let server = Server::new(&[("200 OK", &[], LINES)]);
+    for command in ["logs", "calls"] {
+        let outcome = server.run(&format!("{command} --since 1m --until 1h"));
+        assert_eq!(outcome.code, 64, "{}", outcome.err);
+        assert!(outcome.err.contains("before --until"), "{}", outcome.err);
     }
 }

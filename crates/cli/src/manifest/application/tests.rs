@@ -132,6 +132,19 @@ fn errors_of_the_api_get_line_and_field_of_the_file() {
 }
 
 #[test]
+fn environment_is_not_advised_to_take_a_domain_from_another_space() {
+    let taken = "functions.web.domains: host a.example belongs to another space, which must remove its domains first";
+    let shown = |environment: Option<&str>| {
+        let application = parse(SHOP, environment).unwrap();
+        application.locate(Failure::usage(taken)).to_string()
+    };
+    let staging = shown(Some("staging"));
+    assert!(staging.contains("a domain of its own"), "{staging}");
+    assert!(!staging.contains("must remove"), "{staging}");
+    assert!(shown(None).ends_with(taken));
+}
+
+#[test]
 fn environment_cannot_overwrite_the_base() {
     let space = |text: &str, line: &str, usual: &str| {
         let mut options = testing::parse(line).unwrap().options;

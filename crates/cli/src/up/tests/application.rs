@@ -128,3 +128,33 @@ fn image_that_the_node_lacks_is_sent_once() {
     let put = "PUT /v1/spaces/default/images?name=hearth%2Fshop-web%3A0123456789ab";
     assert_eq!(lines(&server.requests()), [CHECK, POST, blobs, put, POST]);
 }
+
+#[test]
+fn local_names_of_hearth_dev_stay_with_their_domains() {
+    let plan = r#"{"changes":[{"action":"delete","kind":"domain","name":"shop.example.com.localhost"},
+        {"action":"delete","kind":"domain","name":"old.example.com.localhost"}]}"#;
+    let server = Server::new(&[("200 OK", &[], plan), SAME]);
+    Work::new(SHOP).run(&server, "up", "--process");
+    let sent = body(&server.requests()[1]);
+    let domains = json!(["shop.example.com", "shop.example.com.localhost"]);
+    assert_eq!(sent["functions"]["web"]["domains"], domains);
+}
+
+#[test]
+fn missing_secret_names_the_command_that_sets_it() {
+    let missing = r#"{"errors":[{"message":"functions.web.function.provider.secrets[0].name is \"db\", expected a secret that is set in the space"}]}"#;
+    let server = Server::new(&[("400 Bad Request", &[], missing)]);
+    let outcome = Work::new(SHOP).run(&server, "up", "--process --space shop");
+    let hint = "`hearth secret set db --space shop`";
+    assert!(outcome.err.contains(hint), "{}", outcome.err);
+}
+
+#[test]
+fn directory_of_a_function_names_the_file_of_its_application() {
+    let work = Work::new(SHOP);
+    fs::create_dir(work.path("web")).unwrap();
+    let outcome = Server::new(&[SAME]).run(&format!("up {}", work.path("web").display()));
+    let file = work.path("hearth.toml").canonicalize().unwrap();
+    assert!(outcome.err.contains(file.to_str().unwrap()), "{outcome:?}");
+    assert!(!outcome.err.contains("hearth init"), "{outcome:?}");
+}

@@ -154,7 +154,8 @@ def main():
             # nginx loses an early response if the server closes while nginx still sends the body. The node must not.
             result = int(name[:3]), b""
         for route, other in (("local", through_local[name]), ("forwarded", through_peer[name]), ("domain", through_domain[name])):
-            if other != result:
+            # Each proxy has its own text for a 502.
+            if other != result and not other[0] == result[0] == 502:
                 print(f"{name}, {route}: nginx {result[0]}, node {other[0]}")
                 print(f"{name}, {route}: {result!r:.300} and {other!r:.300}", file=sys.stderr)
     print(f"{len(EXCHANGES)} exchanges")

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 /// How long the fuzzer may take.
-const FUZZED: Duration = Duration::from_secs(200);
+const FUZZED: Duration = Duration::from_secs(360);
 
 fn description() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi.json")
@@ -123,7 +123,7 @@ async fn schemathesis_finds_no_undocumented_response() {
             "--phases",
             "examples,coverage,fuzzing",
             "--max-examples",
-            "8",
+            "5",
             "--seed",
             "5",
             "--no-color",

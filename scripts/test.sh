@@ -49,6 +49,8 @@ cargo fetch --quiet --locked
 scripts/plugins.sh
 scripts/clients.sh
 scripts/examples.sh
+[ "$profile" != all ] || target/clients/venv/bin/pip download --quiet --disable-pip-version-check \
+  --requirement examples/shop/web/requirements.txt --dest target/clients/shop-wheels
 # Without it only its own test fails, and says why.
 [ "$profile" != all ] || scripts/opentofu.sh || true
 wait "$build"

@@ -146,21 +146,23 @@ impl Cluster {
     /// Waits until a node serves a certificate that a client accepts, other than `previous`.
     async fn served(&self, place: usize, previous: &[u8]) -> Vec<u8> {
         let root = Certificate::from_pem(self.root.as_bytes()).expect("pebble's root");
-        let client = Client::builder()
-            .no_proxy()
-            .tls_info(true)
-            .tls_certs_only([root])
-            .pool_max_idle_per_host(0)
-            .resolve(HOST, SocketAddr::from((address(place), self.https_port)))
-            .build()
-            .expect("build a client");
+        // A resumed session would show the certificate of its first handshake.
+        let new_client = || {
+            Client::builder()
+                .no_proxy()
+                .tls_info(true)
+                .tls_certs_only([root.clone()])
+                .resolve(HOST, SocketAddr::from((address(place), self.https_port)))
+                .build()
+                .expect("build a client")
+        };
         let (url, node) = (
             format!("https://{HOST}:{}/", self.https_port),
             self.sandbox.node(place),
         );
         let what = format!("{} serves a new certificate", node.name());
         eventually(&what, BOUND, || async {
-            let response = match client.get(&url).send().await {
+            let response = match new_client().get(&url).send().await {
                 Ok(response) => response,
                 Err(error) => return Err(format!("{error:?}\n{}", node.log_tail(5))),
             };

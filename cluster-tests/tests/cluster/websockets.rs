@@ -169,7 +169,7 @@ async fn long_upload_of_one_gib_adds_under_20_mib_to_each_node() {
 async fn long_5000_idle_websockets_cost_under_30_kib_each() {
     const COUNT: u64 = 5_000;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    assert!(hard >= 4 * COUNT, "`ulimit -Hn` is only {hard}");
+    assert!(hard >= 5 * COUNT, "`ulimit -Hn` is only {hard}");
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
     let scene = Scene::start(&[
         ("HEARTH_LIMITS__WEBSOCKETS_MAX", "6000"),

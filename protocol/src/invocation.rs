@@ -11,6 +11,7 @@ mod body;
 mod call;
 mod chain;
 mod deadline;
+mod headers;
 mod request_stream;
 mod run_exit;
 
@@ -18,6 +19,7 @@ pub use body::{Body, BodyStream};
 pub use call::{AnswerRule, Call, RedirectRule, is_hop_by_hop};
 pub use chain::{Chain, WaitingCall};
 pub use deadline::Deadline;
+pub use headers::Headers;
 pub use request_stream::{RequestPieces, RequestStream, StreamKind};
 pub use run_exit::{Outcome, RunExit};
 
@@ -89,7 +91,7 @@ pub struct Reply {
     /// The media type of the body, if the function named one.
     pub content_type: Option<String>,
     /// Its other headers, by name in lower case, where [`AnswerRule::Whole`] asks for them; without hop-by-hop headers.
-    pub headers: Vec<(String, Bytes)>,
+    pub headers: Headers,
     /// The body: whole and within the size limit of answers, or streamed.
     pub body: Body,
     /// How the run ended, where [`AnswerRule::Output`] asks for all that it printed.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::code::Failure;
 use crate::id::{FunctionId, InstanceKey, InvocationId, NodeId, Space};
-use crate::invocation::{Call, Phases, RunExit, StartKind, TraceContext};
+use crate::invocation::{Call, Headers, Phases, RunExit, StartKind, TraceContext};
 use crate::version::Version;
 
 /// The version in the path of every peer request. It changes only when old heads can no longer be read.
@@ -123,8 +123,8 @@ pub enum ReplyOutcome {
         /// The media type of the body.
         content_type: Option<String>,
         /// Its other headers, where the call asked for them.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        headers: Vec<(String, Bytes)>,
+        #[serde(default, skip_serializing_if = "Headers::is_empty")]
+        headers: Headers,
         /// Whether it ran on a warm instance.
         start: StartKind,
         /// How the run ended, where the call asked for all that it printed.
@@ -247,10 +247,9 @@ mod tests {
         )
     }
 
-    fn headers() -> impl Strategy<Value = Vec<(String, Bytes)>> {
+    fn headers() -> impl Strategy<Value = Headers> {
         let header = ("[a-z-]{1,20}", any::<Vec<u8>>());
-        let header = header.prop_map(|(name, value)| (name, Bytes::from(value)));
-        proptest::collection::vec(header, 0..4)
+        proptest::collection::vec(header, 0..4).prop_map(Headers::from_iter)
     }
 
     fn calls() -> impl Strategy<Value = Call> {

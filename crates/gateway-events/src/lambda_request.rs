@@ -61,7 +61,7 @@ impl Arrival {
     /// The request without a route, with the headers that AWS's gateways add.
     pub(crate) fn as_lambda_request<'a>(&'a self, shared: &'a Shared, id: &'a str) -> Request<'a> {
         let fields = &self.parts.headers;
-        let mut headers = passed_headers(fields, &self.target.host);
+        let mut headers = passed_headers(fields, &self.target.host).to_pairs();
         for name in SEPARATE_HEADERS {
             let values = fields.get_all(name).iter();
             headers.extend(values.map(|value| {

@@ -172,8 +172,7 @@ impl ProxyRequest<'_> {
         };
         let mut passed = passed_headers(fields, &host);
         if let Some(authorization) = &self.target.authorization {
-            let value = Bytes::copy_from_slice(authorization.as_bytes());
-            passed.push(("x-hearth-authorization".to_owned(), value));
+            passed.push("x-hearth-authorization", authorization);
         }
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         Call {

@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use gateway_core::client::names_client;
 use http::HeaderMap;
 use http::header::{self, HeaderName};
-use protocol::invocation::is_hop_by_hop;
+use protocol::invocation::{Headers, is_hop_by_hop};
 
 use crate::names;
+
+static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// Headers by name in lower case.
 pub(crate) type Joined<'a> = Vec<(&'a str, Cow<'a, str>)>;
@@ -54,7 +55,7 @@ pub(crate) fn is_event_header(name: &HeaderName, dropped: &[String]) -> bool {
 
 /// The headers that are forwarded with an unchanged request. Its length, media type and trace context are forwarded separately;
 /// headers that only the node may set are dropped.
-pub(crate) fn passed_headers(fields: &HeaderMap, host: &str) -> Vec<(String, Bytes)> {
+pub(crate) fn passed_headers(fields: &HeaderMap, host: &str) -> Headers {
     let dropped = connection_options(fields);
     let is_passed = |name: &HeaderName| {
         let is_separate = matches!(
@@ -67,16 +68,12 @@ pub(crate) fn passed_headers(fields: &HeaderMap, host: &str) -> Vec<(String, Byt
             && !name.as_str().starts_with("lambda-runtime-")
             && !dropped.iter().any(|option| option == name.as_str())
     };
-    let mut headers = Vec::with_capacity(fields.len() + 2);
-    headers.push(("host".to_owned(), Bytes::copy_from_slice(host.as_bytes())));
-    if !fields.contains_key("x-forwarded-host") {
-        headers.push(("x-forwarded-host".to_owned(), headers[0].1.clone()));
+    let mut headers = Headers::with_capacity(fields.len() + 2);
+    headers.push("host", host);
+    if !fields.contains_key(&FORWARDED_HOST) {
+        headers.push(FORWARDED_HOST.as_str(), host);
     }
-    let passed = fields.iter().filter(|(name, _)| is_passed(name));
-    headers.extend(passed.map(|(name, value)| {
-        let value = Bytes::copy_from_slice(value.as_bytes());
-        (name.as_str().to_owned(), value)
-    }));
+    headers.extend(fields.iter().filter(|(name, _)| is_passed(name)));
     headers
 }
 
@@ -86,7 +83,10 @@ pub(crate) fn connection_options(fields: &HeaderMap) -> Vec<String> {
     let values = values.filter_map(|value| value.to_str().ok());
     values
         .flat_map(|value| value.split(','))
-        .map(|option| option.trim().to_ascii_lowercase())
+        .map(str::trim)
+        // Most name only this one, which is dropped anyway.
+        .filter(|option| !option.eq_ignore_ascii_case("keep-alive"))
+        .map(str::to_ascii_lowercase)
         .filter(|option| !names_client(option))
         .collect()
 }

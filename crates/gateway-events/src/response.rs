@@ -131,8 +131,8 @@ fn buffered(
 ) -> Result<Response<AnswerBody>, Malformed> {
     let mut response = with_status(reply.status, reply.body.into(), fields)?;
     let fields = response.headers_mut();
-    let headers = reply.headers.into_iter().filter_map(|(name, value)| {
-        let value = HeaderValue::from_maybe_shared(value).ok()?;
+    let headers = reply.headers.iter().filter_map(|(name, value)| {
+        let value = HeaderValue::from_bytes(value).ok()?;
         Some((HeaderName::from_bytes(name.as_bytes()).ok()?, value))
     });
     // RFC 9110, section 8.6: 204 has no length, whatever the method is.

@@ -372,10 +372,8 @@ fn succeeded(shared: &Shared, completed: Completed) -> Response {
         body,
         ..
     } = completed.reply;
-    let function_error = headers
-        .iter()
-        .find(|(name, _)| name == FUNCTION_ERROR.as_str());
-    let function_error = function_error.and_then(|(_, value)| HeaderValue::from_bytes(value).ok());
+    let function_error = headers.get(FUNCTION_ERROR.as_str());
+    let function_error = function_error.and_then(|value| HeaderValue::from_bytes(value).ok());
     if let Some(error) = function_error {
         fields.insert(FUNCTION_ERROR, error);
     }

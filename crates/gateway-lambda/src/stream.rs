@@ -107,8 +107,8 @@ pub(crate) async fn invoke(
         Ok(completed) => {
             shared.describe(&mut response_fields, &completed);
             let reply = completed.reply;
-            let is_error = |(name, _): &(String, Bytes)| name == FUNCTION_ERROR.as_str();
-            match (reply.headers.iter().any(is_error), reply.body) {
+            let is_error = reply.headers.get(FUNCTION_ERROR.as_str()).is_some();
+            match (is_error, reply.body) {
                 // The whole answer is the error.
                 (true, ReplyBody::Whole(error)) => {
                     let error = String::from_utf8_lossy(&error).into_owned();

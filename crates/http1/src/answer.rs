@@ -6,7 +6,7 @@ use std::mem::MaybeUninit;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use protocol::invocation::is_hop_by_hop;
+use protocol::invocation::{Headers, is_hop_by_hop};
 
 mod body;
 
@@ -18,7 +18,7 @@ pub struct Answer {
     pub status: u16,
     pub content_type: Option<String>,
     /// The other headers, if they were requested, without those for one connection only.
-    pub headers: Vec<(String, Bytes)>,
+    pub headers: Headers,
     pub body: Bytes,
     /// The body, if it is streamed.
     pub rest: Option<Box<Rest>>,
@@ -97,7 +97,7 @@ enum State {
 pub struct Head {
     pub status: u16,
     content_type: Option<String>,
-    headers: Vec<(String, Bytes)>,
+    headers: Headers,
     /// Whether the other side takes another request on the connection.
     pub is_kept: bool,
     kept_for: Option<Duration>,
@@ -267,7 +267,7 @@ fn read_head(
     let mut head = Head {
         status: response.code.unwrap_or(0),
         content_type: None,
-        headers: Vec::new(),
+        headers: Headers::default(),
         is_kept: is_http_11,
         kept_for: None,
         retry_hints: None,
@@ -354,25 +354,29 @@ pub fn has_no_body(status: u16) -> bool {
 }
 
 /// Returns the headers, except those for this connection only, and those that the answer has elsewhere.
-fn forwarded_headers(
-    fields: &[httparse::Header<'_>],
-    options: AnswerOptions,
-) -> Vec<(String, Bytes)> {
-    let mut headers = Vec::with_capacity(fields.len());
+fn forwarded_headers(fields: &[httparse::Header<'_>], options: AnswerOptions) -> Headers {
+    // The other side declares in `connection` which headers are for this connection only.
+    let is_connection =
+        |field: &&httparse::Header<'_>| field.name.eq_ignore_ascii_case("connection");
+    let lists = fields.iter().filter(is_connection);
+    let listed = lists.flat_map(|field| field.value.split(|byte| *byte == b','));
+    let listed = listed.map(<[u8]>::trim_ascii);
+    // Most name only this one, which is dropped anyway.
+    let listed = listed.filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
+    let listed: Vec<_> = listed.collect();
+    let is_listed = |name: &str| {
+        let mut all = listed.iter();
+        all.any(|other| other.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let mut headers = Headers::with_capacity(fields.len());
+    let mut name = String::with_capacity(32);
     for field in fields {
-        let name = field.name.to_ascii_lowercase();
+        field.name.clone_into(&mut name);
+        name.make_ascii_lowercase();
         // Without a body, only this header has the length that it would have.
         let is_parsed = name == "content-type" || (name == "content-length" && !options.is_of_head);
-        if !is_parsed && !is_hop_by_hop(&name) {
-            headers.push((name, Bytes::copy_from_slice(field.value)));
-        }
-    }
-    // The other side declares in `connection` which headers are for this connection only.
-    for field in fields {
-        if field.name.eq_ignore_ascii_case("connection") {
-            let names = String::from_utf8_lossy(field.value).to_ascii_lowercase();
-            let names: Vec<_> = names.split(',').map(str::trim).collect();
-            headers.retain(|(name, _)| !names.contains(&name.as_str()));
+        if !is_parsed && !is_hop_by_hop(&name) && !is_listed(&name) {
+            headers.push(&name, field.value);
         }
     }
     headers

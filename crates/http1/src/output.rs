@@ -95,8 +95,8 @@ impl Output {
 
 /// Writes one line of a head. Name and value must be valid.
 #[inline]
-pub fn write_field(head: &mut Vec<u8>, name: &str, value: &[u8]) {
-    head.extend_from_slice(name.as_bytes());
+pub fn write_field(head: &mut Vec<u8>, name: impl AsRef<[u8]>, value: &[u8]) {
+    head.extend_from_slice(name.as_ref());
     head.extend_from_slice(b": ");
     head.extend_from_slice(value);
     head.extend_from_slice(b"\r\n");

@@ -22,7 +22,7 @@ use config::settings::HttpSettings;
 use futures_util::FutureExt;
 use http1::{AnswerOptions, Bounds, RetryHints};
 use protocol::function::Provider;
-use protocol::invocation::{AnswerRule, Body, Call, RedirectRule};
+use protocol::invocation::{AnswerRule, Body, Call, Headers, RedirectRule};
 use protocol::{Function, FunctionId, Invocation, Reply, Space, shown_origin};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -94,7 +94,7 @@ pub(crate) struct Answer {
     status: u16,
     content_type: Option<String>,
     /// The other headers, if they were requested.
-    headers: Vec<(String, Bytes)>,
+    headers: Headers,
     retry_hints: Option<Box<RetryHints>>,
     /// `www-authenticate`; only [`Client`] reads it, which also sends the credentials.
     challenge: Option<String>,

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use http::header::{CONNECTION, CONTENT_LENGTH};
 use http::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
 use http1::{RetryHints, write_field};
-use protocol::invocation::is_hop_by_hop;
+use protocol::invocation::{Headers, is_hop_by_hop};
 use protocol::time::duration_ms;
 use protocol::{Answered, Function, Invocation, shown_origin};
 
@@ -49,9 +49,9 @@ impl EventHeaders {
                 headers.insert(CE_TYPE, HeaderValue::from_static("hearth.invocation"));
             }
             Some(call) => {
-                for (name, value) in &call.headers {
+                for (name, value) in call.headers.iter() {
                     let name = HeaderName::from_bytes(name.as_bytes());
-                    let value = HeaderValue::from_maybe_shared(value.clone());
+                    let value = HeaderValue::from_bytes(value);
                     if let (Ok(name), Ok(value)) = (name, value)
                         && name != HOST
                     {
@@ -86,8 +86,8 @@ impl EventHeaders {
                 head.extend_from_slice(b"ce-specversion: 1.0\r\nce-type: hearth.invocation\r\n");
             }
             Some(call) => {
-                let headers = call.headers.iter().filter(|(name, _)| name != "host");
-                for (name, value) in headers {
+                let headers = call.headers.iter_bytes();
+                for (name, value) in headers.filter(|(name, _)| name != b"host") {
                     write_field(head, name, value);
                 }
             }
@@ -132,7 +132,7 @@ pub fn answer_content_type(headers: &HeaderMap) -> Option<String> {
 
 /// The headers of an answer, except those for its connection only, and the content type and length, which the reply has
 /// elsewhere.
-pub fn answer_headers(headers: &HeaderMap, is_of_head: bool) -> Vec<(String, bytes::Bytes)> {
+pub fn answer_headers(headers: &HeaderMap, is_of_head: bool) -> Headers {
     let options: Vec<_> = headers
         .get_all(CONNECTION)
         .iter()
@@ -149,12 +149,6 @@ pub fn answer_headers(headers: &HeaderMap, is_of_head: bool) -> Vec<(String, byt
     headers
         .iter()
         .filter(|(name, _)| is_forwarded(name))
-        .map(|(name, value)| {
-            (
-                name.as_str().to_owned(),
-                bytes::Bytes::copy_from_slice(value.as_bytes()),
-            )
-        })
         .collect()
 }
 

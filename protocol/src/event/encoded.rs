@@ -240,7 +240,7 @@ mod tests {
                 .encode_for(&function, false, AwsAccount::example())
                 .unwrap();
             let headers = &encoded.call.headers;
-            let has_encoding = headers.contains(&("content-encoding".into(), "gzip".into()));
+            let has_encoding = headers.get("content-encoding") == Some(b"gzip");
             assert_eq!(has_encoding, is_as_sent, "{function:?}");
             match is_as_sent {
                 true => assert_eq!(encoded.payload, sent, "{function:?}"),

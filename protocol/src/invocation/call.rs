@@ -1,9 +1,8 @@
 //! How an event calls a function: with which method, path and headers, and which answers are accepted.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::RequestStream;
+use super::{Headers, RequestStream};
 
 /// How a function is called. An invocation without one, such as that of `POST /invoke`, is a `POST /` with the headers of a
 /// CloudEvent.
@@ -16,8 +15,8 @@ pub struct Call {
     #[serde(default = "root")]
     pub target: String,
     /// Headers, by name in lower case, besides the content type and those that nodes add.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub headers: Vec<(String, Bytes)>,
+    #[serde(default, skip_serializing_if = "Headers::is_empty")]
+    pub headers: Headers,
     /// Which answers are accepted.
     #[serde(default)]
     pub answer: AnswerRule,
@@ -75,7 +74,7 @@ impl Default for Call {
         Self {
             method: post(),
             target: root(),
-            headers: Vec::new(),
+            headers: Headers::default(),
             answer: AnswerRule::default(),
             may_stream: false,
             redirects: None,
@@ -98,7 +97,7 @@ impl Call {
     pub fn is_well_formed(&self) -> bool {
         let is_token = |text: &str| !text.is_empty() && text.bytes().all(is_token);
         let is_name = |name: &str| is_token(name) && !name.bytes().any(|b| b.is_ascii_uppercase());
-        let is_value = |value: &Bytes| {
+        let is_value = |value: &[u8]| {
             value
                 .iter()
                 .all(|b| matches!(b, b'\t' | b' '..=0x7e | 0x80..))
@@ -165,7 +164,7 @@ mod tests {
         let call = Call {
             method: method.to_owned(),
             target: target.to_owned(),
-            headers: vec![(name.to_owned(), Bytes::from_static(value))],
+            headers: Headers::from_iter([(name, value)]),
             answer: AnswerRule::Whole,
             ..Call::default()
         };

@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use protocol::invocation::{Body, BodyStream};
+use protocol::invocation::{Body, BodyStream, Headers};
 use protocol::peer::{ReplyHead, ReplyOutcome, StreamHead};
 
 use super::serving::head;
@@ -103,7 +103,7 @@ fn streaming_peer() -> (
         let outcome = ReplyOutcome::Replied {
             status: 200,
             content_type: None,
-            headers: Vec::new(),
+            headers: Headers::default(),
             start: StartKind::Warm,
             ended: None,
         };

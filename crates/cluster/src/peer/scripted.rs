@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use protocol::api::NodeScaling;
-use protocol::invocation::{Body, BodyStream};
+use protocol::invocation::{Body, BodyStream, Headers};
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome};
 use protocol::{Deadline, Failure, FunctionId, NodeId, Phases, Space};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -57,7 +57,7 @@ impl Step {
         let outcome = ReplyOutcome::Replied {
             status: 200,
             content_type: None,
-            headers: Vec::new(),
+            headers: Headers::default(),
             start: protocol::invocation::StartKind::Warm,
             ended: None,
         };

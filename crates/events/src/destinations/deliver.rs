@@ -96,7 +96,7 @@ pub(crate) async fn post(emitter: &Emitter, url: &str, event: &Event) -> Result<
             Some((name.to_owned(), Bytes::from(value)))
         });
     let request = WebhookRequest {
-        headers: call.headers.into_iter().chain(trace).collect(),
+        headers: call.headers.to_pairs().into_iter().chain(trace).collect(),
         content_type,
         body: payload,
     };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use catalog::Registry;
 use config::Settings;
 use protocol::function::Contract;
-use protocol::invocation::{Call, TraceContext};
+use protocol::invocation::{Call, Headers, TraceContext};
 use protocol::{EventSourceMapping, Failure, Function, InvocationId, Qualifier, Version};
 
 use super::Pattern;
@@ -118,7 +118,7 @@ impl Target {
             payload,
             content_type: "application/json".to_owned(),
             call: self.alias_arn().map(|arn| {
-                let headers = vec![("lambda-runtime-invoked-function-arn".to_owned(), arn.into())];
+                let headers = Headers::from_iter([("lambda-runtime-invoked-function-arn", arn)]);
                 Arc::new(Call {
                     headers,
                     ..Call::default()

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::invoker::Request;
-use bytes::Bytes;
 use catalog::applications::{Candidate, Rejection, Verifier};
 use futures_util::StreamExt;
 use gateway_core::Shared;
@@ -178,7 +177,7 @@ fn check_request(candidate: &Candidate) -> Request {
     let call = Call {
         method: "GET".to_owned(),
         target: target.clone(),
-        headers: Vec::from_iter(host.map(|host| ("host".to_owned(), Bytes::from(host)))),
+        headers: host.iter().map(|host| ("host", host)).collect(),
         answer: AnswerRule::Whole,
         // The status is enough, and the body may never end.
         may_stream: true,

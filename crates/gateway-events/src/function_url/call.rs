@@ -112,7 +112,7 @@ fn lambda_call(shared: &Shared, url: &FunctionUrl, method: &Method) -> Call {
         let resource = format!("function:{}:{alias}", url.function_id);
         let arn = shared.emitter.aws_account().arn("lambda", &resource);
         let name = "lambda-runtime-invoked-function-arn";
-        call.headers.push((name.to_owned(), arn.into()));
+        call.headers.push(name, arn);
     }
     call
 }

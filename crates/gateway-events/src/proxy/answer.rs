@@ -1,12 +1,11 @@
 //! Makes the client's response from a function's reply.
 
 use actors::invoker::Completed;
-use bytes::Bytes;
 use gateway_core::{AnswerBody, Error};
 use http::header::{CONTENT_TYPE, DATE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version};
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode, Version};
 use http1::server::FieldLines;
-use protocol::invocation::{Body, BodyStream};
+use protocol::invocation::{Body, BodyStream, Headers};
 use protocol::{Failure, Reply};
 
 use super::ProxyRequest;
@@ -40,36 +39,40 @@ pub(super) fn response(
     let mut response = Response::new(AnswerBody::from(reply.body));
     *response.status_mut() = status;
     let mut lines = (request.shared).description(response.headers_mut(), &completed);
-    if let Some(Ok(content_type)) = reply.content_type.map(HeaderValue::try_from) {
-        lines.push(&CONTENT_TYPE, &content_type);
+    if let Some(content_type) = &reply.content_type {
+        lines.push_if_valid(&CONTENT_TYPE, content_type.as_bytes());
     }
-    push_headers(&mut lines, reply.headers);
+    push_headers(&mut lines, &reply.headers);
     response.extensions_mut().insert(lines);
     Ok(response)
 }
 
 /// Adds the valid headers that a function may set. The server writes the date.
-pub(super) fn push_headers(lines: &mut FieldLines, headers: Vec<(String, Bytes)>) {
-    for (name, value) in headers {
-        if let Ok(name) = HeaderName::from_bytes(name.as_bytes())
-            && let Ok(value) = HeaderValue::from_maybe_shared(value)
+pub(super) fn push_headers(lines: &mut FieldLines, headers: &Headers) {
+    for (name, value) in headers.iter_bytes() {
+        if let Ok(name) = HeaderName::from_bytes(name)
             && name != DATE
             && may_set(&name, false)
         {
-            lines.push(&name, &value);
+            lines.push_if_valid(&name, value);
         }
     }
 }
 
 /// The status of a reply that has a body with a media type, and no header that the node may replace later.
 fn usual_status(reply: &Reply) -> Option<StatusCode> {
-    let is_replaced = |name: &str| {
-        matches!(name, "strict-transport-security" | "x-content-type-options")
-            || name.starts_with("ratelimit-")
+    let is_replaced = |name: &[u8]| {
+        matches!(
+            name,
+            b"strict-transport-security" | b"x-content-type-options"
+        ) || name.starts_with(b"ratelimit-")
     };
     let is_usual = reply.content_type.is_some()
         && !matches!(reply.status, ..200 | 204 | 205 | 304)
-        && !reply.headers.iter().any(|(name, _)| is_replaced(name));
+        && !reply
+            .headers
+            .iter_bytes()
+            .any(|(name, _)| is_replaced(name));
     StatusCode::from_u16(reply.status).ok().filter(|_| is_usual)
 }
 
@@ -117,9 +120,8 @@ mod tests {
             ("x-a", "1\r\nx-b: 2"),
             ("x c", "1"),
         ];
-        let headers = headers.map(|(name, value)| (name.to_owned(), Bytes::from(value)));
         let mut lines = FieldLines::default();
-        push_headers(&mut lines, headers.into());
+        push_headers(&mut lines, &Headers::from_iter(headers));
         assert_eq!(lines.as_bytes(), b"set-cookie: a=1\r\nset-cookie: b=2\r\n");
     }
 }

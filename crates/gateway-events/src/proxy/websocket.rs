@@ -99,7 +99,7 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let mut lines = shared.description(response.headers_mut(), &completed);
     lines.push(&UPGRADE, &HeaderValue::from_static("websocket"));
-    answer::push_headers(&mut lines, completed.reply.headers);
+    answer::push_headers(&mut lines, &completed.reply.headers);
     response.extensions_mut().insert(lines);
     response.extensions_mut().insert(tunnel);
     Ok(response)

@@ -1,6 +1,7 @@
 use http::header::ACCESS_CONTROL_ALLOW_ORIGIN;
 
 use super::*;
+use protocol::invocation::Headers;
 
 fn fields() -> HeaderMap {
     let origin = HeaderValue::from_static("*");
@@ -152,14 +153,14 @@ fn own_http_response_keeps_status_headers_and_body() {
     let reply = || Reply {
         status: 418,
         content_type: Some("a/b".to_owned()),
-        headers: vec![
+        headers: Headers::from_iter([
             header("set-cookie", "a=1"),
             header("set-cookie", "b=2"),
             header("access-control-allow-origin", "http://a"),
             header("vary", "accept"),
             header("x-hearth-node", "evil"),
             header("content-length", "7"),
-        ],
+        ]),
         body: Bytes::from_static(b"x").into(),
         ended: None,
     };

@@ -60,7 +60,7 @@ async fn only_a_version_that_passes_its_check_is_released() {
     assert_eq!(sandbox.node.calls(), 2, "the check waits while it warms up");
     let call = sandbox.node.requests.lock()[0].call.clone().unwrap();
     assert_eq!((&*call.method, &*call.target), ("GET", "/healthz"));
-    assert_eq!(call.headers[0].1, "shop.localhost");
+    assert_eq!(call.headers.to_pairs()[0].1, "shop.localhost");
 
     let broken = ended(&sandbox, deploy(&sandbox, "", "present", "b").await).await;
     let error = "functions.web.check: the new version failed: the reason";

@@ -31,7 +31,7 @@ fn last_client_headers(sandbox: &Sandbox) -> [Option<String>; 4] {
     let requests = sandbox.node.requests.lock();
     let call: &Made = requests.last().unwrap().call.as_ref().unwrap();
     CLIENT_HEADERS.map(|name| {
-        let mut values = call.headers.iter().filter(|(known, _)| known == name);
+        let mut values = call.headers.iter().filter(|(known, _)| *known == name);
         let value = values.next().map(|(_, value)| value);
         assert!(values.next().is_none(), "{name} is there twice");
         value.map(|value| String::from_utf8(value.to_vec()).unwrap())

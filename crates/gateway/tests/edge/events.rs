@@ -5,6 +5,7 @@ use std::sync::Arc;
 use actors::invoker::{Completed, Failed, Request};
 use bytes::Bytes;
 use catalog::testing::registry;
+use protocol::invocation::Headers;
 use protocol::{Component, Effect, ErrorCode, Function, Reply, Subscription};
 use serde_json::{Value, json};
 
@@ -96,11 +97,11 @@ fn run(request: Request) -> Result<Completed, Box<Failed>> {
             let reply = Reply {
                 status: 418,
                 content_type: Some("text/x-own".to_owned()),
-                headers: vec![
+                headers: Headers::from_iter([
                     header("set-cookie", "a=1"),
                     header("set-cookie", "b=2"),
                     header("x-hearth-node", "evil"),
-                ],
+                ]),
                 body: request.payload.into(),
                 ..Reply::default()
             };

@@ -167,7 +167,7 @@ async fn functions_see_http_2_requests_as_http_1() {
     let call = requests[0].call.as_ref().unwrap();
     assert_eq!(call.target, "/raw?a=1");
     let value = |name: &str| {
-        let mut named = call.headers.iter().filter(|(known, _)| known == name);
+        let mut named = call.headers.iter().filter(|(known, _)| *known == name);
         let value = named
             .next()
             .map(|(_, value)| String::from_utf8_lossy(value).into_owned());

@@ -228,7 +228,7 @@ async fn instance_token_is_not_forwarded() {
     assert_eq!(send(&sandbox, mine(Call::get("/where"))).await.status, 200);
     let requests = sandbox.node.requests.lock();
     let raw = requests[0].call.as_ref().unwrap();
-    let names: Vec<&str> = raw.headers.iter().map(|(name, _)| name.as_str()).collect();
+    let names: Vec<&str> = raw.headers.iter().map(|(name, _)| name).collect();
     assert!(names.contains(&"x-mine") && !names.contains(&"authorization"));
     for request in requests.iter() {
         let payload = String::from_utf8_lossy(&request.payload);

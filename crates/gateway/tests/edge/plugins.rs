@@ -262,7 +262,7 @@ async fn request_changed_by_plugin_is_delivered() {
         assert_eq!(payloads(&sandbox, "raw"), [json!({"was": {}})]);
         let requests = sandbox.node.requests.lock();
         let call = requests.last().unwrap().call.clone().unwrap();
-        let names: Vec<_> = call.headers.iter().map(|(name, _)| name.as_str()).collect();
+        let names: Vec<_> = call.headers.iter().map(|(name, _)| name).collect();
         assert!(
             names.contains(&"x-added") && !names.contains(&"x-secret"),
             "{names:?}"

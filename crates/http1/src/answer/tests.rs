@@ -322,14 +322,14 @@ fn headers_are_returned_on_request() {
         let mut buffer = BytesMut::from(bytes);
         Parser::new(options).take(&mut buffer).unwrap().unwrap()
     };
-    assert_eq!(read(OPTIONS).headers, []);
+    assert_eq!(read(OPTIONS).headers.to_pairs(), []);
     let options = AnswerOptions {
         has_headers: true,
         ..OPTIONS
     };
     let answer = read(options);
     let cookie = |value: &'static str| ("set-cookie".to_owned(), Bytes::from(value));
-    assert_eq!(answer.headers, [cookie("a=1"), cookie("b")]);
+    assert_eq!(answer.headers.to_pairs(), [cookie("a=1"), cookie("b")]);
     assert_eq!(answer.content_type.as_deref(), Some("text/plain"));
     assert_eq!(answer.body, "no");
 }

@@ -23,6 +23,15 @@ impl FieldLines {
         write_field(&mut self.0, name.as_str(), value.as_bytes());
     }
 
+    /// Adds a header, unless its value has a control character other than a tab.
+    #[inline]
+    pub fn push_if_valid(&mut self, name: &HeaderName, value: &[u8]) {
+        let is_valid = |byte: &u8| matches!(byte, b'\t' | b' '..=0x7e | 0x80..);
+        if value.iter().all(is_valid) {
+            write_field(&mut self.0, name.as_str(), value);
+        }
+    }
+
     /// Adds a header whose value is written in place. It must be valid, so no text of a user belongs here.
     #[inline]
     pub fn push_with(&mut self, name: &HeaderName, write_value: impl FnOnce(&mut Vec<u8>)) {

@@ -89,11 +89,11 @@ impl Shared {
         match invocation.call.as_deref() {
             None => request.extend_from_slice(self.request_start.as_bytes()),
             Some(call) => {
-                let host = call.headers.iter().find(|(name, _)| name == "host");
+                let host = call.headers.get("host");
                 for piece in [&call.method, " ", &call.target, " HTTP/1.1\r\nhost: "] {
                     request.extend_from_slice(piece.as_bytes());
                 }
-                request.extend_from_slice(host.map_or(self.host.as_bytes(), |(_, host)| host));
+                request.extend_from_slice(host.unwrap_or(self.host.as_bytes()));
                 request.extend_from_slice(b"\r\n");
             }
         }

@@ -10,6 +10,7 @@ use config::settings::HttpSettings;
 use http1::answer::BUFFERED_BYTES_MAX;
 use http1::{AnswerOptions, RetryHints};
 use protocol::Invocation;
+use protocol::invocation::Headers;
 use reqwest::Response;
 use reqwest::header::{
     CONNECTION, HeaderMap, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE,
@@ -169,7 +170,7 @@ impl Client {
             content_type: answer_content_type(fields),
             headers: match options.has_headers {
                 true => answer_headers(fields, options.is_of_head),
-                false => Vec::new(),
+                false => Headers::default(),
             },
             retry_hints: retry_hints(fields),
             challenge: text(fields, WWW_AUTHENTICATE),

@@ -267,8 +267,7 @@ impl PlainRoute {
             request.extend_from_slice(piece.as_bytes());
         }
         events.write(invocation, request);
-        let mut headers = call.into_iter().flat_map(|call| &call.headers);
-        if !headers.any(|(name, _)| name == "user-agent") {
+        if call.is_none_or(|call| call.headers.get("user-agent").is_none()) {
             write_field(request, "user-agent", USER_AGENT.as_bytes());
         }
         write_content_length(request, invocation.payload.len() as u64);

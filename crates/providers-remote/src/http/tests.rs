@@ -1,7 +1,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use protocol::invocation::{Call as HttpCall, TraceContext};
+use protocol::invocation::{Call as HttpCall, Headers, TraceContext};
 use protocol::{Deadline, Effect, ErrorCode, Hop, InvocationId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -347,7 +347,7 @@ fn call(method: &str, target: &str, answer: AnswerRule) -> Option<Arc<HttpCall>>
     Some(Arc::new(HttpCall {
         method: method.to_owned(),
         target: target.to_owned(),
-        headers: vec![header("x-mine", "1"), header("host", "client.example")],
+        headers: Headers::from_iter([header("x-mine", "1"), header("host", "client.example")]),
         answer,
         ..HttpCall::default()
     }))
@@ -382,11 +382,7 @@ async fn a_call_passes_method_query_and_headers_and_gets_the_whole_answer() {
             (reply.status, &reply.body.expect_whole()[..]),
             (404, b"no".as_slice())
         );
-        let names: Vec<_> = reply
-            .headers
-            .iter()
-            .map(|(name, _)| name.as_str())
-            .collect();
+        let names: Vec<_> = reply.headers.iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["set-cookie", "set-cookie", "x-hop"]);
         assert!(request.starts_with("PUT /hook?a=b HTTP/1.1"), "{request}");
         assert!(request.contains("x-mine: 1"), "{request}");

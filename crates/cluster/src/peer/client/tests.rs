@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream as streams;
 use parking_lot::Mutex;
-use protocol::invocation::{BodyStream, Call, StartKind};
+use protocol::invocation::{BodyStream, Call, Headers, StartKind};
 use protocol::peer::{ReplyOutcome, StreamHead};
 use protocol::{Effect, ErrorCode, Failure, Generation, InstanceKey, InvocationId, NodeId, Phases};
 use tempfile::TempDir;
@@ -75,7 +75,7 @@ impl PeerHandler for Scenario {
         let outcome = ReplyOutcome::Replied {
             status: 200,
             content_type: None,
-            headers: Vec::new(),
+            headers: Headers::default(),
             start: StartKind::Warm,
             ended: None,
         };

@@ -49,7 +49,7 @@ fn headers(sandbox: &Sandbox, function: &str, name: &str) -> Vec<Option<String>>
     calls
         .map(|request| {
             let headers = &request.call.as_ref().unwrap().headers;
-            let values = headers.iter().filter(|(one, _)| one == name);
+            let values = headers.iter().filter(|(one, _)| *one == name);
             let mut values = values.map(|(_, value)| String::from_utf8(value.to_vec()).unwrap());
             let value = values.next();
             assert!(values.next().is_none(), "the header is there once");

@@ -97,12 +97,7 @@ async fn invoke_event_is_accepted_as_cloud_event() {
     let answer = send(&sandbox, call).await;
     assert_eq!((answer.status, answer.text()), (200, "hi"));
     let call = sandbox.node.requests.lock()[0].call.clone().unwrap();
-    let header = |name: &str| {
-        call.headers
-            .iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value.clone())
-    };
+    let header = |name: &str| call.headers.get(name).map(bytes::Bytes::copy_from_slice);
     assert_eq!(header("ce-id"), Some("1".into()));
     assert_eq!(header("ce-source"), Some("/s".into()));
     assert_eq!(header("ce-tenant"), Some("t".into()));
@@ -143,12 +138,7 @@ async fn every_cloud_event_mode_is_delivered() {
             (&b"hi"[..], "text/plain")
         );
         let call = request.call.unwrap();
-        let header = |name: &str| {
-            call.headers
-                .iter()
-                .find(|(known, _)| known == name)
-                .map(|(_, value)| value.clone())
-        };
+        let header = |name: &str| call.headers.get(name).map(bytes::Bytes::copy_from_slice);
         for (name, value) in [
             ("ce-id", "1"),
             ("ce-source", "/s"),

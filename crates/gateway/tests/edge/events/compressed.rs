@@ -37,8 +37,8 @@ fn called(sandbox: &Sandbox) -> (Bytes, Option<String>) {
     let requests = sandbox.node.requests.lock();
     let request = requests.last().expect("a call");
     let headers = &request.call.as_ref().unwrap().headers;
-    let coding = headers.iter().find(|(name, _)| name == "content-encoding");
-    let coding = coding.map(|(_, value)| String::from_utf8(value.to_vec()).unwrap());
+    let coding = headers.get("content-encoding");
+    let coding = coding.map(|value| String::from_utf8(value.to_vec()).unwrap());
     (request.payload.clone(), coding)
 }
 

@@ -38,9 +38,8 @@ async fn binary_cloud_events_carry_same_data_as_envelope() {
     );
     let header = |name: &str| {
         call.headers
-            .iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value.clone())
+            .get(name)
+            .map(bytes::Bytes::copy_from_slice)
             .unwrap()
     };
     assert_eq!(header("ce-type"), "http");
@@ -62,7 +61,7 @@ async fn structured_cloud_events_are_one_object() {
     let (answer, request, call) = call("structured", post()).await;
     is_the_functions_own(&answer);
     assert_eq!(request.content_type, "application/cloudevents+json");
-    assert_eq!(call.headers, []);
+    assert_eq!(call.headers.to_pairs(), []);
     let event: Value = serde_json::from_slice(&request.payload).unwrap();
     assert_eq!(
         (&event["type"], &event["data"]["method"]),

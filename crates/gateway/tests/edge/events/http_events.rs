@@ -46,7 +46,7 @@ async fn http_event_envelope_has_five_members() {
     assert_eq!(request.content_type, "application/json");
     let call = request.call.unwrap();
     assert_eq!((call.method.as_str(), call.target.as_str()), ("POST", "/"));
-    assert_eq!(call.headers, [], "none of the original headers");
+    assert_eq!(call.headers.to_pairs(), [], "none of the original headers");
 }
 
 #[tokio::test]

@@ -114,11 +114,11 @@ async fn invoke_event_uses_event_format_of_function() {
     assert_eq!(answer.header("set-cookie"), None);
     let request = sandbox.node.requests.lock()[0].clone();
     let call = request.call.unwrap();
-    let names: Vec<_> = call.headers.iter().map(|(name, _)| name.as_str()).collect();
+    let names: Vec<_> = call.headers.iter().map(|(name, _)| name).collect();
     assert_eq!(
         names,
         ["ce-specversion", "ce-id", "ce-source", "ce-type", "ce-time"]
     );
-    assert_eq!(call.headers[3].1, "invoke");
+    assert_eq!(call.headers.to_pairs()[3].1, "invoke");
     assert_eq!(call.answer, protocol::invocation::AnswerRule::Success);
 }

@@ -65,7 +65,7 @@ async fn raw_route_gets_invalid_events_with_their_headers() {
     }
     let requests = sandbox.node.requests.lock();
     let headers = &requests.last().unwrap().call.as_ref().unwrap().headers;
-    assert!(headers.contains(&("ce-type".to_owned(), "push".into())));
+    assert_eq!(headers.get("ce-type").unwrap(), b"push");
 }
 
 #[tokio::test]
@@ -107,5 +107,5 @@ async fn route_gets_every_request_with_its_idempotency_key() {
     }
     let requests = sandbox.node.requests.lock();
     let headers = &requests.last().unwrap().call.as_ref().unwrap().headers;
-    assert!(headers.contains(&("idempotency-key".to_owned(), "k".into())));
+    assert_eq!(headers.get("idempotency-key").unwrap(), b"k");
 }

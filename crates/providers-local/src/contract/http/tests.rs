@@ -439,7 +439,7 @@ async fn call_is_forwarded_and_answered_unchanged() {
     let call = protocol::invocation::Call {
         method: "PATCH".to_owned(),
         target: "/a%2Fb?c=d".to_owned(),
-        headers: vec![header("host", "client.example"), header("x-mine", "1")],
+        headers: FromIterator::from_iter([header("host", "client.example"), header("x-mine", "1")]),
         answer: AnswerRule::Whole,
         ..protocol::invocation::Call::default()
     };
@@ -456,7 +456,7 @@ async fn call_is_forwarded_and_answered_unchanged() {
         (reply.status, &reply.body.expect_whole()[..]),
         (404, b"no".as_slice())
     );
-    assert_eq!(reply.headers, [header("x-a", "1")]);
+    assert_eq!(reply.headers.to_pairs(), [header("x-a", "1")]);
     let expected = "PATCH /a%2Fb?c=d HTTP/1.1\r\nhost: client.example\r\nx-mine: 1\r\nx-hearth-invocation: i\r\ntraceparent: 00-a-b-01\r\ncontent-length: 2\r\n\r\n{}";
     assert_eq!(request, expected);
 }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use protocol::Answered;
 use protocol::Reply;
-use protocol::invocation::{AnswerRule, Body};
+use protocol::invocation::{AnswerRule, Body, Headers};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -77,7 +77,7 @@ impl FunctionError {
             AnswerRule::Whole => Ok(Reply {
                 status: STATUS,
                 content_type: Some("application/json".to_owned()),
-                headers: vec![(HEADER.to_owned(), Bytes::from_static(UNHANDLED.as_bytes()))],
+                headers: Headers::from_iter([(HEADER, UNHANDLED)]),
                 body: Body::Whole(self.body),
                 ended: None,
             }),
@@ -200,7 +200,7 @@ mod tests {
         let reply = error(None, object).into_reply(AnswerRule::Whole).unwrap();
         assert_eq!(reply.body.expect_whole(), object);
         assert_eq!(
-            reply.headers,
+            reply.headers.to_pairs(),
             [("x-amz-function-error".to_owned(), Bytes::from("Unhandled"))]
         );
         for rule in [

@@ -64,9 +64,9 @@ impl NextHead {
         field("Content-Type", content_type.as_bytes());
         let trace_id = trace_id(invocation);
         field("Lambda-Runtime-Trace-Id", trace_id.as_bytes());
-        let headers = invocation.call.iter().flat_map(|call| &call.headers);
+        let headers = invocation.call.iter().flat_map(|call| call.headers.iter());
         for (name, value) in headers {
-            match name.as_str() {
+            match name {
                 CLIENT_CONTEXT => {
                     let mut context = STANDARD.decode(value).unwrap_or_default();
                     // A header has one line, and in JSON a line end is only white space.
@@ -120,8 +120,7 @@ pub(super) fn epoch_ms(moment: Instant) -> u64 {
 
 /// A header of the call, if it is printable ASCII.
 fn header<'a>(invocation: &'a Invocation, name: &str) -> Option<&'a str> {
-    let mut headers = invocation.call.iter().flat_map(|call| &call.headers);
-    let (_, value) = headers.find(|(other, _)| other == name)?;
+    let value = invocation.call.as_ref()?.headers.get(name)?;
     let is_printable = value.iter().all(|byte| (b' '..=b'~').contains(byte));
     std::str::from_utf8(value).ok().filter(|_| is_printable)
 }

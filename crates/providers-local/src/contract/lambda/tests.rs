@@ -369,7 +369,7 @@ async fn function_error_fails_the_call_and_keeps_the_instance() {
     runtime.post("invocation/two/error", "", object).await;
     let reply = ended(call).await.unwrap();
     assert_eq!(text(&reply), object);
-    assert_eq!(reply.headers[0].0, "x-amz-function-error");
+    assert_eq!(reply.headers.to_pairs()[0].0, "x-amz-function-error");
     assert!(!scene.broken.is_cancelled());
 }
 

@@ -7,7 +7,7 @@ use super::*;
 /// The invocation of a client's request with this header.
 fn with_header(name: &str, value: &'static str) -> Invocation {
     let call = HttpCall {
-        headers: vec![(name.to_owned(), Bytes::from_static(value.as_bytes()))],
+        headers: Headers::from_iter([(name.to_owned(), Bytes::from_static(value.as_bytes()))]),
         ..HttpCall::default()
     };
     Invocation {

@@ -119,7 +119,7 @@ async fn a_client_that_gets_the_whole_answer_gets_the_redirect() {
                 header("set-cookie", "a=1"),
                 header("set-cookie", "b=2"),
             ];
-            assert_eq!(reply.headers, expected, "{status}");
+            assert_eq!(reply.headers.to_pairs(), expected, "{status}");
             assert_eq!(requests, [""; 0], "{status}");
         }
     }

@@ -28,7 +28,7 @@ pub(super) async fn answer(call: &Call) -> (ReplyHead, Body) {
         outcome: ReplyOutcome::Replied {
             status: 200,
             content_type: None,
-            headers: Vec::new(),
+            headers: Headers::default(),
             start: StartKind::Warm,
             ended: None,
         },

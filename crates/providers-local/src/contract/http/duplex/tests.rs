@@ -117,7 +117,7 @@ async fn websocket_passes_bytes_only_after_status_101() {
     );
     assert!(read.ends_with("upgrade: websocket\r\n\r\n"), "{read}");
     let reply = reply.unwrap();
-    assert_eq!((reply.status, reply.headers.len()), (101, 1));
+    assert_eq!((reply.status, reply.headers.iter().count()), (101, 1));
     let mut received = String::new();
     socket.read_to_string(&mut received).await.unwrap();
     assert_eq!(received, "ping");

@@ -169,7 +169,8 @@ async fn long_upload_of_one_gib_adds_under_20_mib_to_each_node() {
 async fn long_5000_idle_websockets_cost_under_30_kib_each() {
     const COUNT: u64 = 5_000;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    assert!(hard >= 5 * COUNT, "`ulimit -Hn` is only {hard}");
+    // Each node needs two files for a WebSocket, and its reserve. The nodes and the function inherit the soft limit.
+    assert!(hard >= 4 * COUNT, "`ulimit -Hn` is only {hard}");
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
     let scene = Scene::start(&[
         ("HEARTH_LIMITS__WEBSOCKETS_MAX", "6000"),
@@ -186,9 +187,14 @@ async fn long_5000_idle_websockets_cost_under_30_kib_each() {
     }
     let after = scene.memory(resident_bytes);
     let each = [0, 1].map(|place| after[place].saturating_sub(before[place]) / COUNT);
+    println!("resident bytes of the entry node and of its peer: {before:?}, then {after:?}");
     println!("bytes for each WebSocket on the entry node and on its peer: {each:?}");
-    assert!(each.iter().all(|bytes| *bytes < 30 * KIB), "{each:?}");
+    // The figures count only if all were still open.
     for socket in &mut sockets {
         echo(socket).await;
     }
+    assert!(
+        each.iter().all(|bytes| (1..30 * KIB).contains(bytes)),
+        "{each:?}"
+    );
 }

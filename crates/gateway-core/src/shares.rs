@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use accounts::Caller;
 use config::settings::LimitsSettings;
@@ -23,6 +24,8 @@ pub struct Shares {
     pub(crate) calls: Arc<SharedLimit>,
     /// Open WebSockets, by the space of their function.
     websockets: Arc<SharedLimit>,
+    /// How many of them are past their handshake, and so have all the files that they need.
+    pub open_websockets: Arc<AtomicUsize>,
 }
 
 /// A limit for each holder, and one for all of them.
@@ -76,6 +79,7 @@ impl Shares {
                 limits.websockets_per_space_max,
                 limits.websockets_max.min(limits.connections_max / 4 * 3),
             ),
+            open_websockets: Arc::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Reserves open files: clients get connections only while enough files are left for calls, readiness checks and the node itself.
 //!
 //! The system gives a new file the lowest free descriptor number, so the number of an accepted connection is a lower bound of how
-//! many files are open. Nothing is counted, and all files of the process are included.
+//! many files are open. Only WebSockets are counted, and all files of the process are included.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -101,7 +101,7 @@ pub(crate) struct Entry {
 impl OpenFiles {
     /// For a process that may open `files_max` files.
     pub(crate) fn new(files_max: usize) -> Self {
-        let reserve = reserve(files_max);
+        let reserve = reserve(files_max, 0);
         let shared = Shared {
             files_max,
             closed: Notify::new(),
@@ -119,8 +119,13 @@ impl OpenFiles {
     }
 
     /// Decides about an accepted connection. If few files are left, closes idle ones to serve it.
-    pub(crate) async fn admit(&self, listener: Listener, mut stream: TcpStream) -> Admission {
-        let descriptors_max = self.descriptors_max(listener);
+    pub(crate) async fn admit(
+        &self,
+        listener: Listener,
+        mut stream: TcpStream,
+        websockets: usize,
+    ) -> Admission {
+        let descriptors_max = self.descriptors_max(listener, websockets);
         let is_over_limit = |stream: &TcpStream| {
             usize::try_from(stream.as_raw_fd()).is_ok_and(|number| number >= descriptors_max)
         };
@@ -149,9 +154,9 @@ impl OpenFiles {
 
     /// The first descriptor number that clients of a listener may not use. Readiness checks and calls by functions may use part
     /// of the reserve, since other clients may have taken all other files.
-    fn descriptors_max(&self, listener: Listener) -> usize {
+    fn descriptors_max(&self, listener: Listener, websockets: usize) -> usize {
         let files_max = self.shared.files_max;
-        let reserve = reserve(files_max);
+        let reserve = reserve(files_max, websockets);
         let more = match listener {
             Listener::Functions | Listener::Events | Listener::Http | Listener::Https => 0,
             Listener::Config | Listener::Inner => reserve / 4,
@@ -242,8 +247,11 @@ fn renumber(stream: TcpStream) -> io::Result<TcpStream> {
 }
 
 /// The files reserved for other uses than clients: half of all, since each client's call may need another one.
-fn reserve(files_max: usize) -> usize {
-    (files_max / 2).min(RESERVE_MAX)
+///
+/// An open WebSocket has both of its files already, so they need no reserve. A quarter stays reserved however many are open.
+fn reserve(files_max: usize, websockets: usize) -> usize {
+    let half = files_max.saturating_sub(2 * websockets) / 2;
+    half.max(files_max / 4).min(RESERVE_MAX)
 }
 
 impl Drop for Entry {
@@ -292,8 +300,17 @@ mod tests {
             (1024, Listener::Inner, 640),
             (1 << 20, Listener::Events, (1 << 20) - RESERVE_MAX),
         ] {
-            let descriptors_max = OpenFiles::new(files_max).descriptors_max(listener);
+            let descriptors_max = OpenFiles::new(files_max).descriptors_max(listener, 0);
             assert_eq!(descriptors_max, expected, "{files_max} {listener:?}");
+        }
+    }
+
+    #[test]
+    fn open_websockets_lower_the_reserve_to_a_quarter_at_most() {
+        let files = OpenFiles::new(20_000);
+        for (websockets, expected) in [(1_000, 11_000), (5_000, 15_000), (7_000, 15_000)] {
+            let descriptors_max = files.descriptors_max(Listener::Events, websockets);
+            assert_eq!(descriptors_max, expected, "{websockets}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Passes a WebSocket through as bytes. The function makes the handshake.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use actors::invoker::close_when_retired;
@@ -40,6 +40,7 @@ struct Route {
 
 /// Counts an open WebSocket until it is dropped.
 struct OpenSocket {
+    count: Arc<AtomicUsize>,
     _permit: SharePermit,
 }
 
@@ -88,7 +89,8 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
     let body = close_when_idle(from_function, traffic, limits.websocket_idle_timeout);
     let body = close_when_retired(body, limits.websocket_grace, is_retired);
     let body = end_with_close_frame(body);
-    let (open, invocation) = (OpenSocket::new(permit), request.id.clone());
+    let open = OpenSocket::new(Arc::clone(&shared.shares.open_websockets), permit);
+    let invocation = request.id.clone();
     let body = body.on_end(move |ended| {
         drop(open);
         if let Err(failure) = ended {
@@ -181,15 +183,20 @@ fn leads_to(alias: &Alias, version: Option<Version>) -> bool {
 }
 
 impl OpenSocket {
-    fn new(permit: SharePermit) -> Self {
+    fn new(count: Arc<AtomicUsize>, permit: SharePermit) -> Self {
         metrics::gauge!("hearth_websockets").increment(1.0);
-        Self { _permit: permit }
+        count.fetch_add(1, Ordering::Relaxed);
+        Self {
+            count,
+            _permit: permit,
+        }
     }
 }
 
 impl Drop for OpenSocket {
     fn drop(&mut self) {
         metrics::gauge!("hearth_websockets").decrement(1.0);
+        self.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gateway_core::Error;
@@ -146,7 +147,13 @@ impl Accepting {
             }
             return;
         };
-        let (stream, welcome, refused) = match files.admit(surface.listener, stream).await {
+        let websockets = surface
+            .shared
+            .shares
+            .open_websockets
+            .load(Ordering::Relaxed);
+        let admission = files.admit(surface.listener, stream, websockets).await;
+        let (stream, welcome, refused) = match admission {
             Admission::Served(stream) => (stream, Welcome::Served, None),
             Admission::MadeRoom(stream) => {
                 self.note_few_files(true);

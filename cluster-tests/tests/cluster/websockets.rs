@@ -153,6 +153,33 @@ async fn upload_and_websocket_pass_through_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn visitor_gets_a_share_of_websockets_and_uploads() {
+    let scene = Scene::start(&[
+        ("HEARTH_LISTEN__TRUSTED_PROXIES", "127.0.0.0/8"),
+        ("HEARTH_LIMITS__IN_FLIGHT_MAX", "2"),
+        ("HEARTH_LIMITS__WEBSOCKETS_PER_SPACE_MAX", "2"),
+    ])
+    .await;
+    let upgrade = "connection: Upgrade\r\nupgrade: websocket\r\n";
+    let upload = "expect: 100-continue\r\ncontent-length: 1000000\r\n";
+    let mut held = Vec::new();
+    for (address, method, fields, status) in [
+        ("192.0.2.1", "GET", upgrade, 101),
+        ("192.0.2.1", "GET", upgrade, 429),
+        ("192.0.2.1", "PUT", upload, 429),
+        ("192.0.2.2", "GET", upgrade, 101),
+        ("192.0.2.3", "PUT", upload, 100),
+        ("192.0.2.3", "PUT", upload, 429),
+    ] {
+        let fields = format!("x-forwarded-for: {address}\r\n{fields}");
+        let (stream, head) = scene.send(method, &fields).await;
+        let expected = format!("HTTP/1.1 {status} ");
+        assert!(head.starts_with(&expected), "{fields}{head}");
+        held.push(stream);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn long_upload_of_one_gib_adds_under_20_mib_to_each_node() {
     let scene = Scene::start(&[]).await;
     scene.upload(1).await;

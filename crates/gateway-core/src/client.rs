@@ -1,6 +1,6 @@
 //! The client of a request, which the listener has put into its extensions.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use axum::extract::FromRequestParts;
 use http::request::Parts;
@@ -27,6 +27,14 @@ impl<S: Send + Sync> FromRequestParts<S> for Client {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
         let client = parts.extensions.get::<Self>().cloned();
         client.ok_or_else(Error::lost)
+    }
+}
+
+/// The address that a client's connections count for: an IPv6 client usually has a whole /64 network, which counts as one.
+pub fn counted_address(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address @ IpAddr::V4(_) => address,
     }
 }
 

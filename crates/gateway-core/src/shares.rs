@@ -1,6 +1,7 @@
 //! Bounds the part that one user or space has of the requests in progress, and keeps a part for admins, who are not counted.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
@@ -8,9 +9,10 @@ use accounts::Caller;
 use config::settings::LimitsSettings;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
-use protocol::{ErrorCode, Space};
+use protocol::{ErrorCode, FunctionId, Space};
 
 use crate::answer_body::AnswerBody;
+use crate::client::counted_address;
 use crate::error::Error;
 
 /// What users and spaces share at the edge.
@@ -26,6 +28,8 @@ pub struct Shares {
     websockets: Arc<SharedLimit>,
     /// How many of them are past their handshake, and so have all the files that they need.
     pub open_websockets: Arc<AtomicUsize>,
+    /// Uploads and WebSockets, by client address and function. The limit depends on the function.
+    visitors: Arc<SharedLimit>,
 }
 
 /// A limit for each holder, and one for all of them.
@@ -49,6 +53,8 @@ pub enum Holder {
     User(String),
     /// The instances of a space, and its visitors without a credential.
     Space(String),
+    /// A client address at one function.
+    Visitor(String),
 }
 
 /// Counts a request until it is dropped. The default counts nothing.
@@ -80,7 +86,31 @@ impl Shares {
                 limits.websockets_max.min(limits.connections_max / 4 * 3),
             ),
             open_websockets: Arc::default(),
+            visitors: SharedLimit::new("uploads and WebSockets", usize::MAX, usize::MAX),
         }
+    }
+
+    /// Counts an upload or a WebSocket of a client, to a function that can take `capacity` of them. A loopback address is not
+    /// counted: it is the operator, or a proxy that stands for all clients.
+    ///
+    /// # Errors
+    /// When the address has half of the capacity.
+    pub fn enter_visitor(
+        &self,
+        address: IpAddr,
+        space: &Space,
+        function: &FunctionId,
+        capacity: usize,
+    ) -> Result<SharePermit, Error> {
+        if address.to_canonical().is_loopback() {
+            return Ok(SharePermit::default());
+        }
+        let name = format!(
+            "{} of function {space}/{function}",
+            counted_address(address)
+        );
+        self.visitors
+            .enter_up_to(Holder::Visitor(name), (capacity / 2).max(1))
     }
 
     /// Counts a WebSocket to a function of a space.
@@ -126,15 +156,24 @@ impl SharedLimit {
         let Some(holder) = holder else {
             return Ok(SharePermit::default());
         };
+        self.enter_up_to(holder, self.holder_max)
+    }
+
+    fn enter_up_to(
+        self: &Arc<Self>,
+        holder: Holder,
+        holder_max: usize,
+    ) -> Result<SharePermit, Error> {
         let mut counts = self.counts.lock();
         if counts
             .holders
             .get(&holder)
-            .is_some_and(|count| *count >= self.holder_max)
+            .is_some_and(|count| *count >= holder_max)
         {
             let (kind, name) = match &holder {
                 Holder::User(id) => ("user", id),
                 Holder::Space(name) => ("space", name),
+                Holder::Visitor(name) => ("client", name),
             };
             return Err(Error::share_used(&format!("{kind} {name}"), self.what));
         }
@@ -208,6 +247,24 @@ mod tests {
         assert_eq!(enter("two").unwrap_err().code(), ErrorCode::Overloaded);
         drop(held);
         assert!(enter("one").is_ok());
+    }
+
+    #[test]
+    fn address_gets_half_of_a_function_unless_it_is_loopback() {
+        let shares = Shares::new(&LimitsSettings::default());
+        let space: Space = "shop".parse().unwrap();
+        let enter = |address: &str, function: &str| {
+            let function: FunctionId = function.parse().unwrap();
+            shares.enter_visitor(address.parse().unwrap(), &space, &function, 4)
+        };
+        let held = ["2001:db8::1", "2001:db8::2"].map(|address| enter(address, "web").unwrap());
+        let refusal = enter("2001:db8::3", "web").unwrap_err();
+        assert_eq!(refusal.code(), ErrorCode::RateLimited);
+        assert!(enter("2001:db8::3", "api").is_ok());
+        assert!(enter("2001:db8:0:1::1", "web").is_ok());
+        assert!(!enter("::1", "web").unwrap().is_counted());
+        drop(held);
+        assert!(enter("2001:db8::3", "web").is_ok());
     }
 
     #[test]

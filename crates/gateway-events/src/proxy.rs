@@ -23,6 +23,7 @@ use crate::request_headers::passed_headers;
 mod answer;
 mod close_frame;
 mod upload;
+mod visitor;
 mod websocket;
 
 /// Bodies of a known length up to this are read before the call: they arrive soon, and the call can be repeated.

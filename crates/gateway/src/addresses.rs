@@ -1,9 +1,10 @@
 //! Limits the connections of each address.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use gateway_core::client::counted_address;
 use parking_lot::Mutex;
 
 /// How many connections of a listener each address has.
@@ -59,14 +60,6 @@ impl Drop for AddressPermit {
                 open.remove(&self.address);
             }
         }
-    }
-}
-
-/// The address that a client's connections count for: an IPv6 client usually has a whole /64 network, which counts as one.
-pub(crate) fn counted_address(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address @ IpAddr::V4(_) => address,
     }
 }
 

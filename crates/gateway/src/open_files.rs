@@ -11,13 +11,13 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gateway_core::client::counted_address;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::addresses::counted_address;
 use crate::listener::Listener;
 
 /// The largest reserve: a call needs one or two files besides its client's, and `limits.in_flight_max` bounds the calls.

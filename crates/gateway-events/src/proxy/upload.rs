@@ -12,7 +12,7 @@ use protocol::Function;
 use protocol::invocation::{RequestPieces, RequestStream, StreamKind};
 use tokio::time::{Instant, timeout};
 
-use super::{ProxyRequest, answer};
+use super::{ProxyRequest, answer, visitor};
 
 /// Each byte gives its sender this much more time, so an upload with 1 kB/s is never too slow.
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
@@ -46,10 +46,15 @@ pub(super) async fn forward(
         _ => SizeLimit(upload_max, "limits.upload_max"),
     };
     let length = body.length();
-    if let Err(error) = size_limit.check(length.unwrap_or(0)) {
-        body::discard(fields, &mut body).await;
-        return Err(error);
-    }
+    let checked = size_limit.check(length.unwrap_or(0));
+    let entered = checked.and_then(|()| visitor::enter(request, function, limits.in_flight_max));
+    let share = match entered {
+        Ok(share) => share,
+        Err(error) => {
+            body::discard(fields, &mut body).await;
+            return Err(error);
+        }
+    };
     let refusal = Arc::new(OnceLock::new());
     let upload = Upload::new(body, size_limit, limits.upload_idle_timeout);
     let kind = length.map_or(StreamKind::Chunked, StreamKind::Length);
@@ -61,7 +66,7 @@ pub(super) async fn forward(
             if matches!(response.body(), AnswerBody::Stream(_)) {
                 response.extensions_mut().insert(KeepReading);
             }
-            return Ok(response);
+            return Ok(response.map(|body| share.hold(body)));
         }
         // The call only knows that the body broke off.
         Err(error) => refusal.get().cloned().unwrap_or(error),

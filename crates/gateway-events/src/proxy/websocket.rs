@@ -22,7 +22,7 @@ use protocol::{Alias, FunctionId, Space, Version};
 use tokio::time::{Instant, sleep};
 
 use super::close_frame::end_with_close_frame;
-use super::{ProxyRequest, ProxyTarget, answer, takes_streams};
+use super::{ProxyRequest, ProxyTarget, answer, takes_streams, visitor};
 
 /// When a byte last passed in either direction.
 struct Traffic {
@@ -62,9 +62,12 @@ pub(super) fn is_handshake(parts: &Parts) -> bool {
 /// Returns the response with status 101, or the one with which the function refused.
 pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<AnswerBody>, Error> {
     let (shared, limits) = (request.shared, &request.shared.limits);
-    if (request.function()).is_some_and(|function| !takes_streams(&function)) {
-        return Err(Error::upgrade("websocket"));
-    }
+    let node_max = limits.websockets_per_space_max.min(limits.websockets_max);
+    let share = match request.function() {
+        Some(function) if takes_streams(&function) => visitor::enter(request, &function, node_max)?,
+        Some(_) => return Err(Error::upgrade("websocket")),
+        None => SharePermit::default(),
+    };
     let permit = shared.shares.enter_websocket(request.target.space)?;
     let route = Route::new(request.target);
     let traffic = Arc::new(Traffic::new());
@@ -92,7 +95,7 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
     let open = OpenSocket::new(Arc::clone(&shared.shares.open_websockets), permit);
     let invocation = request.id.clone();
     let body = body.on_end(move |ended| {
-        drop(open);
+        drop((open, share));
         if let Err(failure) = ended {
             tracing::debug!(%invocation, error = %failure, "WebSocket broke");
         }

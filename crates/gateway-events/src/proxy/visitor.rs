@@ -1,0 +1,28 @@
+//! Keeps one client address from holding all slots of a function with uploads and WebSockets, which last as long as it likes.
+
+use gateway_core::Error;
+use gateway_core::client::Client;
+use gateway_core::shares::SharePermit;
+use protocol::Function;
+
+use super::ProxyRequest;
+
+/// Counts a request for its client. This node takes at most `node_max` requests of its kind, whatever slots the function has.
+pub(super) fn enter(
+    request: &ProxyRequest<'_>,
+    function: &Function,
+    node_max: usize,
+) -> Result<SharePermit, Error> {
+    let Some(client) = request.parts.extensions.get::<Client>() else {
+        return Ok(SharePermit::default());
+    };
+    let slots = function
+        .limits()
+        .concurrency
+        .saturating_mul(function.scaling().max);
+    let concurrent = function.limits.as_ref().and_then(|spec| spec.concurrent);
+    let slots = concurrent.map_or(slots, |concurrent| concurrent.min(slots));
+    let (shares, target) = (&request.shared.shares, request.target);
+    let capacity = node_max.min(slots as usize);
+    shares.enter_visitor(client.address, target.space, target.function_id, capacity)
+}

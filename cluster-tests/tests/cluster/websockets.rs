@@ -153,6 +153,23 @@ async fn upload_and_websocket_pass_through_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn websocket_closes_when_its_domain_leads_elsewhere_or_is_deleted() {
+    let scene = Scene::start(&[("HEARTH_LIMITS__WEBSOCKET_GRACE", "100ms")]).await;
+    let other = Record::command("other", [env!("CARGO_BIN_EXE_web")])
+        .event_format("raw")
+        .on_nodes_with("place", "home");
+    scene.sandbox.register(&other).await;
+    let path = format!("/v1/spaces/default/domains/{HOST}");
+    let moved = json!({"functionId": "other"});
+    for (method, body) in [(Method::PUT, Some(&moved)), (Method::DELETE, None)] {
+        let mut socket = scene.websocket().await;
+        let answer = scene.entry.config(method, &path, body).await;
+        assert!(answer.status == 200 || answer.status == 204, "{answer:?}");
+        assert_eq!(within(socket.read(&mut [0])).await.unwrap(), 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn visitor_gets_a_share_of_websockets_and_uploads() {
     let scene = Scene::start(&[
         ("HEARTH_LISTEN__TRUSTED_PROXIES", "127.0.0.0/8"),

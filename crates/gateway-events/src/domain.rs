@@ -163,6 +163,7 @@ pub async fn answer_domain(
         let target = ProxyTarget {
             space: &domain.space,
             function_id: &domain.function_id,
+            host: domain.name.host(),
             alias: domain.alias.as_ref(),
             version: callee.version,
             begun: callee.admitted.begun,

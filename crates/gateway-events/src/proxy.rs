@@ -33,6 +33,8 @@ const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) struct ProxyTarget<'a> {
     pub(crate) space: &'a Space,
     pub(crate) function_id: &'a FunctionId,
+    /// The host of the domain.
+    pub(crate) host: &'a str,
     /// The alias that led to the version.
     pub(crate) alias: Option<&'a AliasName>,
     pub(crate) version: Option<Version>,

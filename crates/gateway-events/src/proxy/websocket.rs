@@ -30,8 +30,10 @@ struct Traffic {
     last_ms: AtomicU64,
 }
 
-/// The version that a WebSocket goes to, and the alias that led there.
+/// The version that a WebSocket goes to, and what led there.
 struct Route {
+    host: String,
+    path: String,
     space: Space,
     function_id: FunctionId,
     version: Option<Version>,
@@ -69,7 +71,7 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
         None => SharePermit::default(),
     };
     let permit = shared.shares.enter_websocket(request.target.space)?;
-    let route = Route::new(request.target);
+    let route = Route::new(request.target, request.parts.uri.path());
     let traffic = Arc::new(Traffic::new());
     let (tunnel, from_client) = Tunnel::new();
     let kind = StreamKind::WebSocket {
@@ -155,8 +157,10 @@ impl Traffic {
 }
 
 impl Route {
-    fn new(target: &ProxyTarget<'_>) -> Self {
+    fn new(target: &ProxyTarget<'_>, path: &str) -> Self {
         Self {
+            host: target.host.to_owned(),
+            path: path.to_owned(),
             space: target.space.clone(),
             function_id: target.function_id.clone(),
             version: target.version,
@@ -164,8 +168,18 @@ impl Route {
         }
     }
 
-    /// Whether the alias has left the version.
+    /// Whether the domain is gone or leads elsewhere, or its alias has left the version.
     fn has_moved(&self, registry: &Registry) -> bool {
+        let domains = registry.domains.host(&self.host);
+        let Some(domain) = domains.and_then(|domains| domains.find(&self.path)) else {
+            return true;
+        };
+        if domain.space != self.space
+            || domain.function_id != self.function_id
+            || domain.alias != self.alias
+        {
+            return true;
+        }
         self.alias.as_ref().is_some_and(|name| {
             let alias = registry.alias(&self.space, &self.function_id, name);
             alias.is_none_or(|alias| !leads_to(&alias.record, self.version))

@@ -23,7 +23,7 @@ mod runtime;
 pub use self::activity::Activity;
 use self::connection::Connection;
 pub use self::field_lines::FieldLines;
-pub use self::incoming::{Incoming, KeepReading, Tunnel};
+pub use self::incoming::{FullDuplex, Incoming, Tunnel};
 use self::request::Caller;
 pub use self::request::HeadError;
 use self::response::Sending;

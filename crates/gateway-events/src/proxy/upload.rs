@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use gateway_core::{AnswerBody, Error, body};
 use http::{Response, header};
-use http1::server::{Incoming, KeepReading};
+use http1::server::{FullDuplex, Incoming};
 use protocol::Function;
 use protocol::invocation::{RequestPieces, RequestStream, StreamKind};
 use tokio::time::{Instant, timeout};
@@ -64,7 +64,7 @@ pub(super) async fn forward(
         Ok(completed) => {
             let mut response = answer::response(request, completed)?;
             if matches!(response.body(), AnswerBody::Stream(_)) {
-                response.extensions_mut().insert(KeepReading);
+                response.extensions_mut().insert(FullDuplex);
             }
             return Ok(response.map(|body| share.hold(body)));
         }

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::half_close::{Probes, Stage};
 use super::incoming::{Sender, broken};
 use super::request::{Caller, Exchange, HeadError, take_head};
-use super::{Incoming, KeepReading, Options, Tunnel, response};
+use super::{FullDuplex, Incoming, Options, Tunnel, response};
 use crate::Output;
 use crate::answer::{Framing, Rest};
 
@@ -159,7 +159,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let rest = Rest::new(Framing::UntilClose, usize::MAX);
             self.body = Some(Box::new((rest, tunnel.attach(context.waker()))));
             self.is_tunnel = true;
-        } else if self.body.is_some() && extensions.get::<KeepReading>().is_some() {
+        } else if self.body.is_some() && extensions.get::<FullDuplex>().is_some() {
             // No interim response may follow the head.
             self.write_continue();
         } else {

@@ -12,7 +12,7 @@ use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
 /// The body of a request. What has not arrived with the head is read only on demand, and only until the response begins,
-/// unless that has the extension [`KeepReading`].
+/// unless that has the extension [`FullDuplex`].
 pub struct Incoming(Source);
 
 enum Source {
@@ -22,7 +22,7 @@ enum Source {
 
 /// As an extension of a response: the request's body can be read until the response ends.
 #[derive(Debug, Clone, Copy)]
-pub struct KeepReading;
+pub struct FullDuplex;
 
 /// As an extension of a response with status 101: its body is sent as it is, and all that the client sends goes to an [`Incoming`].
 #[derive(Debug, Clone)]

@@ -48,7 +48,7 @@ async fn handle(request: Request<Incoming>) -> Response<UnsyncBoxBody<Bytes, io:
     });
     let body = match parts.uri.path() {
         "/duplex" => {
-            response = response.extension(KeepReading);
+            response = response.extension(FullDuplex);
             body.boxed_unsync()
         }
         "/tunnel" => {
@@ -57,7 +57,7 @@ async fn handle(request: Request<Incoming>) -> Response<UnsyncBoxBody<Bytes, io:
             sent.boxed_unsync()
         }
         "/flood" => {
-            response = response.extension(KeepReading);
+            response = response.extension(FullDuplex);
             let mut reading = JoinSet::from_iter([read_body(body)]);
             let flood = stream::iter([Ok(Frame::data(Bytes::from(vec![b'x'; 100_000])))]);
             let length = stream::once(async move {

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use http::{HeaderValue, Request, Response};
 use http_body::Frame;
-use http1::server::{Incoming, KeepReading};
+use http1::server::{FullDuplex, Incoming};
 use protocol::invocation::{Body, BodyStream, RequestPieces};
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
@@ -62,7 +62,7 @@ pub(super) async fn invoke(
         is_read,
         _websocket: permit,
     })));
-    response.extensions_mut().insert(KeepReading);
+    response.extensions_mut().insert(FullDuplex);
     Ok(response)
 }
 

@@ -132,6 +132,7 @@ for group in "${groups[@]}"; do
     bench)
       need nginx-light has nginx
       need haproxy has haproxy
+      need caddy has caddy
       need valgrind has valgrind vgdb
       need strace has strace
       # What pingora builds its zlib with.

@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 rows=warm_c1_added,warm_c64_rps,forward_c1_added,forward_c64_rps,http_event_c1_added,http_event_c64_rps
 rows+=,warm_100k_c1_added,forward_100k_c1_added,http_event_100k_c1_added
 rows+=,warm_token_c64_rps,http_event_token_c64_rps,warm_ratelimit_c64_rps,two_threads_cpu
-rows+=,tls_added,lambda_contract_added,emit_fanout10_rps
+rows+=,domain_c64_rps,tls_added,lambda_contract_added,emit_fanout10_rps
 
 triple=$(rustc --version --verbose | sed -n 's/^host: //p')
 llvm=$(rustc --version --verbose | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
@@ -28,7 +28,8 @@ build=(cargo build --release --workspace --target "$triple" --bin hearth)
 
 # Standard output is for the path alone.
 {
-  scripts/deps.sh build test bench
+  # Of the other proxies, the training needs only nginx, which is in the group test.
+  scripts/deps.sh build test
   RUSTFLAGS=$static RUSTC_WRAPPER=$PWD/scripts/pgo-rustc.sh "${build[@]}" --bin bench --target-dir "$work/training"
   rm -rf "$work/profiles" "$work/final/$triple"
   programs=$work/training/$triple/release

@@ -13,6 +13,7 @@ mod cold;
 mod cores;
 mod costs;
 mod crun;
+mod domain;
 mod emit;
 mod footprint;
 mod frozen;
@@ -77,6 +78,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&selection::names_of_loads(), async |report| {
         warm::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&domain::NAMES, async |report| {
+        domain::measure(selection, cores, report).await
     })
     .await?;
     run.part(&variants::names(), async |report| {

@@ -31,6 +31,8 @@ const PACED_CONNECTIONS: usize = 64;
 #[derive(Debug, Clone)]
 pub(super) struct Subject {
     pub(super) address: SocketAddr,
+    /// The value of the header `Host`.
+    pub(super) host: &'static str,
     pub(super) path: &'static str,
     pub(super) body: Bytes,
     /// The event that the request emits, if any. Status 503 then means a full queue, and is no error.
@@ -167,8 +169,8 @@ async fn paced(subject: &Subject, rate: f64, length: Duration) -> anyhow::Result
     let mut calls = Calls::default();
     let mut idle = connect(subject, PACED_CONNECTIONS, &mut calls).await?;
     let call = |mut client: Client<Stream>, due: Instant| async move {
-        subject.call(&mut client).await?;
-        Ok::<_, anyhow::Error>((client, due, due.elapsed()))
+        let is_taken = subject.call(&mut client).await?;
+        Ok::<_, anyhow::Error>((client, is_taken, due, due.elapsed()))
     };
     let interval = Duration::from_secs_f64(1.0 / rate);
     let mut due = Instant::now();
@@ -187,9 +189,10 @@ async fn paced(subject: &Subject, rate: f64, length: Duration) -> anyhow::Result
         tokio::select! {
             biased;
             Some(done) = in_flight.next() => {
-                let (client, due, latency) = done?;
+                let (client, is_taken, due, latency) = done?;
                 idle.push(client);
                 calls.count += 1;
+                calls.taken += u64::from(is_taken);
                 if due >= begin {
                     calls.latencies.push(latency);
                 }
@@ -204,6 +207,7 @@ impl Subject {
     pub(super) fn new(address: SocketAddr, path: &'static str, body: Bytes) -> Self {
         Self {
             address,
+            host: "localhost",
             path,
             body,
             event: None,
@@ -217,7 +221,7 @@ impl Subject {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(self.path);
         let headers = request.headers_mut();
-        headers.insert(HOST, HeaderValue::from_static("localhost"));
+        headers.insert(HOST, HeaderValue::from_static(self.host));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if let Some(event) = self.event {
             headers.insert("event", HeaderValue::from_static(event));

@@ -98,6 +98,26 @@ impl Nginx {
     }
 }
 
+/// Starts one nginx as it runs before a site: with the usual proxy headers, and an unbuffered access log in the default format.
+pub(super) fn spawn_with_log(
+    dir: &Path,
+    address: SocketAddr,
+    function: SocketAddr,
+) -> anyhow::Result<Process> {
+    let dir = dir.join("nginx-with-log");
+    std::fs::create_dir_all(&dir)?;
+    let with_log = configuration(
+        &format!("listen {address}; access_log access.log;"),
+        &format!("server {function};"),
+        "proxy_set_header Host $host;
+      proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
+      proxy_set_header X-Forwarded-Host $host;
+      proxy_set_header X-Forwarded-Proto $scheme;
+      proxy_pass http://up;",
+    );
+    spawn("nginx", &dir, &with_log, &[])
+}
+
 /// The fastest configuration of nginx for this load: persistent connections on both sides, bodies in memory, no log.
 fn configuration(listen: &str, upstream: &str, pass: &str) -> String {
     format!(

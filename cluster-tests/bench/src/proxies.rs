@@ -1,4 +1,4 @@
-//! The references besides nginx: haproxy and the proxy of `cluster-tests/bench/pingora`, with one worker thread each.
+//! Further references: haproxy, the proxy of `cluster-tests/bench/pingora`, and nginx and Caddy with access logs, with one worker thread each.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -7,6 +7,8 @@ use std::process::Command;
 use cluster_tests::ports::Ports;
 use cluster_tests::process::Process;
 use cluster_tests::proxy::{daemon, start_haproxy, wait_listening};
+
+use super::nginx;
 
 /// Where `scripts/bench.sh` builds it.
 const PINGORA: &str = concat!(
@@ -67,6 +69,71 @@ listen bench
 "
         );
         let process = start_haproxy(command, dir, &configuration, address).await?;
+        Ok(Self {
+            address,
+            _process: process,
+        })
+    }
+
+    /// nginx with its access log in `dir`.
+    pub(super) async fn nginx_with_log(
+        dir: &Path,
+        ports: &Ports,
+        function: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()));
+        let process = nginx::spawn_with_log(dir, address, function)?;
+        wait_listening(&process, address).await;
+        Ok(Self {
+            address,
+            _process: process,
+        })
+    }
+
+    /// Caddy with its access log and all other files in `dir`, and as many idle connections to the function as nginx.
+    pub(super) async fn caddy(
+        dir: &Path,
+        ports: &Ports,
+        function: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()));
+        let (ip, port) = (address.ip(), address.port());
+        // Rolling would compress the log, also during the turns of the other servers.
+        let configuration = format!(
+            "{{
+  admin off
+  auto_https off
+}}
+http://:{port} {{
+  bind {ip}
+  log {{
+    output file access.log {{
+      roll_disabled
+    }}
+  }}
+  reverse_proxy {function} {{
+    transport http {{
+      keepalive 1h
+      keepalive_idle_conns 256
+      keepalive_idle_conns_per_host 256
+    }}
+  }}
+}}
+"
+        );
+        let dir = dir.join("caddy");
+        std::fs::create_dir_all(&dir)?;
+        std::fs::write(dir.join("Caddyfile"), configuration)?;
+        let mut command = Command::new("caddy");
+        command.args(["run", "--config", "Caddyfile"]);
+        command.current_dir(&dir).env("GOMAXPROCS", "1");
+        command.envs(["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME"].map(|name| (name, &dir)));
+        let process = Process::spawn(
+            "caddy (install it with make deps)",
+            command,
+            &dir.join("log"),
+        );
+        wait_listening(&process, address).await;
         Ok(Self {
             address,
             _process: process,

@@ -6,8 +6,8 @@ use anyhow::{bail, ensure};
 
 use super::cell::Comparison;
 use super::{
-    alias, aws, backlogs, capacity, checks, cold, costs, emit, footprint, frozen, growth, jobs,
-    lambda, loss, native, queues, registry, scale, tls, traces, variants, zip,
+    alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen, growth,
+    jobs, lambda, loss, native, queues, registry, scale, tls, traces, variants, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -88,6 +88,7 @@ impl Selection {
 pub fn names() -> Vec<String> {
     let fixed = emit::NAMES
         .iter()
+        .chain(&domain::NAMES)
         .chain(&aws::NAMES)
         .chain(&scale::NAMES)
         .chain(&checks::NAMES)

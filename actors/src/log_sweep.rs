@@ -100,6 +100,7 @@ mod tests {
             node: "n1".to_owned(),
             age_max,
             bytes_max: 1 << 20,
+            disk_reserve_bytes: Some(0),
         });
         let disk = disk.unwrap();
         let call = Call {

@@ -306,6 +306,7 @@ impl Backends<'_> {
             node: settings.node.name.clone(),
             age_max: settings.logs.disk_age_max,
             bytes_max: settings.logs.disk_max.as_u64(),
+            disk_reserve_bytes: settings.containers.disk_reserve.map(|size| size.as_u64()),
         });
         let disk = disk.map_err(|error| StartError::DataDir {
             path: logs_path,

@@ -17,7 +17,7 @@ section! {
         pub spare_sandboxes: usize = 4,
         /// Maximum number of containers that the native runtime creates ahead for functions that started an instance within the last minute. Their program has not started. 0 creates none.
         pub spare_containers_max: usize = 8,
-        /// Disk space that the node keeps free, by stopping the containers that wrote most. Without it, a tenth of the disk, at most 2 GiB. 0 keeps none.
+        /// Disk space that the node keeps free, by stopping the containers that wrote most. Stored logs stop growing at it. Without it, a tenth of the disk, at most 2 GiB. 0 keeps none.
         #[serde(with = "size::option")]
         pub disk_reserve: Option<ByteSize> = None,
         /// IPv4 addresses from which the native runtime takes a free /22 subnet for each of its networks. Functions cannot reach other machines in these subnets.

@@ -7,6 +7,7 @@ mod buffer;
 mod export;
 mod file;
 mod record;
+mod reserve;
 mod search;
 mod store;
 #[cfg(test)]

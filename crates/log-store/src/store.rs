@@ -49,6 +49,8 @@ pub struct Args {
     pub age_max: Duration,
     /// The size of all records.
     pub bytes_max: u64,
+    /// `containers.disk_reserve`, which the file does not grow into.
+    pub disk_reserve_bytes: Option<u64>,
 }
 
 /// What the store needs to know of the cluster's functions. Never asked while a record is added.

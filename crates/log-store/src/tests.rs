@@ -12,11 +12,16 @@ use crate::record::Kind;
 use crate::{Args, Call, Filter, FunctionKey, Functions, Line, LogStore, StatusFilter};
 
 fn start(dir: &Path) -> LogStore {
+    start_with_reserve(dir, 0)
+}
+
+fn start_with_reserve(dir: &Path, reserve_bytes: u64) -> LogStore {
     let args = Args {
         path: dir.join("logs.redb"),
         node: "n1".to_owned(),
         age_max: Duration::from_secs(7 * 24 * 3600),
         bytes_max: 1 << 30,
+        disk_reserve_bytes: Some(reserve_bytes),
     };
     LogStore::start(args).unwrap()
 }
@@ -196,6 +201,24 @@ async fn slow_searches_of_one_space_do_not_block_another() {
     let (first, second, other) = tokio::join!(slow(first), slow(second), other);
     assert!(other.unwrap().records.is_empty());
     assert_eq!((first.unwrap(), second.unwrap()), (1, 1));
+}
+
+#[tokio::test]
+async fn new_lines_replace_the_oldest_at_the_disk_reserve() {
+    let (dir, first_ms) = (tempfile::tempdir().unwrap(), now_ms() - 1_000);
+    let store = start_with_reserve(dir.path(), u64::MAX);
+    // Each line takes a page of 16 KiB, so 256 fit into 4 MiB.
+    let text = "x".repeat(10_000);
+    for number in 0..300 {
+        add_line(&store, key("shop", "web"), first_ms + number, &text);
+    }
+    let filter = Filter {
+        function: Some("web".parse().unwrap()),
+        limit: 1,
+        ..shop()
+    };
+    let found = store.oldest_lines(filter).await.unwrap();
+    assert_eq!(found.records[0].at_ms, first_ms + 300 - 256);
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::buffer::{Batch, Key, Pending};
 use crate::file::{self, Change, Series, Sizes};
 use crate::record::{FunctionKey, Kind};
+use crate::reserve::SizeLimit;
 use crate::store::{Error, Shared};
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,6 +50,7 @@ struct Fault {
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     sizes: Sizes,
+    size_limit: SizeLimit,
     next_number: u64,
     sweep_at: Instant,
     compact_at: Instant,
@@ -66,6 +68,7 @@ impl Writer {
             next_number: shared.first_number,
             shared,
             sizes: Sizes::new(),
+            size_limit: SizeLimit::default(),
             sweep_at: now + SWEEP_INTERVAL,
             compact_at: now,
             retry_at: now,
@@ -181,9 +184,10 @@ impl Writer {
         batches: &'a [(Key, Batch)],
         is_sweep: bool,
     ) -> Change<'a> {
+        let stored_bytes: u64 = self.sizes.values().sum();
         let mut change = Change {
             expired_ms: is_sweep.then(|| self.shared.expired_ms()),
-            bytes_max: self.shared.args.bytes_max,
+            bytes_max: self.size_limit.refresh(&self.shared.args, stored_bytes),
             ..Change::default()
         };
         for (space, function) in forgotten {

@@ -280,6 +280,7 @@ async fn lines_from_before_a_restart_are_restored_once() {
             node: "n1".to_owned(),
             age_max: Duration::from_secs(3600),
             bytes_max: 1 << 20,
+            disk_reserve_bytes: Some(0),
         });
         Outputs::with_disk(&LogsSettings::default(), "n1", disk.unwrap())
     };

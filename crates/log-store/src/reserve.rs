@@ -1,0 +1,66 @@
+//! Limits the size of the records, so that the file does not grow into the disk's reserve.
+
+use std::path::Path;
+
+use crate::store::Args;
+
+/// The default of `containers.disk_reserve` is this part of the disk, up to a maximum.
+const RESERVE_PART: u64 = 10;
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
+/// What the records may take on any disk, so that a node that is short of space still has its newest ones.
+const LIMIT_BYTES_MIN: u64 = 4 << 20;
+
+/// The size that the records may take now.
+#[derive(Debug, Default)]
+pub(crate) struct SizeLimit {
+    /// The limit while the disk is at its reserve. It is fixed, since a commit removes a little more than it must: a limit that
+    /// followed the stored size would shrink with each.
+    frozen_bytes: Option<u64>,
+}
+
+impl SizeLimit {
+    /// Reads the free space of the disk, and returns the limit for the next commit.
+    pub(crate) fn refresh(&mut self, args: &Args, stored_bytes: u64) -> u64 {
+        let room_bytes = room_bytes(&args.path, args.disk_reserve_bytes).unwrap_or(u64::MAX);
+        self.update(stored_bytes, room_bytes).min(args.bytes_max)
+    }
+
+    fn update(&mut self, stored_bytes: u64, room_bytes: u64) -> u64 {
+        let limit = stored_bytes.saturating_add(room_bytes).max(LIMIT_BYTES_MIN);
+        if room_bytes > 0 {
+            self.frozen_bytes = None;
+            return limit;
+        }
+        *self.frozen_bytes.get_or_insert(limit)
+    }
+}
+
+/// The free space beyond the reserve; `None` if there is no reserve, or the file system reports no size.
+fn room_bytes(file: &Path, reserve_bytes: Option<u64>) -> Option<u64> {
+    let disk = rustix::fs::statvfs(file).ok()?;
+    let size = disk.f_blocks.saturating_mul(disk.f_frsize);
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let default = (size / RESERVE_PART).min(RESERVE_BYTES_MAX);
+    let reserve = reserve_bytes.unwrap_or(default);
+    (size > 0 && reserve > 0).then_some(free.saturating_sub(reserve))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_is_fixed_while_the_disk_is_at_its_reserve() {
+        let mut limit = SizeLimit::default();
+        for (stored_mib, room_mib, expected_mib) in [
+            (0_u64, 0_u64, 4_u64),
+            (100, 50, 150),
+            (120, 0, 120),
+            (119, 0, 120),
+            (119, 10, 129),
+        ] {
+            let bytes = limit.update(stored_mib << 20, room_mib << 20);
+            assert_eq!(bytes >> 20, expected_mib, "{stored_mib} {room_mib}");
+        }
+    }
+}

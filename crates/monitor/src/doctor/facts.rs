@@ -32,6 +32,8 @@ pub(super) struct Facts<'a> {
     pub(super) disk: Result<Disk, String>,
     pub(super) certificates: Vec<Certificate>,
     pub(super) domain_certificates: Vec<CertificateStatus>,
+    /// Whether every live node is known to have neither `listen.http` nor `listen.https`.
+    pub(super) lacks_domain_listener: bool,
     pub(super) etcd: Etcd,
     pub(super) backup: Backup,
 }
@@ -57,6 +59,8 @@ pub(super) struct LivePeer {
     pub(super) join_port: Option<(u16, Reach)>,
     /// The ports at which the peer runs etcd while it is a member.
     pub(super) etcd_ports: Vec<(u16, Reach)>,
+    /// Whether the peer has answered that it has neither `listen.http` nor `listen.https`.
+    pub(super) lacks_domain_listener: bool,
 }
 
 #[derive(Debug)]

@@ -36,6 +36,7 @@ pub(crate) struct ProbeAnswer {
     now_ms: Option<u64>,
     join_port: Option<u16>,
     etcd_ports: Vec<u16>,
+    lacks_domain_listener: bool,
 }
 
 impl Doctor {
@@ -50,7 +51,13 @@ impl Doctor {
             } else {
                 Vec::new()
             },
+            lacks_domain_listener: self.lacks_domain_listener(),
         }
+    }
+
+    fn lacks_domain_listener(&self) -> bool {
+        let listen = &self.args.settings.listen;
+        listen.http.is_none() && listen.https.is_none()
     }
 
     pub(super) async fn gather(&self, queries: &PeerQueries, readiness: Readiness) -> Facts<'_> {
@@ -105,6 +112,9 @@ impl Doctor {
             || live
                 .iter()
                 .any(|member| member.state.drain.is_none() && !member.state.is_draining);
+        let lacks_domain_listener = self.lacks_domain_listener()
+            && peers.len() == live.len()
+            && peers.iter().all(|peer| peer.lacks_domain_listener);
         Facts {
             settings: &args.settings,
             now_ms: now_ms(),
@@ -119,6 +129,7 @@ impl Doctor {
             disk,
             certificates,
             domain_certificates: args.certificates.statuses(None),
+            lacks_domain_listener,
             etcd,
             backup,
         }
@@ -268,6 +279,7 @@ async fn probe_live(member: &Member, queries: &PeerQueries) -> LivePeer {
         clock_lead_ms: (answer.now_ms).map(|peer_ms| clock_lead_ms(sent_ms, peer_ms, received_ms)),
         join_port: join_port.pop(),
         etcd_ports,
+        lacks_domain_listener: answer.lacks_domain_listener,
     }
 }
 

@@ -1,7 +1,8 @@
-//! The rule about the certificates of domains.
+//! The rules about domains and their certificates.
 
 use protocol::api::Severity::{Error, Warning};
-use protocol::certificate::{CertificateState, CertificateStatus};
+use protocol::certificate::{CertificateSource, CertificateState, CertificateStatus};
+use protocol::domain::pattern;
 
 use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::Facts;
@@ -19,6 +20,37 @@ pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
     let mut problems: Vec<_> = all.filter_map(|it| problem(it, facts.now_ms)).collect();
     problems.sort_by_key(|problem| matches!(problem.severity, Warning));
     problems.truncate(REPORTED_MAX);
+    Some(problems)
+}
+
+pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
+    let (settings, statuses) = (facts.settings, &facts.domain_certificates);
+    if statuses.is_empty() {
+        return None;
+    }
+    let is_reserved = |host: &str| {
+        let mut patterns = settings
+            .node
+            .advertise
+            .iter()
+            .chain(&settings.domains.reserved);
+        patterns.any(|reserved| pattern::matches(reserved, host))
+    };
+    let mut problems = Vec::new();
+    let hosts = statuses.iter().map(|status| status.host.as_str());
+    for host in hosts.filter(|host| is_reserved(host)).take(REPORTED_MAX) {
+        let text = format!("the domains of {host} are not served, since the host is reserved");
+        let remedy = "delete them, or take the host out of domains.reserved and node.advertise";
+        problems.push(Problem::new(Warning, text, remedy).here(facts));
+    }
+    let uses_acme = statuses
+        .iter()
+        .any(|it| it.source == CertificateSource::Acme);
+    if uses_acme && facts.lacks_domain_listener {
+        let text = "certificates are ordered by ACME, but no node has listen.http or listen.https";
+        let remedy = "set both on a node, unless ports 80 and 443 lead to the events listener";
+        problems.push(Problem::new(Warning, text, remedy));
+    }
     Some(problems)
 }
 

@@ -41,6 +41,7 @@ fn peer(name: &str) -> LivePeer {
         clock_lead_ms: Some(0),
         join_port: None,
         etcd_ports: Vec::new(),
+        lacks_domain_listener: false,
     }
 }
 
@@ -100,6 +101,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
             error: None,
             next_attempt_at_ms: None,
         }],
+        lacks_domain_listener: false,
         etcd: Etcd::Members(vec![member(1, "a"), member(2, "b"), member(3, "c")]),
         backup: backup_status(&NOW_MS.to_string(), "null"),
     }
@@ -164,6 +166,15 @@ fn failed_and_expiring_certificates_of_domains_are_reported() {
     check(hand, |f| f.domain_certificates[0].error = Some("no A record".into()), warning, "no A record");
     check(hand, |f| f.domain_certificates[0].renews_at_ms = None, warning, "shop.dev expires at");
     check(hand, |f| f.domain_certificates[0].state = CertificateState::Expired, "error domain_certificates -", "shop.dev expired at");
+}
+
+#[test]
+#[rustfmt::skip]
+fn reserved_hosts_and_acme_without_a_listener_are_reported() {
+    let mut settings = by_hand();
+    check(&settings, |f| f.lacks_domain_listener = true, "warning domains -", "no node has listen.http");
+    settings.domains.reserved = vec!["*.dev".into()];
+    check(&settings, |_| (), "warning domains a", "shop.dev are not served");
 }
 
 #[test]

@@ -86,7 +86,7 @@ mod tests {
     use crate::fixtures::{registered, registry};
 
     /// Sweeps, and names the functions that still have records.
-    async fn kept(sweep: &LogSweep) -> Vec<String> {
+    async fn sweep_and_list_functions(sweep: &LogSweep) -> Vec<String> {
         sweep.sweep().await.unwrap();
         let stored = sweep.disk.stored_functions().await.unwrap();
         stored.iter().map(|(_, id)| id.to_string()).collect()
@@ -138,8 +138,14 @@ mod tests {
             store: Arc::new(wiped.with_history(history).await.unwrap()),
             age_max,
         };
-        assert_eq!(kept(&sweep).await, ["deleted", "known", "new", "dropped"]);
+        assert_eq!(
+            sweep_and_list_functions(&sweep).await,
+            ["deleted", "known", "new", "dropped"]
+        );
         sweep.store = Arc::new(store);
-        assert_eq!(kept(&sweep).await, ["known", "new", "dropped"]);
+        assert_eq!(
+            sweep_and_list_functions(&sweep).await,
+            ["known", "new", "dropped"]
+        );
     }
 }

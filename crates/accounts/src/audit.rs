@@ -149,7 +149,7 @@ impl AuditLog {
         let after = filter.after.as_deref().map_or(Ok(u128::MAX), parse_id)?;
         let until = filter.until_ms.map_or(u128::MAX, entry::first_id_at);
         let since = entry::first_id_at(filter.since_ms.unwrap_or(0));
-        let ids = since.max(self.oldest_kept_id())..after.min(until);
+        let ids = since.max(self.retention_cutoff_id())..after.min(until);
         // So that a client finds its last change. A store that refuses writes may still answer reads.
         self.try_flush().await;
         let stored = match &filter.space {
@@ -174,7 +174,7 @@ impl AuditLog {
         })
     }
 
-    fn oldest_kept_id(&self) -> u128 {
+    fn retention_cutoff_id(&self) -> u128 {
         entry::first_id_at(now_ms().saturating_sub(duration_ms(self.0.max_age)))
     }
 

@@ -101,7 +101,7 @@ impl AuditLog {
     /// Removes the entries that are too old or too many. Nodes that do so at once choose the same ones.
     pub(super) async fn trim(&self) -> Result<(), Error> {
         let stored = self.read_all().await?;
-        let keys = surplus_keys(stored, self.oldest_kept_id(), self.0.entries_max);
+        let keys = surplus_keys(stored, self.retention_cutoff_id(), self.0.entries_max);
         for batch in keys.chunks(BATCH_LEN) {
             let writes = batch.iter().cloned().map(Write::Delete).collect();
             self.commit(writes).await?;
@@ -121,9 +121,9 @@ impl AuditLog {
     }
 }
 
-fn surplus_keys(stored: Vec<Entry>, oldest_kept_id: u128, entries_max: usize) -> Vec<String> {
+fn surplus_keys(stored: Vec<Entry>, retention_cutoff_id: u128, entries_max: usize) -> Vec<String> {
     let (mut kept, expired): (Vec<_>, Vec<_>) =
-        with_ids(stored).partition(|(id, _)| *id >= oldest_kept_id);
+        with_ids(stored).partition(|(id, _)| *id >= retention_cutoff_id);
     let mut keys: Vec<_> = expired.into_iter().map(|(_, stored)| stored.key).collect();
     if kept.len() + keys.len() > entries_max {
         kept.sort_unstable_by_key(|(id, _)| *id);

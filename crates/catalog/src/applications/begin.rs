@@ -1,6 +1,6 @@
 //! Begins a release: checks all of it on staged records, and then claims the application.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use config::store::retry::pause_after_conflict;
 use futures_util::FutureExt;
@@ -14,7 +14,9 @@ use support::clock::now_ms;
 
 use super::deploy::Deploy;
 use super::lease::Lease;
-use super::plan::{Owners, bounded, dropped_functions, record_change};
+use super::plan::{
+    Owners, bounded, dropped_functions, has_new_check, has_new_command, record_change,
+};
 use super::{in_field, refused};
 use crate::records::contended;
 use crate::versions::{encode, is_unchanged};
@@ -72,6 +74,7 @@ struct Prepared {
     change: Change,
     claim: ApplicationClaim,
     commands: BTreeMap<FunctionId, Version>,
+    rechecked: BTreeSet<FunctionId>,
 }
 
 impl Catalog {
@@ -135,6 +138,7 @@ impl Catalog {
                     release,
                     replace,
                     commands: prepared.commands,
+                    rechecked: prepared.rechecked,
                     in_service: next.functions,
                 };
                 return Ok((plan, Some(deploy)));
@@ -236,7 +240,6 @@ impl Catalog {
             ..Release::clone(found)
         };
         for (id, function) in &mut release.functions {
-            function.command.clear();
             // A version that is gone is published again, and the space may no longer use its image. A function that was deleted
             // since then may have another version with that number.
             let version = function.version.map_or(0, Version::number);
@@ -247,6 +250,21 @@ impl Catalog {
             }
         }
         Ok(release)
+    }
+
+    /// The functions of the release in service.
+    async fn live_functions(
+        &self,
+        application: &Application,
+    ) -> Result<BTreeMap<FunctionId, ReleasedFunction>, Error> {
+        let Some(number) = application.live else {
+            return Ok(BTreeMap::new());
+        };
+        let id = Release::id_of(application.name.as_str(), number);
+        let live = self
+            .read::<Release>(application.space.as_str(), &id)
+            .await?;
+        Ok(live.map(|live| live.functions).unwrap_or_default())
     }
 
     /// Stages every step of a release, each on top of the one before, and sets its changes.
@@ -261,12 +279,22 @@ impl Catalog {
             ..ApplicationClaim::default()
         };
         let (mut changes, mut commands) = (Vec::<RecordChange>::new(), BTreeMap::new());
+        let live = self.live_functions(&owners.application).await?;
         for (id, wanted) in &mut release.functions {
-            let change = staged.stage_function(owners, wanted, &mut claim).await;
+            let change = staged
+                .stage_function(owners, live.get(id), wanted, &mut claim)
+                .await;
             changes.extend(change.map_err(|error| in_field(id, "function", error))?);
         }
+        let mut rechecked = BTreeSet::new();
         for (id, wanted) in &release.functions {
-            if wanted.version.is_none()
+            let is_new_command = has_new_command(live.get(id), wanted);
+            if is_new_command || has_new_check(live.get(id), wanted) {
+                rechecked.insert(id.clone());
+            }
+            // A rollback runs no command, but keeps it for the comparison with the next deploy.
+            if release.restores.is_none()
+                && (wanted.version.is_none() || is_new_command)
                 && let Some(record) = wanted.command_record()
             {
                 let version = staged.publish_for(release.number, &record).boxed().await;
@@ -296,6 +324,7 @@ impl Catalog {
             change,
             claim,
             commands,
+            rechecked,
         })
     }
 }

@@ -31,6 +31,8 @@ pub struct Deploy {
     pub(super) replace: bool,
     /// The versions that run the release commands.
     pub(super) commands: BTreeMap<FunctionId, Version>,
+    /// The functions whose command or check has changed. They are checked even if their version stays.
+    pub(super) rechecked: BTreeSet<FunctionId>,
     /// The versions in service before it.
     pub(super) in_service: BTreeMap<FunctionId, Version>,
 }
@@ -164,11 +166,13 @@ impl Deploy {
         Err(contended::<Application>(self.lease.name.as_str()))
     }
 
-    /// The versions with a check that are not in service.
+    /// The versions with a check that are not in service, or whose command or check has changed.
     fn candidates(&self, release: &Release) -> Vec<Candidate> {
         let changed = release.functions.iter().filter(|(id, wanted)| {
             let is_new = self.release.functions[id.as_str()].version.is_none();
-            is_new || wanted.version != self.in_service.get(id.as_str()).copied()
+            is_new
+                || self.rechecked.contains(id.as_str())
+                || wanted.version != self.in_service.get(id.as_str()).copied()
         });
         let candidates = changed.filter_map(|(_, wanted)| {
             let domain = wanted.domains.first();

@@ -153,10 +153,11 @@ impl Owners {
 /// These methods are for a staged catalog, unless they say otherwise.
 impl Catalog {
     /// Creates a function if it is missing, since only then its versions run. Sets the version to a stored one with the wanted record,
-    /// or else to `None`. Returns how the function differs from what is in service.
+    /// or else to `None`. Returns how the function differs from what is in service, where it is `before`.
     pub(super) async fn stage_function(
         &self,
         owners: &Owners,
+        before: Option<&ReleasedFunction>,
         wanted: &mut ReleasedFunction,
         claim: &mut ApplicationClaim,
     ) -> Result<Option<RecordChange>, Error> {
@@ -199,6 +200,12 @@ impl Catalog {
         let is_in_service = wanted.version.is_some() && wanted.version == live;
         if is_in_service && self.live_target(space, id).await? != live.map(Target::all_to) {
             fields.insert("alias".to_owned());
+        }
+        if has_new_command(before, wanted) {
+            fields.insert("release".to_owned());
+        }
+        if has_new_check(before, wanted) {
+            fields.insert("check".to_owned());
         }
         let differs = !is_in_service || !fields.is_empty();
         Ok(differs.then(|| record_change("update", "function", id, fields)))
@@ -335,6 +342,18 @@ impl Catalog {
         let differs = !is_own || !fields.is_empty();
         Ok(differs.then(|| record_change("update", R::KIND, &label, fields)))
     }
+}
+
+pub(super) fn has_new_command(
+    before: Option<&ReleasedFunction>,
+    wanted: &ReleasedFunction,
+) -> bool {
+    before.is_some_and(|before| before.command != wanted.command)
+}
+
+/// A missing check is no change: a client leaves it out to skip it once.
+pub(super) fn has_new_check(before: Option<&ReleasedFunction>, wanted: &ReleasedFunction) -> bool {
+    wanted.check.is_some() && before.is_some_and(|before| before.check != wanted.check)
 }
 
 /// The ids of the records of a kind that a release names.

@@ -282,6 +282,33 @@ async fn rollbacks_restore_routes_and_removed_functions_and_go_further_back() {
 }
 
 #[tokio::test]
+async fn changed_command_or_check_runs_without_a_new_version() {
+    let shop = Shop::start();
+    let mut web = serving("one", "/");
+    shop.apply(deploy(json!({"web": web}))).await;
+    shop.runs.0.lock().clear();
+    for (field, value) in [
+        ("release", json!(["migrate"])),
+        ("check", json!({"health": "/up"})),
+    ] {
+        web[field] = value;
+        let release = shop.apply(deploy(json!({"web": web}))).await;
+        assert_eq!(changes(&release), [format!("update function web {field}")]);
+    }
+    assert_eq!(
+        *shop.runs.0.lock(),
+        ["run migrate", "check one", "check one"]
+    );
+    assert_eq!(shop.versions("web").await, [1]);
+
+    // Neither a rollback nor a skipped check makes the command look new.
+    shop.apply(request(ReleaseSource::Rollback(None))).await;
+    web["check"] = Value::Null;
+    let (plan, _) = shop.begin(deploy(json!({"web": web}))).await.unwrap();
+    assert_eq!(plan.changes, []);
+}
+
+#[tokio::test]
 async fn manual_changes_are_reverted_without_a_new_version() {
     let (shop, request) = (Shop::start(), deploy(json!({"web": serving("one", "/")})));
     shop.apply(request.clone()).await;

@@ -112,7 +112,13 @@ impl Catalog {
                 None => self.release_to_restore(request, &owners).boxed().await?,
             };
             release.number = application.last_release + 1;
-            let prepared = self.prepare_release(&owners, &mut release).boxed().await?;
+            let prepared = self.prepare_release(&owners, &mut release).boxed().await;
+            // Probably another release has begun meanwhile, which the next attempt names.
+            if matches!(prepared, Err(Error::Contended(_))) {
+                pause_after_conflict(attempt).await;
+                continue;
+            }
+            let prepared = prepared?;
             let mut plan = ReleasePlan {
                 changes: release.changes.clone(),
                 release: None,

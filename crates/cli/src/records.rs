@@ -37,7 +37,18 @@ impl<const N: usize> List<'_, N> {
         if options.json {
             return Ok(console.json(&answer.text())?);
         }
-        let records = answer.list(self.member)?;
+        self.print_records(&answer.list(self.member)?, console)
+    }
+
+    /// Prints the table for records that were read.
+    ///
+    /// # Errors
+    /// When it cannot be printed.
+    pub(crate) fn print_records(
+        &self,
+        records: &[Value],
+        console: &mut Console<'_>,
+    ) -> Result<(), Failure> {
         if records.is_empty() {
             writeln!(console.err, "{}", self.none)?;
             return Ok(());

@@ -5,6 +5,7 @@ use protocol::function::Provider;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::api::Api;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -27,7 +28,54 @@ pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<
         ],
         row,
     };
-    list.print(options, console).await
+    if options.json {
+        return list.print(options, console).await;
+    }
+    let api = Api::config(options)?;
+    let answer = api.get(list.path).await?;
+    let mut records = answer.list(list.member)?;
+    if !records.is_empty() {
+        Box::pin(use_live_scaling(&api, options.space.as_str(), &mut records)).await;
+    }
+    list.print_records(&records, console)
+}
+
+/// Gives the functions of applications the `scaling` of their versions in service, since only those have a minimum.
+async fn use_live_scaling(api: &Api, space: &str, records: &mut [Value]) {
+    let listed = read(api, &["v1", "spaces", space, "applications"]).await;
+    let Some(applications) = listed["applications"].as_array() else {
+        return;
+    };
+    for record in records {
+        let id = text(&record["functionId"]);
+        let version = applications
+            .iter()
+            .find_map(|it| it["functions"][id.as_str()].as_u64());
+        let Some(version) = version.map(|number| number.to_string()) else {
+            continue;
+        };
+        let path = [
+            "v1",
+            "spaces",
+            space,
+            "functions",
+            id.as_str(),
+            "versions",
+            version.as_str(),
+        ];
+        let live = read(api, &path).await;
+        let scaling = &live["function"]["scaling"];
+        if scaling.is_object() {
+            record["scaling"] = scaling.clone();
+        }
+    }
+}
+
+/// Null if the request fails: a node may have no applications, and a release may just have removed a version.
+async fn read(api: &Api, path: &[&str]) -> Value {
+    let answer = api.get(path).await;
+    let value = answer.and_then(|answer| answer.json::<Value>());
+    value.unwrap_or_default()
 }
 
 fn row(record: &Value) -> [String; 8] {

@@ -303,7 +303,10 @@ fn list_prints_a_line_for_each_function_and_keeps_unknown_types() {
          "limits":{"concurrency":16},"scaling":{"min":1}}]}"#;
     let server = Server::new(&[("200 OK", &[], body)]);
     let outcome = server.run("function list");
-    assert_eq!(server.request().line, "GET /v1/spaces/default/functions");
+    assert_eq!(
+        server.requests()[0].line,
+        "GET /v1/spaces/default/functions"
+    );
     check_ok(
         &outcome,
         r#"FUNCTION  TYPE        CONTRACT  SLOTS  MIN-MAX  MEMORY   TIMEOUT  RUNS
@@ -312,6 +315,25 @@ hook      http        -         256    -        -        5s       http://x
 stream    awskinesis  -         -      -        -        -        {"streamName":"s"}
 "#,
     );
+}
+
+#[test]
+fn list_shows_the_minimum_of_the_version_in_service() {
+    let functions = r#"{"functions":[{"space":"default","functionId":"web","type":"container",
+        "provider":{"image":"web:1"}}]}"#;
+    let server = Server::new(&[
+        ("200 OK", &[], functions),
+        (
+            "200 OK",
+            &[],
+            r#"{"applications":[{"functions":{"web":3}}]}"#,
+        ),
+        ("200 OK", &[], r#"{"function":{"scaling":{"min":2}}}"#),
+    ]);
+    let outcome = server.run("list");
+    assert!(outcome.out.contains(" 2-10 "), "{outcome:?}");
+    let version = "GET /v1/spaces/default/functions/web/versions/3";
+    assert_eq!(server.requests()[2].line, version);
 }
 
 #[test]

@@ -374,7 +374,7 @@ pub(super) fn bounded(transaction: Transaction) -> Result<Change, Error> {
     let count = (transaction.writes.len()).max(transaction.preconditions.len());
     if count > OPERATIONS_MAX {
         let why = format!(
-            "the release needs {count} operations in one transaction of the store, expected at most {OPERATIONS_MAX}: deploy fewer changes at once"
+            "the release needs {count} operations in one transaction of the store, expected at most {OPERATIONS_MAX}: each new or changed function needs about 4 and each other record 2 to 4, so deploy the changes in parts"
         );
         return Err(refused(ErrorCode::InvalidRequest, why));
     }

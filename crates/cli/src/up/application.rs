@@ -22,7 +22,7 @@ use crate::{placement, sources};
 
 /// Checks everything but whether the images exist, and stores nothing.
 const DRY_RUN: &str = "dryRun=true&unbuilt=true";
-/// The tag of an image, or the hash of a directory, before the build. The node takes such an image for the one in service.
+/// The tag of an image before the build. The node takes such an image for the one in service.
 const UNBUILT: &str = "unbuilt";
 /// Time limit for git, and for lists that the deploy can do without.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,6 +66,10 @@ pub(super) async fn run(
         application,
         commit: commit(&application.dir).await,
     };
+    if args.process {
+        // With a placeholder every function would count as changed, and a release has room for only some changes.
+        unbuilt = deploy.hash_sources()?;
+    }
     let checked = deploy.post(&deploy.spec(&unbuilt)?, Some(DRY_RUN)).await;
     let explain = |failure: Failure| hint_at_secret(options, application.locate(failure));
     let checked = checked.map_err(explain)?;
@@ -141,16 +145,19 @@ impl Deploy<'_> {
     }
 
     async fn build_programs(&self, console: &mut Console<'_>) -> Result<Builds, Failure> {
-        let functions = &self.application.functions;
         // A build changes the files that running instances use.
         if !self.args.dry_run {
-            for function in functions {
+            for function in &self.application.functions {
                 compile(function, self.args.source.build_timeout, console).await?;
             }
         }
+        self.hash_sources()
+    }
+
+    fn hash_sources(&self) -> Result<Builds, Failure> {
         // The records have the values of the manifest, so a change of one function leaves the others alone.
         let file = self.application.dir.join(manifest::FILE);
-        let hashes = functions.iter().map(|function| {
+        let hashes = self.application.functions.iter().map(|function| {
             let hash = sources::hash(&function.dir, &file);
             hash.map(|hash| (function.id().clone(), hash))
                 .map_err(|why| Failure::new(Exit::Failed, why))

@@ -82,7 +82,13 @@ fn same_files_give_the_same_release() {
         let expected =
             "nothing changed for shop in space default\nweb: http://shop.example.com.localhost:";
         assert!(outcome.out.starts_with(expected), "{outcome:?}");
-        body(&server.requests()[1])["functions"].clone()
+        let requests = server.requests();
+        assert_eq!(
+            body(&requests[0]),
+            body(&requests[1]),
+            "the dry run differs"
+        );
+        body(&requests[1])["functions"].clone()
     };
     let first = sent();
     let domains = json!(["shop.example.com", "shop.example.com.localhost"]);

@@ -149,7 +149,10 @@ impl Project {
         let path = dir.join(FILE);
         let shown = path.display().to_string();
         let text = console.read(&path).map_err(|failure| {
-            if let Some(file) = application_above(dir).filter(|_| !path.exists()) {
+            if path.exists() {
+                return failure;
+            }
+            if let Some(file) = application_above(dir) {
                 return failure.hint(format!(
                     "{} describes an application; run the command in its directory",
                     file.display()
@@ -430,10 +433,15 @@ impl Manifest {
 fn application_above(dir: &Path) -> Option<PathBuf> {
     let dir = dir.canonicalize().ok()?;
     let mut files = dir.ancestors().skip(1).map(|parent| parent.join(FILE));
-    files.find(|file| {
-        let text = std::fs::read_to_string(file).unwrap_or_default();
-        document::parse(String::new(), &text).is_ok_and(|(_, values)| values.contains_key("app"))
-    })
+    files.find(|file| read_values(file).is_some_and(|values| values.contains_key("app")))
+}
+
+/// The values of a manifest, unchecked; `None` if it cannot be read as TOML.
+fn read_values(file: &Path) -> Option<Map<String, Value>> {
+    let bytes = std::fs::read(file).ok()?;
+    let text = protocol::text::decode(&bytes).ok()?;
+    let (_, values) = document::parse(String::new(), std::str::from_utf8(&text).ok()?).ok()?;
+    Some(values)
 }
 
 /// Whether `hearth up` registered this record.

@@ -24,6 +24,9 @@ pub(super) struct Locator {
 /// # Errors
 /// When the text is not TOML, or has a value that JSON cannot represent.
 pub(super) fn parse(shown: String, text: &str) -> Result<(Locator, Map<String, Value>), Failure> {
+    // A string of several lines, such as a script, must not depend on the editor.
+    let text = text.replace("\r\n", "\n");
+    let text = text.as_str();
     let table = DeTable::parse(text).map_err(|error| {
         let line = line_at(text, error.span().map_or(0, |span| span.start));
         Failure::usage(format!("{shown}:{line}: {}", error.to_string().trim_end()))

@@ -265,3 +265,15 @@ fn images_are_named_as_engines_want() {
     check("Hello", false);
     check("", false);
 }
+
+#[test]
+fn file_of_a_windows_editor_has_the_same_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join(FILE);
+    let text = "\u{FEFF}script = '''\r\none\r\ntwo'''\r\n";
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text.as_bytes(), utf16.as_slice()] {
+        std::fs::write(&file, bytes).unwrap();
+        assert_eq!(read_values(&file).unwrap()["script"], "one\ntwo");
+    }
+}

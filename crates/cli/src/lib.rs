@@ -69,6 +69,7 @@ pub use command_groups::group_commands;
 pub use failure::{EXIT_CODES, usage_error};
 pub use help::markdown_help;
 pub use local::{LocalNode, LocalSettings, SERVICE_DATA_DIR};
+pub use manifest::outside_function_dirs;
 pub use migrate::{AccountArgs, AccountError, ConnectAccount, LambdaAccount};
 pub use options::{Options, pair};
 pub use scope::commands_without_scope;

@@ -436,6 +436,21 @@ fn application_above(dir: &Path) -> Option<PathBuf> {
     files.find(|file| read_values(file).is_some_and(|values| values.contains_key("app")))
 }
 
+/// The directories of an application's functions that are not below that of its manifest. Empty if the file cannot be read.
+pub fn outside_function_dirs(dir: &Path) -> Vec<PathBuf> {
+    let (Some(values), Ok(dir)) = (read_values(&dir.join(FILE)), dir.canonicalize()) else {
+        return Vec::new();
+    };
+    let functions = values.get("functions").and_then(Value::as_object);
+    let functions = functions.into_iter().flat_map(Map::values);
+    let dirs =
+        functions.filter_map(|function| dir.join(function["dir"].as_str()?).canonicalize().ok());
+    let mut outside: Vec<_> = dirs.filter(|own| !own.starts_with(&dir)).collect();
+    outside.sort();
+    outside.dedup();
+    outside
+}
+
 /// The values of a manifest, unchecked; `None` if it cannot be read as TOML.
 fn read_values(file: &Path) -> Option<Map<String, Value>> {
     let bytes = std::fs::read(file).ok()?;

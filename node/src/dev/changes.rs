@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use cli::{has_ending, source_files};
+use cli::{has_ending, outside_function_dirs, source_files};
 use tokio::time::Instant;
 
 /// Changes that follow each other within this time are one.
@@ -46,7 +46,7 @@ impl File {
 }
 
 impl Files {
-    /// Reads a directory. Files that look the same as `before` are not read again.
+    /// Reads a directory, and those of its functions elsewhere. Files that look the same as `before` are not read again.
     pub(super) async fn read(dir: &Path, before: &Self) -> Self {
         let (dir, before) = (dir.to_owned(), before.clone());
         let read = tokio::task::spawn_blocking(move || Self::read_blocking(&dir, &before)).await;
@@ -55,7 +55,11 @@ impl Files {
     }
 
     fn read_blocking(dir: &Path, before: &Self) -> Self {
-        let files = source_files(dir).into_iter().map(|(path, metadata)| {
+        let mut found = source_files(dir);
+        for outside in outside_function_dirs(dir) {
+            found.extend(source_files(&outside));
+        }
+        let files = found.into_iter().map(|(path, metadata)| {
             let (modified, len) = (metadata.modified().ok(), metadata.len());
             let known = before.0.get(&path);
             let writes = known.map_or(0, |file| file.writes);
@@ -206,6 +210,21 @@ mod tests {
         ] {
             check(dir, path, "one", false);
         }
+    }
+
+    #[test]
+    fn function_outside_the_directory_of_the_manifest_is_watched() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().canonicalize().unwrap();
+        write(&root, "app/hearth.toml", "functions.web.dir = \"../web\"");
+        write(&root, "web/main.py", "one");
+        let before = Files::read_blocking(&root.join("app"), &Files::default());
+        write(&root, "web/main.py", "longer");
+        let after = Files::read_blocking(&root.join("app"), &before);
+        assert_eq!(
+            after.first_change(&before),
+            Some(&*root.join("web/main.py"))
+        );
     }
 
     /// Counts the deployments until the files are quiet, if each one writes to a file.

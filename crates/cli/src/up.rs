@@ -90,6 +90,10 @@ pub struct UpArgs {
     /// Also serve each domain of the application as DOMAIN.localhost, as `hearth dev` does
     #[arg(long)]
     localhost: bool,
+
+    /// Wait up to a minute if another release is under way
+    #[arg(long)]
+    wait: bool,
 }
 
 /// Deploys the application, or builds, registers and invokes the function.

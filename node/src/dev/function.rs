@@ -123,6 +123,8 @@ impl Deployments {
         }
         let mut command = vec![program()?.into(), "up".into(), dir.into()];
         command.push("--localhost".into());
+        // After a kill during a release, that release keeps its claim until its lease has expired.
+        command.push("--wait".into());
         command.extend(self.urls.iter().cloned());
         match self.engine().await {
             // The image must be built by the engine that the node uses.

@@ -9,6 +9,7 @@ use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan};
 use protocol::{DomainName, FunctionId};
 use serde_json::Value;
 use tokio::process::Command;
+use tokio::time::{Instant, sleep};
 
 use super::{UpArgs, compile, hint_at_secret, send_image};
 use crate::api::{Api, Call, is_loopback};
@@ -26,6 +27,9 @@ const DRY_RUN: &str = "dryRun=true&unbuilt=true";
 const UNBUILT: &str = "unbuilt";
 /// Time limit for git, and for lists that the deploy can do without.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long `--wait` waits for another release. That of a killed node ends after about 20 s.
+const OTHER_RELEASE_WAIT_MAX: Duration = Duration::from_secs(60);
+const OTHER_RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What each function runs: the name of an image, or the hash of a directory.
 type Builds = BTreeMap<FunctionId, String>;
@@ -70,7 +74,9 @@ pub(super) async fn run(
         // With a placeholder every function would count as changed, and a release has room for only some changes.
         unbuilt = deploy.hash_sources()?;
     }
-    let checked = deploy.post(&deploy.spec(&unbuilt)?, Some(DRY_RUN)).await;
+    let checked = deploy
+        .post(&deploy.spec(&unbuilt)?, Some(DRY_RUN), console)
+        .await;
     let explain = |failure: Failure| hint_at_secret(options, application.locate(failure));
     let checked = checked.map_err(explain)?;
     let builds = if args.process {
@@ -87,7 +93,7 @@ pub(super) async fn run(
         placement::warn_if_unsatisfied(options, &record).await;
     }
     let plan = if args.dry_run {
-        deploy.post(&spec, Some(DRY_RUN)).await
+        deploy.post(&spec, Some(DRY_RUN), console).await
     } else {
         Box::pin(deploy.send(&spec, builds, console)).await
     };
@@ -132,16 +138,24 @@ impl Deploy<'_> {
         &self,
         spec: &ApplicationSpec,
         query: Option<&str>,
+        console: &mut Console<'_>,
     ) -> Result<ReleasePlan, Failure> {
         let body = serde_json::to_vec(spec).expect("its maps have texts as keys");
-        release::post(
-            self.options,
-            &self.application.name,
-            "releases",
-            query,
-            body,
-        )
-        .await
+        let (name, began) = (&self.application.name, Instant::now());
+        let mut is_announced = false;
+        loop {
+            let posted = release::post(self.options, name, "releases", query, body.clone()).await;
+            let is_blocked =
+                matches!(&posted, Err(failure) if failure.message.contains(" is under way"));
+            if !is_blocked || !self.args.wait || began.elapsed() >= OTHER_RELEASE_WAIT_MAX {
+                return posted;
+            }
+            if !is_announced {
+                writeln!(console.err, "waiting for another release of {name} to end")?;
+                is_announced = true;
+            }
+            sleep(OTHER_RELEASE_POLL_INTERVAL).await;
+        }
     }
 
     async fn build_programs(&self, console: &mut Console<'_>) -> Result<Builds, Failure> {
@@ -201,7 +215,7 @@ impl Deploy<'_> {
             }
         }
         loop {
-            let failure = match self.post(spec, None).await {
+            let failure = match self.post(spec, None, console).await {
                 Ok(plan) => return Ok(plan),
                 Err(failure) => failure,
             };

@@ -164,3 +164,16 @@ fn directory_of_a_function_names_the_file_of_its_application() {
     assert!(outcome.err.contains(file.to_str().unwrap()), "{outcome:?}");
     assert!(!outcome.err.contains("hearth init"), "{outcome:?}");
 }
+
+#[test]
+fn only_wait_outlasts_another_release() {
+    let busy = r#"{"errors":[{"message":"release 3 of application shop is under way: wait until it has ended"}]}"#;
+    for (flags, code) in [
+        ("--process --dry-run", 1),
+        ("--process --dry-run --wait", 0),
+    ] {
+        let server = Server::new(&[("409 Conflict", &[], busy), SAME]);
+        let outcome = Work::new(SHOP).run(&server, "up", flags);
+        assert_eq!(outcome.code, code, "{outcome:?}");
+    }
+}

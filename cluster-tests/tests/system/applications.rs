@@ -216,6 +216,27 @@ async fn try_refused_deploys(sandbox: &Sandbox, ada: &User, bob: &User) {
     wait_site(sandbox, "one", 1).await;
 }
 
+/// A release fails in the command of a new function, and removes that function again.
+async fn read_logs_of_removed_function(ada: &User) {
+    let added = r#"[functions.added]
+release = ["sh", "-c", "echo no such table >&2; exit 1"]
+process.command = ["true"]
+"#;
+    ada.create("site/hearth.toml", &format!("{MANIFEST}{added}"));
+    assert_fails(ada, "site", "up --process", 1, "the command failed").await;
+    assert_fails(ada, "", "function get added", 1, "not found").await;
+    eventually("the logs have the output", WAIT_MAX, || async {
+        let logs = printed(&ada.hearth("", "logs added").await);
+        if logs.contains("no such table") {
+            Ok(())
+        } else {
+            Err(logs)
+        }
+    })
+    .await;
+    assert_fails(ada, "", "logs other", 1, "deleted with their function").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn application_is_deployed_whole_or_not_at_all_and_rolled_back() {
     let sandbox = Sandbox::builder().nodes(3).auth_required().start().await;
@@ -242,4 +263,5 @@ async fn application_is_deployed_whole_or_not_at_all_and_rolled_back() {
         if is_named { Ok(()) } else { Err(log) }
     })
     .await;
+    Box::pin(read_logs_of_removed_function(&ada)).await;
 }

@@ -108,7 +108,8 @@ pub(crate) async fn run(
     check_period(args.since, args.until)?;
     let options = &select_environment(options, args.environment.as_deref(), console)?;
     let api = Api::config(options)?;
-    let mut lines = LineReader::open(&api, options, args, &args.query()).await?;
+    let opened = LineReader::open(&api, options, args, &args.query()).await;
+    let mut lines = opened.map_err(|failure| explain_missing(failure, args.follow))?;
     let warnings = std::mem::take(&mut lines.warnings);
     if args.follow {
         warn(&warnings, console)?;
@@ -131,6 +132,18 @@ pub(crate) async fn run(
         print(&line, options, args, console)?;
     }
     Ok(())
+}
+
+/// Adds to the failure for an unknown function what has become of its logs.
+fn explain_missing(failure: Failure, follows: bool) -> Failure {
+    if !failure.message.starts_with("Function ") || !failure.message.ends_with(" not found.") {
+        return failure;
+    }
+    failure.hint(if follows {
+        "if a release has removed the function, read its logs without --follow"
+    } else {
+        "logs are deleted with their function; if a release has removed it, it wrote none or they have expired"
+    })
 }
 
 /// Parses an age or a time, into milliseconds since 1970.

@@ -12,6 +12,7 @@ use http::{HeaderValue, header};
 use monitor::api::CallList;
 use monitor::{Filter, StatusFilter};
 use protocol::api::Errors;
+use protocol::application::Application;
 use protocol::{Function, FunctionId, Space};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -118,7 +119,14 @@ pub(super) async fn read_function_logs(
     Segments((space, id)): Segments<(String, String)>,
     Query(query): Query<LogsQuery>,
 ) -> Result<Response, Error> {
-    let function = shared.catalog().get::<Function>(&space, &id).await?.record;
+    let function = match shared.catalog().get::<Function>(&space, &id).await {
+        Ok(stored) => stored.record,
+        Err(error @ catalog::Error::NotFound { .. }) if !query.follow => {
+            let found = Box::pin(search_removed(&shared, &space, &id, query)).await?;
+            return found.ok_or_else(|| error.into());
+        }
+        Err(error) => return Err(error.into()),
+    };
     let (space, id) = (&function.space, &function.function_id);
     let (follow, is_narrowed) = (query.follow, query.is_narrowed());
     if follow && (query.until_ms.is_some() || query.limit.is_some()) {
@@ -254,6 +262,28 @@ fn status_filter(text: &str) -> Result<StatusFilter, Error> {
             "status is {text:?}, expected failed or a status such as 404"
         ))),
     }
+}
+
+/// Searches the lines of a function that a release has removed; `None` if the nodes have none.
+async fn search_removed(
+    shared: &Shared,
+    space: &str,
+    id: &str,
+    query: LogsQuery,
+) -> Result<Option<Response>, Error> {
+    let (Ok(space), Ok(id)) = (space.parse::<Space>(), id.parse::<FunctionId>()) else {
+        return Ok(None);
+    };
+    let applications = shared.catalog().list::<Application>(space.as_str()).await?;
+    if applications.is_empty() {
+        return Ok(None);
+    }
+    let any = LogsQuery::default().into_filter(space.clone(), Some(id.clone()), 1)?;
+    if shared.monitor()?.search_lines(any).await.records.is_empty() {
+        return Ok(None);
+    }
+    let filter = query.into_filter(space, Some(id), LINES_MAX)?;
+    search(shared, filter).await.map(Some)
 }
 
 async fn search(shared: &Shared, filter: Filter) -> Result<Response, Error> {

@@ -72,7 +72,10 @@ fn an_unknown_function_fails() {
         Server::new(&[("404 Not Found", &[], missing)]).run("function logs hello --follow");
     assert_eq!(
         (outcome.code, outcome.err.as_str()),
-        (1, "hearth: Function \"hello\" not found.\n")
+        (
+            1,
+            "hearth: Function \"hello\" not found.\nhint: if a release has removed the function, read its logs without --follow\n"
+        )
     );
 }
 

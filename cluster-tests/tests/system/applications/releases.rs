@@ -55,7 +55,7 @@ fn write_slow_edition(shop: &Shop, dir: &str, edition: u64) {
 }
 
 /// Waits until each running node has all of an edition, and nothing of another one.
-async fn wait_whole(sandbox: &Sandbox, edition: u64) {
+async fn wait_edition_on_all_nodes(sandbox: &Sandbox, edition: u64) {
     let own_host = format!("e{edition}.example.com");
     for host in [HOST, own_host.as_str()] {
         wait_served(sandbox, host, &format!("Kettle: {edition}.00")).await;
@@ -130,19 +130,19 @@ async fn release_ten_times_and_roll_back(shop: &Shop) {
         let began = Instant::now();
         user.stdout("shop", "up").await;
         println!("release {edition} took {:.1?}", began.elapsed());
-        wait_whole(sandbox, edition).await;
+        wait_edition_on_all_nodes(sandbox, edition).await;
     }
     write_edition(shop, "shop", 0);
     assert_fails(user, "shop", "up", 1, "the price of Kettle is 0").await;
     write_edition(shop, "shop", 12);
     user.edit("shop/web/main.py", "{\"ok\": True}", "{\"ok\": 1 // 0}");
     assert_fails(user, "shop", "up", 1, "GET /healthz answered 500").await;
-    wait_whole(sandbox, 11).await;
+    wait_edition_on_all_nodes(sandbox, 11).await;
 
     let began = Instant::now();
     user.stdout("shop", "rollback").await;
     println!("the rollback took {:.1?}", began.elapsed());
-    wait_whole(sandbox, 10).await;
+    wait_edition_on_all_nodes(sandbox, 10).await;
 }
 
 /// Starts the cluster, with edition 1 in service.
@@ -150,7 +150,7 @@ async fn start() -> Shop {
     let shop = Box::pin(Shop::start(Sandbox::builder().nodes(3))).await;
     write_edition(&shop, "shop", 1);
     shop.user.stdout("shop", "up").await;
-    wait_whole(&shop.sandbox, 1).await;
+    wait_edition_on_all_nodes(&shop.sandbox, 1).await;
     shop
 }
 
@@ -230,7 +230,7 @@ async fn long_kill_of_the_command_or_its_node_leaves_one_release_whole() {
         number += 1;
         let release = Box::pin(interrupt(&shop, number, step, false)).await;
         assert_eq!(release["status"], "live", "{release}");
-        wait_whole(sandbox, number).await;
+        wait_edition_on_all_nodes(sandbox, number).await;
     }
     let mut live = number;
     for step in STEPS {
@@ -239,13 +239,13 @@ async fn long_kill_of_the_command_or_its_node_leaves_one_release_whole() {
         if release["status"] == "live" {
             live = number;
         }
-        wait_whole(sandbox, live).await;
+        wait_edition_on_all_nodes(sandbox, live).await;
         sandbox.node(0).restart();
         sandbox.wait_settled().await;
-        wait_whole(sandbox, live).await;
+        wait_edition_on_all_nodes(sandbox, live).await;
     }
     shop.user.stdout("shop", "up").await;
-    wait_whole(sandbox, number).await;
+    wait_edition_on_all_nodes(sandbox, number).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -268,6 +268,6 @@ async fn long_one_of_two_deploys_at_once_wins_whole() {
         assert_eq!(loser.status.code(), Some(1), "{}", printed(&loser));
         assert_contains(&printed(&loser), &["is under way"]);
         println!("of editions {ours} and {theirs}, {edition} won");
-        wait_whole(&shop.sandbox, edition).await;
+        wait_edition_on_all_nodes(&shop.sandbox, edition).await;
     }
 }

@@ -26,7 +26,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_http_connections_over_files_total",
         &[("listener", LISTENERS), ("outcome", &["served", "refused"])],
-        "connections that arrived while the process had half of its maximum number of files open (`ulimit -n`): `served` after closing idle ones, or `refused` with 503",
+        "connections that arrived while the process had only its reserve of open files left (up to half of `ulimit -n`): `served` after closing idle ones, or `refused` with 503",
     ),
     counter(
         "hearth_tls_handshakes_failed_total",

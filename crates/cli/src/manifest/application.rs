@@ -42,6 +42,7 @@ pub(crate) struct Application {
     space: Option<Space>,
     /// Name and space without the environment, if one is selected.
     base: Option<(ApplicationName, Option<Space>)>,
+    similar_ids: SimilarIds,
     locator: Locator,
 }
 
@@ -57,6 +58,10 @@ pub(super) struct Root {
 }
 
 type Environments = BTreeMap<String, Map<String, Value>>;
+
+/// The functions that only an environment has, each with the ID outside it that is close to its own.
+#[derive(Debug, Default)]
+struct SimilarIds(Vec<(String, String)>);
 
 /// An HTTP route on the events listener.
 #[derive(Debug, Deserialize)]
@@ -83,9 +88,12 @@ impl Application {
                 return Err(locator.wrong("environments: an environment cannot have its own"));
             }
             merge(&mut values, changes.clone());
-            let (mut application, _) = Self::read(dir, locator, values)?;
+            let similar_ids = SimilarIds::find(&base, changes);
+            let (mut application, _) =
+                Self::read(dir, locator, values).map_err(|failure| similar_ids.suggest(failure))?;
             if environment == Some(name.as_str()) {
                 application.base = Some((base.name.clone(), base.space.clone()));
+                application.similar_ids = similar_ids;
                 selected = Some(application);
             }
         }
@@ -140,6 +148,7 @@ impl Application {
             functions,
             space: root.space,
             base: None,
+            similar_ids: SimilarIds::default(),
             locator,
         };
         Ok((application, root.environments))
@@ -172,6 +181,18 @@ impl Application {
         })
     }
 
+    /// Checks that each function has what a build needs.
+    ///
+    /// # Errors
+    /// Like [`Manifest::check_buildable`].
+    pub(crate) fn check_buildable(&self, is_process: bool) -> Result<(), Failure> {
+        for function in &self.functions {
+            let checked = function.check_buildable(is_process);
+            checked.map_err(|failure| self.similar_ids.suggest(failure))?;
+        }
+        Ok(())
+    }
+
     /// Adds file and line to an error of the API about a function, and gives its field the name that the file has.
     pub(crate) fn locate(&self, mut failure: Failure) -> Failure {
         // The other space is probably production, which must keep its domains.
@@ -186,7 +207,7 @@ impl Application {
             let message = format!("functions.{}{}", function.id, function.own_field(rest));
             failure.message = self.locator.locate(&message);
         }
-        failure
+        self.similar_ids.suggest(failure)
     }
 
     /// The function that a message of the API is about, and the text after `functions.ID`.
@@ -198,6 +219,37 @@ impl Application {
         });
         // One ID may begin with another and a dot.
         found.min_by_key(|(_, rest)| rest.len())
+    }
+}
+
+impl SimilarIds {
+    fn find(base: &Application, changes: &Map<String, Value>) -> Self {
+        let known: Vec<&str> = base.functions.iter().map(|it| it.id.as_str()).collect();
+        let changed = changes.get("functions").and_then(Value::as_object);
+        let ids = changed.into_iter().flat_map(Map::keys);
+        let added = ids.filter(|id| !known.contains(&id.as_str()));
+        let similar = added.filter_map(|id| {
+            let nearest = protocol::nearest(id, known.iter().copied())?;
+            Some((id.clone(), nearest.to_owned()))
+        });
+        Self(similar.collect())
+    }
+
+    /// If a failure is about one of the functions, suggests the other ID before any other hint.
+    fn suggest(&self, mut failure: Failure) -> Failure {
+        for (id, nearest) in &self.0 {
+            let paths = ['.', ':'].map(|end| format!(".functions.{id}{end}"));
+            if paths
+                .iter()
+                .any(|path| failure.message.contains(path.as_str()))
+            {
+                let hint = format!(
+                    "only this environment has a function \"{id}\"; did you mean \"{nearest}\"?"
+                );
+                failure.hints.insert(0, hint);
+            }
+        }
+        failure
     }
 }
 

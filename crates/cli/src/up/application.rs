@@ -58,9 +58,9 @@ pub(super) async fn run(
         .hint("set `payload` in the table of a function"));
     }
     let options = &application.select_space(options)?;
+    application.check_buildable(args.process)?;
     let mut unbuilt = Builds::new();
     for function in &application.functions {
-        function.check_buildable(args.process)?;
         let image = format!("{}:{UNBUILT}", function.image_name()?);
         unbuilt.insert(function.id().clone(), image);
     }

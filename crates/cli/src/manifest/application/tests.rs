@@ -115,6 +115,26 @@ fn mistakes_name_line_and_field() {
 }
 
 #[test]
+fn misspelled_function_of_an_environment_gets_the_nearest_id() {
+    let dir = std::env::temp_dir();
+    let is_suggested = |line: &str| {
+        let text =
+            format!("app = 'a'\nfunctions.web.process.command = ['x']\n[environments.e]\n{line}");
+        let failure = match Project::parse(&dir, "f".to_owned(), &text, Some("e")) {
+            Ok(Project::Application(it)) => it.check_buildable(true).unwrap_err(),
+            Ok(Project::Function(_)) => panic!("{text} is a single function"),
+            Err(failure) => failure,
+        };
+        let hint = failure.hints.first();
+        hint.is_some_and(|hint| hint.ends_with("did you mean \"web\"?"))
+    };
+    assert!(is_suggested("functions.wbe.env.TITLE = 't'"));
+    assert!(is_suggested("functions.wbe.authorizer = 'guard'"));
+    assert!(!is_suggested("functions.mailer.env.TITLE = 't'"));
+    assert!(!is_suggested("functions.web.authorizer = 'guard'"));
+}
+
+#[test]
 fn errors_of_the_api_get_line_and_field_of_the_file() {
     let application = parse(SHOP, Some("staging")).unwrap();
     #[rustfmt::skip]

@@ -140,7 +140,12 @@ async fn hearth_up_uses_stored_login() {
         .rsplit(' ')
         .next()
         .expect("it ends with the id");
-    let elsewhere = ["in space default", "--space u-ID", "HEARTH_SPACE"];
+    let elsewhere = [
+        "in space default",
+        "hearth space list",
+        "--space u-ID",
+        "HEARTH_SPACE",
+    ];
     let in_default = "up --process --space default";
     user.refused("greet", in_default, 77, &elsewhere).await;
     let own = format!("up --process --space u-{id}");

@@ -112,7 +112,8 @@ pub(crate) async fn run(
     let (api, space) = (Api::config(options)?, options.space.as_str());
     if let AppCommand::Delete(DeleteArgs { app }) = command {
         let path = ["v1", "spaces", space, "applications", app.as_str()];
-        api.call(Call::delete(&path)).await?.accept()?;
+        let answer = api.call(Call::delete(&path)).await?.accept();
+        answer.map_err(|failure| name_space(space, failure))?;
         if !options.json {
             console.text(&format!("deleted {app} from space {space}"))?;
         }
@@ -154,7 +155,8 @@ pub(crate) async fn list_releases(
         name.as_str(),
         "releases",
     ];
-    let answer = Api::config(&options)?.get(&path).await?;
+    let answer = Api::config(&options)?.get(&path).await;
+    let answer = answer.map_err(|failure| name_space(space, failure))?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
@@ -184,7 +186,8 @@ pub(crate) async fn roll_back(
     let (options, name) = select(options, app, environment, console)?;
     let body = args.to.map(|to| json!({ "release": to }).to_string());
     let body = body.unwrap_or_default().into_bytes();
-    let plan = release::post(&options, &name, "rollback", None, body).await?;
+    let plan = release::post(&options, &name, "rollback", None, body).await;
+    let plan = plan.map_err(|failure| name_space(options.space.as_str(), failure))?;
     release::finish(&options, &name, plan, console).await
 }
 
@@ -228,6 +231,16 @@ fn select(
         }
         Err(failure) => Err(Failure::usage(failure.message).hint(hint)),
     }
+}
+
+/// Adds the space to the API's message about an application that does not exist.
+fn name_space(space: &str, mut failure: Failure) -> Failure {
+    if failure.message.starts_with("Application \"")
+        && let Some(subject) = failure.message.strip_suffix(" not found.")
+    {
+        failure.message = format!("{subject} not found in space {space}.");
+    }
+    failure
 }
 
 fn application_row(application: &ApplicationView) -> [String; 5] {
@@ -312,6 +325,16 @@ mod tests {
         let server = Server::new(&[("200 OK", &[], r#"{"releases":[]}"#)]);
         server.run("releases --app shop");
         assert_eq!(server.request().line, format!("GET {SHOP}/releases"));
+    }
+
+    #[test]
+    fn missing_application_is_reported_with_its_space() {
+        let body = r#"{"errors":[{"message":"Application \"shop\" not found."}]}"#;
+        let server = Server::new(&[("404 Not Found", &[], body)]);
+        for command in ["releases", "rollback --app", "app delete"] {
+            let err = server.run(&format!("{command} shop --space team")).err;
+            assert!(err.contains("\"shop\" not found in space team."), "{err}");
+        }
     }
 
     #[test]

@@ -419,15 +419,17 @@ async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure
     })
 }
 
-/// Adds a hint: a new user has no access to the default space, only to their own. Logins of earlier versions do not select it.
+/// Adds hints on the spaces that a refused user can select. The stored login does not know the user's memberships.
 fn own_space(options: &Options, failure: Failure) -> Failure {
     let about = format!("in space {}", options.space);
     match &options.login {
         Some(login) if failure.exit == Exit::Unauthorised && failure.message.contains(&about) => {
-            failure.hint(format!(
-                "select the space of {} with --space u-ID or HEARTH_SPACE; `hearth user me` shows the ID",
-                login.email
-            ))
+            failure
+                .hint(format!(
+                    "`hearth space list` shows the spaces that {} may read; select one with --space or HEARTH_SPACE",
+                    login.email
+                ))
+                .hint("your own space is --space u-ID; `hearth user me` shows the ID")
         }
         _ => failure,
     }

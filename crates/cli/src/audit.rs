@@ -1,18 +1,15 @@
 //! `hearth audit`: lists who changed what.
 
-use std::time::Duration;
-
 use clap::Args;
-use protocol::time::duration_ms;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use support::clock::now_ms;
 
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::execution::format_time;
 use crate::failure::Failure;
-use crate::options::{self, Options};
+use crate::function::logs::{check_period, time_ms};
+use crate::options::Options;
 use crate::records::text;
 use crate::table::table;
 
@@ -26,13 +23,13 @@ pub struct AuditArgs {
     #[arg(long)]
     all: bool,
 
-    /// List only changes within this time, such as `1h`
-    #[arg(long, value_name = "DURATION", value_parser = options::duration)]
-    since: Option<Duration>,
+    /// List only changes from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    since: Option<u64>,
 
-    /// List only changes that are older than this, such as `10m`
-    #[arg(long, value_name = "DURATION", value_parser = options::duration)]
-    until: Option<Duration>,
+    /// List only changes up to this time, given like `--since`
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    until: Option<u64>,
 
     /// Maximum number of changes to list
     #[arg(long, value_name = "N", default_value_t = 100)]
@@ -59,6 +56,7 @@ pub(crate) async fn run(
             "--all lists all spaces: remove --all or --space",
         ));
     }
+    check_period(args.since, args.until)?;
     let entries = read(options, args).await?;
     if options.json {
         return Ok(console.json(&json!({ "entries": entries }).to_string())?);
@@ -81,9 +79,8 @@ async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure
         vec!["v1", "spaces", options.space.as_str(), "audit"]
     };
     let mut range = String::new();
-    for (name, ago) in [("since", args.since), ("until", args.until)] {
-        if let Some(ago) = ago {
-            let at_ms = now_ms().saturating_sub(duration_ms(ago));
+    for (name, at_ms) in [("since", args.since), ("until", args.until)] {
+        if let Some(at_ms) = at_ms {
             range.push_str(&format!("&{name}={at_ms}"));
         }
     }
@@ -120,6 +117,16 @@ fn row(entry: &Value) -> [String; 8] {
 #[cfg(test)]
 mod tests {
     use crate::testing::Server;
+
+    #[test]
+    fn audit_takes_times_and_ages() {
+        let server = Server::new(&[("200 OK", &[], r#"{"entries":[]}"#)]);
+        server.run("audit --all --since 1970-01-01T00:00:01Z --until 1970-01-01T00:00:02Z");
+        let expected = "GET /v1/audit?limit=100&since=1000&until=2000";
+        assert_eq!(server.request().line, expected);
+        assert_eq!(server.run("audit --since 1d --until 10m").code, 0);
+        assert_eq!(server.run("audit --since 10m --until 1d").code, 64);
+    }
 
     #[test]
     fn audit_reads_all_pages_and_names_the_actor() {

@@ -20,7 +20,7 @@ const MANIFEST: &str = r#"app = "site"
 [functions.web]
 domains = ["site.example.com"]
 health = "/healthz"
-release = ["sh", "-c", "echo $VERSION >> migrations.log"]
+release = ["sh", "-c", "echo $VERSION | tee -a migrations.log"]
 env.VERSION = "one"
 process.build = ["sh", "-c", "echo built >> builds.log"]
 process.command = ["python3", "main.py"]
@@ -251,6 +251,7 @@ async fn application_is_deployed_whole_or_not_at_all_and_rolled_back() {
     let states: Vec<_> = releases.iter().map(|it| &it["status"]).collect();
     assert_eq!(states, ["live", "superseded", "failed", "superseded"]);
     assert_eq!(releases[0]["restores"], 1, "{listed}");
+    assert_eq!(releases[3]["output"], "one\n", "{listed}");
     assert_eq!(releases[0]["author"], "ada@example.com", "{listed}");
 
     eventually("the audit log names the deploy", WAIT_MAX, || async {

@@ -59,11 +59,11 @@ pub struct Rejection {
 
 /// Runs the code of a release. Each call ends within a bounded time.
 pub trait Verifier: Sync + 'static {
-    /// Runs a version whose program is a release command, at most once.
+    /// Runs a version whose program is a release command, at most once. Returns its last output.
     fn run_command(
         &self,
         function: &Function,
-    ) -> impl Future<Output = Result<(), Rejection>> + Send;
+    ) -> impl Future<Output = Result<Option<String>, Rejection>> + Send;
 
     /// Checks a version.
     fn check(&self, candidate: &Candidate) -> impl Future<Output = Result<(), Rejection>> + Send;
@@ -117,6 +117,7 @@ impl Deploy {
 
     async fn verify_and_switch<V: Verifier>(&self, verifier: &V) -> Result<(), Rejection> {
         let catalog = &self.lease.catalog;
+        let mut output = None;
         for (id, wanted) in &self.release.functions {
             wanted.record.wait_until_usable(catalog).await;
             if let Some(version) = self.commands.get(id)
@@ -126,11 +127,13 @@ impl Deploy {
                 let step = format!("running the release command of {id}");
                 self.lease.set_step(&step).await;
                 let ran = verifier.run_command(&function).await;
-                ran.map_err(|rejection| rejection.in_field(id, "release"))?;
+                let printed = ran.map_err(|rejection| rejection.in_field(id, "release"))?;
+                output = printed.or(output);
             }
         }
         // Only now, since nodes start a new version of a running function at once.
-        let release = self.publish().boxed().await?;
+        let mut release = self.publish().boxed().await?;
+        release.output = output;
         let candidates = self.candidates(&release);
         let (mut names, mut checks) = (Vec::new(), Vec::new());
         for candidate in &candidates {

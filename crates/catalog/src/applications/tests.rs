@@ -31,8 +31,8 @@ impl Runs {
 }
 
 impl Verifier for Runs {
-    async fn run_command(&self, function: &Function) -> Result<(), Rejection> {
-        self.run("run", function)
+    async fn run_command(&self, function: &Function) -> Result<Option<String>, Rejection> {
+        self.run("run", function).map(|()| None)
     }
 
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {

@@ -68,9 +68,12 @@ pub(crate) async fn finish(
     if options.json {
         console.json(&serde_json::to_string(&plan).expect("its maps have texts as keys"))?;
     }
+    if let Some(release) = &plan.release {
+        print_output(release, console);
+    }
     let result = match &plan.release {
         Some(release) if release.status == ReleaseStatus::Failed => {
-            return Err(report_failure(name, release, console));
+            return Err(failure_of(name, release));
         }
         Some(release) if release.status == ReleaseStatus::Superseded => format!(
             "release {} of {name} was live in space {space}; a later one has replaced it",
@@ -152,17 +155,16 @@ async fn follow(
     Ok(release)
 }
 
-/// Prints the last output of a release that has failed, and returns its failure.
-fn report_failure(
-    name: &ApplicationName,
-    release: &ReleaseView,
-    console: &mut Console<'_>,
-) -> Failure {
+/// Prints the last output of the release command, or of what has failed.
+fn print_output(release: &ReleaseView, console: &mut Console<'_>) {
     if let Some(output) = release.output.as_deref().filter(|it| !it.is_empty()) {
         let lines = output.trim_end().replace('\n', "\n  ");
-        // If the stream is broken, the exit code still reports the failure.
+        // If the stream is broken, the exit code still reports the result.
         let _ = writeln!(console.err, "last output:\n  {lines}");
     }
+}
+
+fn failure_of(name: &ApplicationName, release: &ReleaseView) -> Failure {
     let number = release.number;
     let why = release.error.as_deref().unwrap_or("no reason is stored");
     let message = format!("release {number} of {name} failed, and nothing was switched: {why}");

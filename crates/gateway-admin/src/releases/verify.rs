@@ -41,7 +41,7 @@ struct Line {
 }
 
 impl Verifier for NodeVerifier {
-    async fn run_command(&self, function: &Function) -> Result<(), Rejection> {
+    async fn run_command(&self, function: &Function) -> Result<Option<String>, Rejection> {
         let call = Call {
             answer: AnswerRule::Output,
             ..Call::default()
@@ -54,7 +54,7 @@ impl Verifier for NodeVerifier {
         })?;
         let why = match reply.ended.as_deref() {
             Some(ended) if ended.outcome != Outcome::Ok => ended.why.as_deref(),
-            _ => return Ok(()),
+            _ => return Ok(body_text(&reply)),
         };
         Err(Rejection {
             why: format!("the command failed: {}", why.unwrap_or("no reason")),

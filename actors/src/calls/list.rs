@@ -140,8 +140,12 @@ impl Functions for RegisteredFunctions {
         !registry.is_loaded || registry.functions.get(space, id).is_some() || has_application()
     }
 
-    fn release(&self, space: &str, id: &str, version: Option<Version>) -> Option<u64> {
-        self.0.load().release_of(space, id, version)
+    fn release(&self, space: &str, id: &str, version: Option<Version>, at_ms: u64) -> Option<u64> {
+        self.0.load().release_of(space, id, version, at_ms)
+    }
+
+    fn switch_times_ms(&self) -> Vec<u64> {
+        self.0.load().switches.times_ms()
     }
 }
 

@@ -50,23 +50,26 @@ impl Rules for Application {
 }
 
 impl Registry {
-    /// The release that runs or last ran a version of a function; the one in service for `None`.
+    /// The release that ran a version of a function at a recent time, or else the next one that did; the one in service for `None`.
     pub fn release_of(
         &self,
         space: &str,
         function_id: &str,
         version: Option<Version>,
+        at_ms: u64,
     ) -> Option<u64> {
+        let mut states = self.switches.replaced_after(space, at_ms);
+        states.retain(|application| application.functions.contains_key(function_id));
         let owners = self.table::<Application>().naming(space, function_id);
-        let application = &owners.first()?.record;
-        match version {
+        states.extend(owners.into_iter().map(|owner| &*owner.record));
+        states.into_iter().find_map(|application| match version {
             None => application.live,
             Some(version) => application
                 .versions
                 .get(function_id)?
                 .get(&version)
                 .copied(),
-        }
+        })
     }
 }
 

@@ -20,6 +20,7 @@ mod records;
 mod replica;
 mod space_map;
 pub mod subscriptions;
+mod switches;
 mod table;
 pub(crate) mod tables;
 pub(crate) mod versions;
@@ -29,6 +30,7 @@ pub use changes::FunctionChanges;
 pub use cors::CorsIndex;
 pub use domains::{DomainIndex, HostDomains};
 pub use subscriptions::{Matched, Subscribed, Subscriptions};
+pub use switches::Switches;
 pub use table::{Indexed, Table};
 pub use tables::Tables;
 pub use versions::{Unresolved, VersionIndex, Versions};
@@ -59,6 +61,8 @@ pub struct Registry {
     pub versions: VersionIndex,
     /// All other kinds of records; see [`Registry::table`].
     pub tables: Tables,
+    /// The last changes of the releases in service.
+    pub switches: Switches,
 }
 
 /// A function as the warm path needs it.

@@ -160,16 +160,19 @@ impl Buffers {
 }
 
 impl Pending {
-    /// Sorts the records by time and cuts them into batches. Dropped records count as of `now_ms`.
-    pub(crate) fn into_batches(mut self, now_ms: u64) -> Vec<Batch> {
+    /// Sorts the records by time and cuts them into batches. Dropped records count as of `now_ms`. A batch has one release, so none
+    /// has records from both sides of a switch.
+    pub(crate) fn into_batches(mut self, now_ms: u64, switch_times_ms: &[u64]) -> Vec<Batch> {
         self.records.sort_by_key(|(at_ms, _)| *at_ms);
         let mut batches = Vec::new();
         let mut rest = &self.records[..];
         while let Some((first_ms, _)) = rest.first() {
+            let later_switches = switch_times_ms.iter().filter(|at_ms| *at_ms > first_ms);
+            let end_ms = later_switches.min().copied().unwrap_or(u64::MAX);
             let mut bytes = 0;
             let fitting = rest.iter().take_while(|(at_ms, range)| {
                 bytes += range.len();
-                bytes <= BATCH_BYTES_MAX && at_ms - first_ms <= BATCH_SPAN_MS_MAX
+                bytes <= BATCH_BYTES_MAX && at_ms - first_ms <= BATCH_SPAN_MS_MAX && *at_ms < end_ms
             });
             let (records, later) = rest.split_at(fitting.count().max(1));
             batches.push(self.batch(records));

@@ -58,8 +58,11 @@ pub trait Functions: Send + Sync + fmt::Debug {
     /// Whether records of a function are written and shown. Stored ones stay until they expire or [`LogStore::forget`] is called.
     fn may_exist(&self, space: &str, id: &str) -> bool;
 
-    /// The release that runs this version.
-    fn release(&self, space: &str, id: &str, version: Option<Version>) -> Option<u64>;
+    /// The release that ran this version at a recent time.
+    fn release(&self, space: &str, id: &str, version: Option<Version>, at_ms: u64) -> Option<u64>;
+
+    /// The recent times from which [`Self::release`] may give another answer.
+    fn switch_times_ms(&self) -> Vec<u64>;
 }
 
 /// Why a search failed.

@@ -52,17 +52,21 @@ async fn texts(store: &LogStore, filter: Filter) -> Vec<String> {
     found.records.into_iter().map(|line| line.text).collect()
 }
 
-/// Has all functions but `deleted`, in release 7.
+/// Has all functions but `deleted`; in release 7 from this time on, and in release 6 before.
 #[derive(Debug)]
-struct Registered;
+struct Registered(u64);
 
 impl Functions for Registered {
     fn may_exist(&self, _: &str, id: &str) -> bool {
         id != "deleted"
     }
 
-    fn release(&self, _: &str, _: &str, _: Option<Version>) -> Option<u64> {
-        Some(7)
+    fn release(&self, _: &str, _: &str, _: Option<Version>, at_ms: u64) -> Option<u64> {
+        Some(if at_ms < self.0 { 6 } else { 7 })
+    }
+
+    fn switch_times_ms(&self) -> Vec<u64> {
+        vec![self.0]
     }
 }
 
@@ -129,7 +133,7 @@ async fn lines_are_found_after_a_restart() {
 async fn calls_have_their_release_and_are_selected_by_status() {
     let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
     let store = start(dir.path());
-    store.set_functions(Box::new(Registered));
+    store.set_functions(Box::new(Registered(now - 2)));
     for (age, path, status) in [(3, "/a", 200), (2, "/b", 503), (1, "/c", 404)] {
         let call = Call {
             started_at_ms: now - age,
@@ -147,7 +151,10 @@ async fn calls_have_their_release_and_are_selected_by_status() {
         (Some(StatusFilter::Is(404)), "/c"),
     ] {
         let calls = store.calls(Filter { status, ..shop() }).await.unwrap();
-        assert!(calls.records.iter().all(|call| call.release == Some(7)));
+        for call in &calls.records {
+            let is_early = call.path.as_deref() == Some("/a");
+            assert_eq!(call.release, Some(if is_early { 6 } else { 7 }));
+        }
         let paths = calls.records.into_iter().filter_map(|call| call.path);
         assert_eq!(paths.collect::<String>(), expected);
     }
@@ -255,7 +262,7 @@ fn full_buffer_keeps_failures_and_quiet_functions() {
     assert!(fill(Kind::FailedCalls).unwrap() > 2_000);
     assert_eq!(add("quiet", Kind::Calls), Added::Filling);
     let pending = buffers.take().1.into_iter();
-    let batches = pending.flat_map(|(_, pending)| pending.into_batches(2));
+    let batches = pending.flat_map(|(_, pending)| pending.into_batches(2, &[]));
     assert_eq!(batches.map(|batch| batch.dropped).sum::<u64>(), 2);
 }
 

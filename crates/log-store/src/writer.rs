@@ -168,10 +168,14 @@ impl Writer {
     /// Leaves out the records of calls that ended after their function was deleted.
     fn batches(&self, pending: Vec<(Key, Pending)>) -> Vec<(Key, Batch)> {
         let (mut batches, now_ms) = (Vec::new(), now_ms());
+        let switch_times_ms = match self.shared.functions.get() {
+            Some(functions) => functions.switch_times_ms(),
+            None => Vec::new(),
+        };
         for (key, pending) in pending {
             let (space, function) = names(&key);
             if self.shared.exists(space, function) {
-                let cut = pending.into_batches(now_ms).into_iter();
+                let cut = pending.into_batches(now_ms, &switch_times_ms).into_iter();
                 batches.extend(cut.map(|batch| (key.clone(), batch)));
             }
         }
@@ -200,7 +204,8 @@ impl Writer {
             let series: Series = (space.to_owned(), function.to_owned(), key.1 as u8);
             let has_release = matches!(key.1, Kind::Calls | Kind::FailedCalls);
             let functions = self.shared.functions.get().filter(|_| has_release);
-            let release = functions.and_then(|all| all.release(space, function, key.2));
+            let release =
+                functions.and_then(|all| all.release(space, function, key.2, batch.last_ms));
             change
                 .added
                 .push((series, release, self.next_number, batch));

@@ -222,7 +222,7 @@ async fn deploy_creates_all_records_and_a_repeat_or_dry_run_stores_nothing() {
     let mins: Vec<_> = all.map(|it| it.function.scaling().min).collect();
     assert_eq!(mins, [0, 2]);
     assert_eq!(
-        registry.release_of("default", "web", Version::new(2)),
+        registry.release_of("default", "web", Version::new(2), u64::MAX),
         Some(1)
     );
 
@@ -300,6 +300,10 @@ async fn changed_command_or_check_runs_without_a_new_version() {
         ["run migrate", "check one", "check one"]
     );
     assert_eq!(shop.versions("web").await, [1]);
+
+    let registry = shop.node.registry.get();
+    let release_at = |at_ms| registry.release_of("default", "web", Version::new(1), at_ms);
+    assert_eq!([release_at(0), release_at(u64::MAX)], [Some(1), Some(3)]);
 
     // Neither a rollback nor a skipped check makes the command look new.
     shop.apply(request(ReleaseSource::Rollback(None))).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::store::{Entry, Listing, WatchEvent};
+use protocol::application::Application;
 use protocol::{
     Alias, CorsRecord, Domain, Function, PublishedVersion, Record, SecretRecord, Space,
     Subscription,
@@ -154,6 +155,10 @@ impl Replica {
             return BTreeSet::new();
         };
         let changed = kind.apply(events, &mut registry.tables);
+        if prefix == Application::PREFIX {
+            let (before, after) = (self.registry.tables.get(), registry.tables.get());
+            registry.switches.update(before, after, &changed);
+        }
         if prefix == Domain::PREFIX {
             registry.domains.update(registry.tables.get(), &changed);
         }

@@ -1,0 +1,62 @@
+//! When this node saw applications change their release, since the list of calls asks for a call's release after the call.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use protocol::Record;
+use protocol::application::Application;
+
+use super::replica::split;
+use super::table::Table;
+
+/// The most switches that are kept. A call that outlasts so many is listed with a later release.
+const SWITCHES_MAX: usize = 64;
+
+/// The last switches of all applications, oldest first. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Switches(Arc<[Switch]>);
+
+#[derive(Debug, Clone)]
+struct Switch {
+    /// By this node's clock, which also times the calls.
+    at_ms: u64,
+    before: Arc<Application>,
+}
+
+impl Switches {
+    /// Their times, in milliseconds since 1970.
+    pub fn times_ms(&self) -> Vec<u64> {
+        self.0.iter().map(|switch| switch.at_ms).collect()
+    }
+
+    /// The states of a space's applications that were replaced after a time, oldest first.
+    pub(crate) fn replaced_after(&self, space: &str, at_ms: u64) -> Vec<&Application> {
+        let later = self.0.iter().filter(|switch| switch.at_ms > at_ms);
+        let states = later.map(|switch| &*switch.before);
+        states.filter(|it| it.space.as_str() == space).collect()
+    }
+
+    /// Adds the applications with a changed key whose release in service was replaced.
+    pub(super) fn update(
+        &mut self,
+        before: &Table<Application>,
+        after: &Table<Application>,
+        changed: &BTreeSet<String>,
+    ) {
+        let at_ms = support::clock::now_ms();
+        let mut all = self.0.to_vec();
+        for (space, name) in changed
+            .iter()
+            .filter_map(|key| split(Application::PREFIX, key))
+        {
+            if let Some(old) = before.get(space.as_str(), name)
+                && let Some(new) = after.get(space.as_str(), name)
+                && old.record.live != new.record.live
+            {
+                let before = Arc::clone(&old.record);
+                all.push(Switch { at_ms, before });
+            }
+        }
+        self.0 = all.split_off(all.len().saturating_sub(SWITCHES_MAX)).into();
+    }
+}

@@ -313,6 +313,28 @@ async fn changed_command_or_check_runs_without_a_new_version() {
 }
 
 #[tokio::test]
+async fn member_runs_no_release_command_of_a_process() {
+    let shop = Shop::start();
+    let migrating = |command: &str| {
+        let web = json!({"function": record("one"), "release": [command]});
+        deploy(json!({"web": web}))
+    };
+    shop.apply(migrating("first")).await;
+    shop.apply(migrating("second")).await;
+    let caller = accounts::Caller::instance(Space::default_space());
+    let member = shop.node.catalog.on_behalf_of(&caller);
+    let back = request(ReleaseSource::Rollback(None));
+    let (_, begun) = Box::pin(member.begin_release(&back)).await.unwrap();
+    begun.unwrap().run(&shop.runs).await.unwrap();
+    for command in ["second", "own"] {
+        let request = migrating(command);
+        let refused = Box::pin(member.begin_release(&request)).await;
+        assert_eq!(refused.unwrap_err().code(), ErrorCode::Forbidden);
+    }
+    assert_eq!(*shop.runs.0.lock(), ["run first", "run second"]);
+}
+
+#[tokio::test]
 async fn manual_changes_are_reverted_without_a_new_version() {
     let (shop, request) = (Shop::start(), deploy(json!({"web": serving("one", "/")})));
     shop.apply(request.clone()).await;

@@ -89,7 +89,9 @@ impl PendingEntry {
         if request.method == Method::POST.as_str() && status.is_success() && json::is_json(response)
         {
             let body = json::copy(response.body_mut()).await;
-            request.name = body.as_deref().and_then(record_name);
+            request.name = body
+                .as_deref()
+                .and_then(|body| record_name(&request.path, body));
         }
     }
 }
@@ -115,14 +117,43 @@ fn recorded_path(uri: &Uri) -> String {
     truncated(&path, TEXT_BYTES_MAX)
 }
 
-fn record_name(body: &[u8]) -> Option<String> {
+fn record_name(path: &str, body: &[u8]) -> Option<String> {
     let record: Value = serde_json::from_slice(body).ok()?;
+    if let Some(application) = released_application(path) {
+        return Some(match record["release"]["number"].as_u64() {
+            Some(number) => format!("{application} release {number}"),
+            None => application.to_owned(),
+        });
+    }
     let name = NAME_FIELDS
         .iter()
         .find_map(|field| record[*field].as_str())?;
     Some(truncated(name, TEXT_BYTES_MAX))
 }
 
+/// The application in the path of a deploy or a rollback, whose response does not name it.
+fn released_application(path: &str) -> Option<&str> {
+    let (_space, rest) = path.strip_prefix("/v1/spaces/")?.split_once('/')?;
+    let (name, _action) = rest.strip_prefix("applications/")?.split_once('/')?;
+    Some(name)
+}
+
 fn truncated(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deploy_is_named_by_its_application_and_release() {
+        let name = |path: &str, body: &str| {
+            record_name(&format!("/v1/spaces/team/{path}"), body.as_bytes()).unwrap()
+        };
+        let begun = r#"{"release":{"number":3}}"#;
+        assert_eq!(name("applications/shop/releases", begun), "shop release 3");
+        assert_eq!(name("applications/shop/rollback", "{}"), "shop");
+        assert_eq!(name("functions", r#"{"functionId":"f"}"#), "f");
+    }
 }

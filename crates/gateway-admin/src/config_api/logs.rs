@@ -192,7 +192,10 @@ async fn search_space_logs(
     path = "/v1/spaces/{space}/calls",
     tag = "config",
     params(("space" = Space, Path, description = "The space"), CallsQuery),
-    responses((status = 200, description = "The calls", body = CallList)),
+    responses(
+        (status = 200, description = "The calls", body = CallList),
+        (status = 404, description = "There is no such function", body = Errors),
+    ),
 )]
 async fn list_calls(
     State(shared): State<Arc<Shared>>,
@@ -208,6 +211,9 @@ async fn list_calls(
     };
     let mut filter = common.into_filter(space, query.function, CALLS_MAX)?;
     filter.status = query.status.as_deref().map(status_filter).transpose()?;
+    if let Some(id) = &filter.function {
+        Box::pin(require_known(&shared, &filter.space, id)).await?;
+    }
     Ok(JsonLine(shared.monitor()?.list_calls(filter).await))
 }
 
@@ -274,16 +280,39 @@ async fn search_removed(
     let (Ok(space), Ok(id)) = (space.parse::<Space>(), id.parse::<FunctionId>()) else {
         return Ok(None);
     };
-    let applications = shared.catalog().list::<Application>(space.as_str()).await?;
-    if applications.is_empty() {
-        return Ok(None);
-    }
-    let any = LogsQuery::default().into_filter(space.clone(), Some(id.clone()), 1)?;
-    if shared.monitor()?.search_lines(any).await.records.is_empty() {
+    if !has_kept_records(shared, &space, &id).await? {
         return Ok(None);
     }
     let filter = query.into_filter(space, Some(id), LINES_MAX)?;
     search(shared, filter).await.map(Some)
+}
+
+/// Checks that a function exists, or that a release has removed it and the nodes have records of it.
+async fn require_known(shared: &Shared, space: &Space, id: &FunctionId) -> Result<(), Error> {
+    let catalog = shared.catalog();
+    let Err(error) = catalog.get::<Function>(space.as_str(), id.as_str()).await else {
+        return Ok(());
+    };
+    let is_missing = matches!(error, catalog::Error::NotFound { .. });
+    if is_missing && has_kept_records(shared, space, id).await? {
+        return Ok(());
+    }
+    Err(error.into())
+}
+
+/// Whether the nodes have lines or calls of a function that does not exist.
+async fn has_kept_records(shared: &Shared, space: &Space, id: &FunctionId) -> Result<bool, Error> {
+    let applications = shared.catalog().list::<Application>(space.as_str()).await?;
+    if applications.is_empty() {
+        return Ok(false);
+    }
+    let any = || Filter {
+        function: Some(id.clone()),
+        ..Filter::new(space.clone(), 1)
+    };
+    let monitor = shared.monitor()?;
+    let has_lines = !monitor.search_lines(any()).await.records.is_empty();
+    Ok(has_lines || !monitor.list_calls(any()).await.calls.is_empty())
 }
 
 async fn search(shared: &Shared, filter: Filter) -> Result<Response, Error> {

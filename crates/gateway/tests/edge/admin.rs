@@ -337,6 +337,9 @@ async fn output_is_streamed_line_by_line() {
         .admin(Call::get("/v1/spaces/default/functions/g/logs"))
         .await;
     is_error(&unknown, 404, "Function \"g\" not found.");
+    let calls = Call::get("/v1/spaces/default/calls?function=g");
+    let unknown = sandbox.admin(calls).await;
+    is_error(&unknown, 404, "Function \"g\" not found.");
 }
 
 #[tokio::test]

@@ -67,7 +67,12 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
     scene.emit(std::slice::from_ref(&silent), 50).await;
     scene.checks(&nodes).await;
     let log = silent.log();
-    assert!(log.contains("another node took over deliveries"), "{log}");
+    // The node learns of the takeover while its calls still run, or when it settles those that timed out during the stop.
+    let warnings = [
+        "another node took over deliveries",
+        "settling a delivery failed",
+    ];
+    assert!(warnings.iter().any(|text| log.contains(text)), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

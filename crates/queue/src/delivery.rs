@@ -103,9 +103,17 @@ pub struct DeliveryLoop {
 struct Shared {
     args: Args,
     running: Running,
-    failures: LogThrottle,
+    warnings: Warnings,
     /// Whether no attempt may start.
     paused: watch::Sender<bool>,
+}
+
+/// A throttle for each warning, so that a frequent one does not hide another.
+#[derive(Debug, Default)]
+struct Warnings {
+    leasing: LogThrottle,
+    settling: LogThrottle,
+    giving_up: LogThrottle,
 }
 
 /// Counts the deliveries that run.
@@ -135,7 +143,7 @@ impl DeliveryLoop {
         let shared = Arc::new(Shared {
             args,
             running: Running::default(),
-            failures: LogThrottle::default(),
+            warnings: Warnings::default(),
             paused: watch::Sender::new(false),
         });
         let (tasks, abort) = (TaskTracker::new(), CancellationToken::new());
@@ -213,7 +221,8 @@ async fn lease_deliveries(
         // Also without free permits: a queue that other nodes share then hands its deliveries to them.
         let leased = queue.lease(permits).await.unwrap_or_else(|error| {
             shared
-                .failures
+                .warnings
+                .leasing
                 .warn(|more| tracing::warn!(%error, more, "leasing deliveries failed"));
             Vec::new()
         });
@@ -256,7 +265,8 @@ async fn attempt(shared: Arc<Shared>, leased: Leased, permit: Permit) {
         Err(error) => {
             shared.count_lost(1);
             shared
-                .failures
+                .warnings
+                .settling
                 .warn(|more| tracing::warn!(%error, more, "settling a delivery failed"));
         }
     }

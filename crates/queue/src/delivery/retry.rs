@@ -120,7 +120,7 @@ impl Shared {
     /// Gives up a delivery.
     pub(super) fn give_up(&self, leased: &Leased, mut reason: Failure) -> Outcome {
         let delivery = &leased.delivery;
-        self.failures.warn(|more| {
+        self.warnings.giving_up.warn(|more| {
             tracing::warn!(
                 delivery = %delivery.id, space = %delivery.space, function = %delivery.function_id,
                 origin = %delivery.origin, code = %reason.code, error = %reason, more,

@@ -3,8 +3,8 @@
 //! Waits and forwards are boxed: the future of every call is copied, and is as large as its largest branch.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,12 +37,14 @@ mod request_stream;
 mod run;
 mod serve;
 mod wait;
+mod workflow;
 
 use self::attempt::{Attempt, Mode};
 use self::detach::Detach;
 use self::job::{Job, Jobs};
 pub use self::job::{OpenGate, StartGate};
 pub use self::request_stream::close_when_retired;
+pub use self::workflow::WorkflowRunner;
 use crate::executor::{Checkout, Launchers, Pools};
 use crate::function_log;
 use crate::remotes::Remotes;
@@ -171,6 +173,8 @@ pub struct Parts {
 pub struct Invoker {
     parts: Arc<Parts>,
     jobs: Arc<Jobs>,
+    /// Weak, since it has the queue, which closes when it is dropped.
+    workflows: Arc<OnceLock<Weak<dyn WorkflowRunner>>>,
 }
 
 /// How one attempt ended.
@@ -187,6 +191,7 @@ impl Invoker {
         Self {
             parts: Arc::new(parts),
             jobs: Arc::default(),
+            workflows: Arc::default(),
         }
     }
 
@@ -202,6 +207,9 @@ impl Invoker {
     /// call go on in a task: see docs/adr/0062.
     pub fn invoke(&self, request: Request) -> impl Future<Output = Result<Completed, Box<Failed>>> {
         let registered = self.registered(&request.space, &request.function_id, request.version);
+        if registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
+            return Either::Right(Either::Left(Box::pin(self.run_workflow(request))));
+        }
         let detach = registered.as_ref().ok().and_then(|registered| {
             Detach::of(&registered.function, &request.trace, &self.parts.tasks)
         });
@@ -211,7 +219,7 @@ impl Invoker {
         };
         let (invoker, mode) = (self.clone(), Mode::Detachable(detach.clone()));
         let call = async move { invoker.invoke_as(request, registered, mode, false).await };
-        Either::Right(detach.call(call))
+        Either::Right(Either::Right(detach.call(call)))
     }
 
     async fn invoke_as(

@@ -41,6 +41,7 @@ mod table;
 mod telemetry;
 mod tls;
 mod versions;
+mod workflows;
 
 pub use auth::{AuthMode, AuthSettings, SignUp};
 pub use aws::AwsSettings;
@@ -79,6 +80,7 @@ pub use table::table;
 pub use telemetry::TelemetrySettings;
 pub use tls::{CertificateFiles, CertificateSettings, TlsSettings};
 pub use versions::VersionsSettings;
+pub use workflows::WorkflowsSettings;
 
 use field::section;
 
@@ -125,6 +127,8 @@ section! {
         pub queue: QueueSettings = QueueSettings::default(),
         /// Executions, which are asynchronous invocations, in the config store.
         pub executions: ExecutionsSettings = ExecutionsSettings::default(),
+        /// Workflows, which are the executions of durable functions.
+        pub workflows: WorkflowsSettings = WorkflowsSettings::default(),
         /// Reports of finished executions and deliveries to callbacks, `onSuccess` and `onFailure`.
         pub destinations: DestinationsSettings = DestinationsSettings::default(),
         /// Restrictions on URLs from users: webhooks and their redirects, callbacks, destinations.

@@ -160,6 +160,31 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         max: usize,
     ) -> Result<Vec<Entry>, Error>;
 
+    /// Like [`Store::list_page`], for the keys between two others. etcd visits all keys up to the end, however few it returns.
+    ///
+    /// # Errors
+    /// When the store does not answer in time.
+    async fn list_range(
+        &self,
+        prefix: &str,
+        (after, before): (Option<&str>, &str),
+        max: usize,
+    ) -> Result<Vec<Entry>, Error> {
+        // The usual answer is none, which the first record shows.
+        let is_before = |entry: &Entry| entry.key.as_str() < before;
+        if !self
+            .list_page(prefix, after, 1)
+            .await?
+            .iter()
+            .any(is_before)
+        {
+            return Ok(Vec::new());
+        }
+        let mut entries = self.list_page(prefix, after, max).await?;
+        entries.retain(is_before);
+        Ok(entries)
+    }
+
     /// Counts the records under a prefix that is not empty. The stores do so without reading them.
     ///
     /// # Errors

@@ -287,7 +287,8 @@ fn commands(page: &str) -> Vec<String> {
         if let Some(kind) = line.strip_prefix("```") {
             is_shell = !is_shell && kind == "sh";
         } else if is_shell && line.starts_with("hearth ") {
-            commands.push(line.to_owned());
+            // A guide keeps the id of an execution in this variable.
+            commands.push(line.replace("$id", "01935b9e-7c1a-7000-8000-000000000001"));
         }
     }
     commands

@@ -12,6 +12,7 @@ use queue::backend::{Counters, Limits, memory};
 use queue::delivery::{self, Retry};
 use queue::{Deliver, DeliveryGuarantee, DeliveryLoop, MemoryQueue, Queue, Stats};
 use tokio::time::Instant;
+use workflows::Workflows;
 
 use crate::node::StartError;
 use crate::wire::{self, Plugins, QueueParts};
@@ -77,7 +78,7 @@ impl Queues {
     pub(crate) fn start(
         self,
         settings: &Settings,
-        (control, executions): (&actors::Control, Executions),
+        (control, executions, workflows): (&actors::Control, Executions, Arc<Workflows>),
         plugins: &Plugins,
         destinations: Destinations,
     ) -> Events {
@@ -99,7 +100,7 @@ impl Queues {
         let system = Arc::new(MemoryQueue::new(limits, system_queue_meters));
         let (node, queue) = (Arc::new(control.clone()), Arc::clone(&custom));
         let emitter = Emitter::new(node, executions, queue, Arc::clone(&system), destinations);
-        let emitter = emitter.with_aws_account(lambda);
+        let emitter = emitter.with_aws_account(lambda).with_workflows(workflows);
         let emitter = Arc::new(match plugins.hooks() {
             Some(hooks) => emitter.with_plugins(hooks),
             None => emitter,

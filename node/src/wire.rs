@@ -113,6 +113,21 @@ impl gateway::Callers for Instances {
             false => Err(UnknownCaller::OtherAddress),
         }
     }
+
+    async fn identify_endpoint(
+        &self,
+        key: &str,
+        from: IpAddr,
+    ) -> Result<(protocol::Space, protocol::FunctionId), UnknownCaller> {
+        let instance = self
+            .0
+            .find_by_endpoint(key)
+            .ok_or(UnknownCaller::UnknownToken)?;
+        let is_own = instance.has_address(from).await;
+        is_own
+            .then(|| (instance.space.clone(), instance.function_id.clone()))
+            .ok_or(UnknownCaller::OtherAddress)
+    }
 }
 
 pub(crate) fn identity(settings: &Settings) -> Result<Identity, StartError> {

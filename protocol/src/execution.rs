@@ -13,6 +13,7 @@ use crate::id::{FunctionId, InvocationId, Space};
 use crate::invocation::{Phases, StartKind};
 use crate::time::unix_ms;
 use crate::version::{Qualifier, Version};
+use crate::workflow::Workflow;
 
 /// The id of an execution, unique over all spaces and never reused. Ids of later executions are greater, in text as well.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,6 +68,9 @@ pub struct Execution {
     /// The execution that repeats this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<ExecutionId>,
+    /// Set if its function is durable. Its operations and invocations are then at `…/operations`, and `attempts` is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<Workflow>,
 }
 
 /// The status of an execution. The last four are final, and an execution reaches only one of them.
@@ -201,6 +205,11 @@ impl ExecutionId {
     /// The id as a number; later ones are greater.
     pub fn as_u128(self) -> u128 {
         self.0.as_u128()
+    }
+
+    /// The id with this number.
+    pub fn from_u128(number: u128) -> Self {
+        Self(uuid::Uuid::from_u128(number))
     }
 
     /// The time that the id was created for, to the millisecond.

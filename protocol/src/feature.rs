@@ -52,11 +52,13 @@ pub enum Feature {
     Viewers,
     /// A node takes streamed requests and WebSockets from its peers.
     StreamedRequests,
+    /// A function is durable.
+    Workflows,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -81,6 +83,7 @@ impl Feature {
         Self::Applications,
         Self::Viewers,
         Self::StreamedRequests,
+        Self::Workflows,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -110,6 +113,7 @@ impl Feature {
             Self::Applications => "applications",
             Self::Viewers => "spaces.viewers",
             Self::StreamedRequests => "requests.streamed",
+            Self::Workflows => "durable",
         }
     }
 

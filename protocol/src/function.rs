@@ -18,6 +18,7 @@ use crate::version::Version;
 mod attached_delivery;
 mod aws;
 mod cloud;
+mod durable;
 mod event_format;
 mod freeze;
 mod headers;
@@ -35,13 +36,16 @@ pub use aws::{
 pub use cloud::{
     AzureFunctionProvider, GcloudFunctionProvider, OpenWhiskProvider, ServiceAccountKey,
 };
+pub use durable::{DURABLE_SECONDS_MAX, DurableSpec, RETENTION_DAYS_MAX};
 pub use event_format::EventFormat;
 pub use headers::{HeaderSource, SecretHeader};
 pub use hops::LAMBDA_HOPS_MAX;
 pub use parse::Invalid;
 pub(crate) use parse::{check_delivery, check_retry_on};
 pub use user::LAMBDA_USER;
-pub use variables::{LAMBDA_VARIABLES, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE};
+pub use variables::{
+    ENDPOINT_PREFIX, LAMBDA_VARIABLES, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE,
+};
 
 /// A registered function. A field that was not set is absent from answers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -75,6 +79,9 @@ pub struct Function {
     /// The form of events that was set; see [`Function::event_format`] for the effective one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_format: Option<EventFormat>,
+    /// Set if each call starts a workflow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub durable: Option<DurableSpec>,
     /// Names and values that the owner attaches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<BTreeMap<String, String>>,
@@ -392,6 +399,7 @@ impl Record for Function {
             .flatten()
             .chain((!self.placement.is_empty()).then_some(Feature::Placement))
             .chain(alias.map(|_| Feature::AliasTargets))
+            .chain(self.durable.map(|_| Feature::Workflows))
             .chain(self.attached_features())
             .collect()
     }
@@ -576,6 +584,9 @@ impl Function {
         }
         if let Some(user) = self.user() {
             shape["user"] = user.into();
+        }
+        if self.is_durable() {
+            shape["durable"] = true.into();
         }
         if !self.placement.is_empty() {
             shape["placement"] = serde_json::json!(self.placement);

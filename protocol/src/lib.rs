@@ -39,6 +39,7 @@ pub mod subscription;
 pub mod text;
 pub mod time;
 pub mod version;
+pub mod workflow;
 
 pub use code::{Answered, Component, Effect, ErrorCode, Failure};
 pub use cors::{CorsId, CorsRecord};

@@ -42,6 +42,11 @@ pub trait StartGate: Send + Sync {
         true
     }
 
+    /// Whether the job is an invocation of a workflow. Any other job of a durable function starts a workflow, and waits for its end.
+    fn is_of_workflow(&self) -> bool {
+        false
+    }
+
     /// What caused the job, for the list of calls.
     fn trigger(&self) -> Trigger<'static> {
         Trigger::Invoke
@@ -121,6 +126,12 @@ impl Invoker {
         request: Request,
         gate: &dyn StartGate,
     ) -> Result<Completed, Box<Failed>> {
+        let registered = self.registered(&request.space, &request.function_id, request.version);
+        if !gate.is_of_workflow() && registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
+            let started = gate.start().await;
+            started.map_err(|failure| self.failed(failure, Attempt::new(Mode::Call), None))?;
+            return Box::pin(self.run_workflow(request)).await;
+        }
         let function = (request.space.clone(), request.function_id.clone());
         let (start, mut requests) = mpsc::channel(1);
         let job = Job::Own {
@@ -143,7 +154,6 @@ impl Invoker {
                 }
             }
         };
-        let registered = self.registered(&request.space, &request.function_id, request.version);
         let (registered, mode) = (registered.map_err(Box::new), Mode::Job(Box::new(job)));
         let (outcome, ()) = tokio::join!(
             self.invoke_as(request, registered, mode, gate.is_admitted()),

@@ -179,6 +179,7 @@ impl Settings {
         self.event_sources.check()?;
         self.queue.check(&self.store)?;
         self.executions.check()?;
+        self.workflows.check()?;
         self.destinations.check()?;
         self.outbound.check()?;
         self.quotas.check()?;

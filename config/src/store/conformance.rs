@@ -97,6 +97,14 @@ pub async fn lists_page_by_page(store: &dyn Store) {
     );
     assert_eq!(list(Some("c/1"), 2).await, "", "or after it");
     assert_eq!(list(None, 0).await, "");
+    for (range, len) in [
+        ((None, "b/3"), 2),
+        ((Some("b/1"), "c"), 3),
+        ((None, "b/1"), 0),
+    ] {
+        let page = store.list_range("b/", range, 9).await.unwrap();
+        assert_eq!(page.len(), len, "{range:?}");
+    }
     for (prefix, count) in [("b/", 4), ("b", 6), ("d/", 0)] {
         assert_eq!(store.count(prefix).await.unwrap(), count, "{prefix}");
     }

@@ -151,7 +151,18 @@ impl Store for EtcdStore {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<Entry>, Error> {
-        self.cluster.list_page(prefix, after, max).await
+        self.cluster.list_page(prefix, (after, None), max).await
+    }
+
+    async fn list_range(
+        &self,
+        prefix: &str,
+        (after, before): (Option<&str>, &str),
+        max: usize,
+    ) -> Result<Vec<Entry>, Error> {
+        self.cluster
+            .list_page(prefix, (after, Some(before)), max)
+            .await
     }
 
     async fn count(&self, prefix: &str) -> Result<usize, Error> {
@@ -289,11 +300,14 @@ impl Cluster {
     async fn list_page(
         &self,
         prefix: &str,
-        after: Option<&str>,
+        (after, before): (Option<&str>, Option<&str>),
         max: usize,
     ) -> Result<Vec<Entry>, Error> {
         let prefix = self.full_key(prefix).into_bytes();
-        let end = range_end(&prefix);
+        let mut end = range_end(&prefix);
+        if let Some(before) = before {
+            end = end.min(self.full_key(before).into_bytes());
+        }
         let from = match after {
             // The next possible key.
             Some(after) => format!("{}\0", self.full_key(after))

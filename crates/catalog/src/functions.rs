@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use protocol::function::{DeliverySpec, Provider};
+use protocol::workflow::running_prefix;
 use protocol::{
     Destination, Function, FunctionUrl, Record, SecretName, SecretRecord, Subscription,
 };
@@ -176,6 +177,11 @@ impl Rules for Function {
         {
             return Err(Error::in_use::<Self>(format!(
                 "Function cannot be deleted because schedule {schedule} is for it."
+            )));
+        }
+        if catalog.has_workflows(&running_prefix(space, id)).await? {
+            return Err(Error::in_use::<Self>(format!(
+                "Function {id} cannot be deleted because it has running workflows: wait for them, or stop them."
             )));
         }
         for (key, guard) in keys.into_iter().zip([uses, authorizes, fires]) {

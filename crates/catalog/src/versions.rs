@@ -7,6 +7,7 @@ use std::sync::Arc;
 use config::Revision;
 use config::store::retry::pause_after_conflict;
 use config::store::{Entry, Precondition, Write};
+use protocol::workflow::version_prefix;
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
@@ -205,7 +206,7 @@ impl Catalog {
         Ok(versions.collect::<Result<_, _>>()?)
     }
 
-    /// Deletes a version that no alias sends calls to; its instances drain.
+    /// Deletes a version that no alias sends calls to and no workflow runs; its instances drain.
     ///
     /// # Errors
     /// [`Error`]; nothing is deleted then.
@@ -232,6 +233,13 @@ impl Catalog {
                 }
                 .into());
             }
+            if self
+                .has_workflows(&version_prefix(space, id, Some(version)))
+                .await?
+            {
+                let function = id.to_owned();
+                return Err(VersionError::HasWorkflows { function, version }.into());
+            }
             let mut change = Change::default();
             change.expect(published.key(), Precondition::Present);
             change.delete(published.key());
@@ -245,6 +253,11 @@ impl Catalog {
             pause_after_conflict(attempt).await;
         }
         Err(contended(id))
+    }
+
+    /// Whether a workflow runs that has this prefix. Starts move no guard, so that they can share commits.
+    pub(crate) async fn has_workflows(&self, prefix: &str) -> Result<bool, Error> {
+        Ok(!self.store.list_page(prefix, None, 1).await?.is_empty())
     }
 
     /// Requires that no version is left of a deleted function with the same id, as the numbers start again.

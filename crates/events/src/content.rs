@@ -52,7 +52,7 @@ pub fn shown(
 }
 
 /// Converts the payload of a notification; invalid JSON is converted as text or bytes.
-pub(crate) fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
+pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
     let content_type = Some(content_type).filter(|name| !name.is_empty());
     let Shown {
         value,

@@ -28,7 +28,7 @@ use crate::emit::Emitter;
 use crate::event_log::StepKind;
 use crate::executions::deliver as executions;
 use crate::scheduler::overlap;
-use crate::{content, loops, node};
+use crate::{content, loops, node, workflows};
 
 /// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
 const NOTIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -85,7 +85,11 @@ impl Invocations {
         let function = &*callee.function;
         node::check_reserved(&callee.current)?;
         event.attributes.chain = Some(self.next_hop(leased, event, function)?);
-        let _admitted = node::admit(self.emitter.node(), &callee.current, leased).await?;
+        // The limits apply to the invocations of a workflow, not to its start.
+        let _admitted = match function.durable {
+            Some(_) => None,
+            None => Some(node::admit(self.emitter.node(), &callee.current, leased).await?),
+        };
         let permitted = self
             .emitter
             .run_invoking_plugins(space, function_id, event)
@@ -96,13 +100,14 @@ impl Invocations {
                 let started = StepKind::Started(request.id.clone());
                 self.emitter.event_log().record(event, delivery, started);
                 self.emitter.invoking(space, function_id, event);
-                let outcome = self
-                    .emitter
-                    .node()
-                    .invoke_job(request, &EventGate(attempt))
-                    .await;
-                let outcome = outcome.map_err(|failed| failed.failure);
-                outcome.and_then(|completed| check_answer(function, completed))
+                if function.is_durable() {
+                    Box::pin(workflows::start(&self.emitter, delivery, event, &request)).await
+                } else {
+                    let gate = EventGate(attempt);
+                    let outcome = self.emitter.node().invoke_job(request, &gate).await;
+                    let outcome = outcome.map_err(|failed| failed.failure);
+                    outcome.and_then(|completed| check_answer(function, completed))
+                }
             }
             Err(failure) => Err(failure),
         };
@@ -131,7 +136,7 @@ impl Invocations {
         let function = &*callee.function;
         let is_typed = match &delivery.origin {
             Origin::Subscription(id) => id.is_typed(),
-            Origin::Execution(_) | Origin::End(_) => false,
+            Origin::Execution(_) | Origin::End(_) | Origin::Workflow(_) => false,
         };
         let encoded = event.encode_for(function, is_typed, self.emitter.aws_account());
         let mut encoded = encoded.map_err(|why| {
@@ -242,7 +247,7 @@ impl Invocations {
                 }) => Some(event),
                 _ => None,
             },
-            Origin::Execution(_) => None,
+            Origin::Execution(_) | Origin::Workflow(_) => None,
         };
         let Some(event) = event else {
             return Ok(());
@@ -294,7 +299,7 @@ impl Invocations {
             delivery: Some(delivery.id.to_string()),
             subscription_id: match &delivery.origin {
                 Origin::Subscription(id) => Some(id.to_string()),
-                Origin::Execution(_) | Origin::End(_) => None,
+                Origin::Execution(_) | Origin::End(_) | Origin::Workflow(_) => None,
             },
             event: Some(EventName {
                 id: event.id.clone(),
@@ -368,6 +373,10 @@ impl Deliver for Invocations {
     }
 
     fn retry_override(&self, delivery: &Delivery) -> RetryOverride {
+        // A workflow counts its own attempts.
+        if matches!(delivery.origin, Origin::Workflow(_)) {
+            return RetryOverride::default();
+        }
         // A function that allows no retries must not lose its messages to one fault of AWS.
         if matches!(delivery.origin, Origin::End(_)) && CompletionNotice::is_for_arn(delivery) {
             return RetryOverride::default();
@@ -387,7 +396,7 @@ impl Deliver for Invocations {
         let function_spec = function_spec.as_deref();
         let registered = match &delivery.origin {
             Origin::Subscription(id) => registry.subscriptions.get(&delivery.space, id),
-            Origin::Execution(_) | Origin::End(_) => None,
+            Origin::Execution(_) | Origin::End(_) | Origin::Workflow(_) => None,
         };
         let subscription_spec =
             registered.and_then(|registered| registered.subscription.delivery.as_ref());
@@ -406,6 +415,15 @@ impl Deliver for Invocations {
         let delivery = &leased.delivery;
         if let Origin::Execution(id) = delivery.origin {
             return executions::failed(&self.emitter, delivery, id, failure, outcome).await;
+        }
+        if let Origin::Workflow(_) = delivery.origin {
+            // Its timer queues it again.
+            let is_given_up = matches!(outcome, Outcome::DeadLetter { .. });
+            return if is_given_up {
+                Outcome::Failed
+            } else {
+                outcome
+            };
         }
         let event = match delivery.origin {
             Origin::End(_) => CompletionNotice::read(delivery).map(|notice| notice.event),
@@ -441,6 +459,11 @@ impl Deliver for Invocations {
             Origin::Execution(id) => {
                 let function = self.callee(delivery)?.current;
                 executions::run(&self.emitter, attempt, id, &function).await
+            }
+            Origin::Workflow(id) => {
+                let (node, leased) = (self.emitter.node(), attempt.leased);
+                let functions = workflows::Functions { node, leased };
+                Box::pin(self.emitter.workflows()?.deliver(attempt, id, &functions)).await
             }
             Origin::End(_) => self.deliver_end(attempt).await.map(|()| Settled::Delivered),
             Origin::Subscription(_) => {

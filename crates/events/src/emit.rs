@@ -14,8 +14,9 @@ use metrics::Counter;
 use plugins::{Hooks, Stage};
 use protocol::event::AwsAccount;
 use protocol::subscription::WhenFull;
-use protocol::{Event, Failure, FunctionId, Space, Subscription};
+use protocol::{Component, Effect, ErrorCode, Event, Failure, FunctionId, Space, Subscription};
 use queue::{Delivery, DeliveryId, MemoryQueue, Origin, Queue};
+use workflows::Workflows;
 
 mod own;
 mod scheduled;
@@ -34,6 +35,7 @@ use crate::plugins::{EventSubject, Plugins};
 pub struct Emitter {
     node: Arc<dyn Node>,
     executions: Executions,
+    workflows: Option<Arc<Workflows>>,
     queue: Arc<dyn Queue>,
     /// System events have their own queue, so that they cannot displace others.
     system: Arc<MemoryQueue>,
@@ -99,6 +101,7 @@ impl Emitter {
         Self {
             node,
             executions,
+            workflows: None,
             queue,
             system,
             plugins: Plugins::default(),
@@ -122,6 +125,24 @@ impl Emitter {
     /// Asynchronous invocations.
     pub fn executions(&self) -> &Executions {
         &self.executions
+    }
+
+    /// Adds the workflows.
+    #[must_use]
+    pub fn with_workflows(self, workflows: Arc<Workflows>) -> Self {
+        let workflows = Some(workflows);
+        Self { workflows, ..self }
+    }
+
+    /// The executions of durable functions.
+    ///
+    /// # Errors
+    /// When the emitter was built without them.
+    pub fn workflows(&self) -> Result<&Workflows, Failure> {
+        self.workflows.as_deref().ok_or_else(|| {
+            let (code, gateway) = (ErrorCode::NotFound, Component::Gateway);
+            Failure::new(code, gateway, Effect::Refused, "this node has no workflows")
+        })
     }
 
     /// How destinations are notified.

@@ -17,6 +17,7 @@ pub mod scheduler;
 pub mod sources;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
+mod workflows;
 
 pub use deliver::Invocations;
 pub use destinations::{Destinations, Post, SendMessage, WebhookRequest};

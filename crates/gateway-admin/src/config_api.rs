@@ -62,6 +62,7 @@ mod tags;
 mod users;
 mod versions;
 mod view;
+mod workflows;
 
 /// The routes, and their description. `debug_kill` adds the one that kills actors.
 pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
@@ -158,6 +159,10 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(executions::list))
         .routes(routes!(executions::read, executions::cancel))
         .routes(routes!(executions::retry))
+        .routes(routes!(workflows::operations))
+        .routes(routes!(workflows::succeed))
+        .routes(routes!(workflows::fail))
+        .routes(routes!(workflows::heartbeat))
 }
 
 /// The routes of all records.

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use accounts::{Accounts, UserId};
 use catalog::{Catalog, Rules};
-use gateway_core::{Error, Node, Shared};
+use gateway_core::{Error, Shared};
 use protocol::{
     CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, ScheduleRecord,
-    SecretRecord, Subscription,
+    SecretRecord, Space, Subscription,
 };
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
@@ -21,10 +21,12 @@ enum Unfinished {
     Catalog(#[from] catalog::Error),
     #[error(transparent)]
     Accounts(#[from] accounts::Error),
+    #[error(transparent)]
+    Workflows(#[from] workflows::Error),
 }
 
 /// Removes records of deleted users until dropped. Sends no request to the store while there are none.
-pub async fn sweep(node: &dyn Node, accounts: &Accounts, interval: Duration) {
+pub async fn sweep(shared: &Shared, accounts: &Accounts, interval: Duration) {
     let mut failing = FailureLog::default();
     loop {
         // Two nodes may remove the same records at once: a missing record counts as removed.
@@ -38,14 +40,14 @@ pub async fn sweep(node: &dyn Node, accounts: &Accounts, interval: Duration) {
             }
         };
         for user in accounts.users_being_deleted() {
-            let result = try_remove(node, accounts, &user).await;
+            let result = try_remove(shared, accounts, &user).await;
             log_failure(user, result);
         }
-        let spaces = node.catalog().spaces();
+        let spaces = shared.catalog().spaces();
         let mut deleted_users = accounts.recently_deleted_users();
         deleted_users.retain(|user| spaces.contains(&user.own_space()));
         for user in deleted_users {
-            let result = remove_late(node, accounts, &user).await;
+            let result = remove_late(shared, accounts, &user).await;
             log_failure(user, result);
         }
         if !has_failed {
@@ -55,17 +57,17 @@ pub async fn sweep(node: &dyn Node, accounts: &Accounts, interval: Duration) {
 }
 
 /// Removes the records of a user whose deletion has begun. The sweep retries what fails, and logs it.
-async fn remove(node: &dyn Node, accounts: &Accounts, user: &UserId) {
-    if let Err(error) = try_remove(node, accounts, user).await {
+async fn remove(shared: &Shared, accounts: &Accounts, user: &UserId) {
+    if let Err(error) = try_remove(shared, accounts, user).await {
         tracing::debug!(%user, %error, "records of deleted user not removed yet");
     }
 }
 
-async fn try_remove(node: &dyn Node, accounts: &Accounts, user: &UserId) -> Result<(), Unfinished> {
+async fn try_remove(shared: &Shared, accounts: &Accounts, user: &UserId) -> Result<(), Unfinished> {
     let space = user.own_space();
     // The second pass finds records of a call that was admitted before the deletion.
     for _ in 0..2 {
-        empty(node, space.as_str()).await?;
+        empty(shared, &space).await?;
     }
     accounts
         .set_space(&space, accounts::SpaceSettings::default())
@@ -77,14 +79,14 @@ async fn try_remove(node: &dyn Node, accounts: &Accounts, user: &UserId) -> Resu
 
 /// Removes records that a slow call created after the deletion, having been admitted before it.
 async fn remove_late(
-    node: &dyn Node,
+    shared: &Shared,
     accounts: &Accounts,
     user: &UserId,
 ) -> Result<(), Unfinished> {
     match accounts.user(user).await {
         // The store decides whether the user is deleted: a backup that was imported since may have restored it.
         Err(accounts::Error::NoUser { .. }) => {
-            empty(node, user.own_space().as_str()).await?;
+            empty(shared, &user.own_space()).await?;
             tracing::info!(%user, "late records of deleted user removed");
             Ok(())
         }
@@ -93,8 +95,11 @@ async fn remove_late(
 }
 
 /// Deletes all records of a space, and those that refer to others before these.
-async fn empty(node: &dyn Node, space: &str) -> Result<(), catalog::Error> {
-    let catalog = node.catalog();
+async fn empty(shared: &Shared, space: &Space) -> Result<(), Unfinished> {
+    if let Ok(workflows) = shared.emitter.workflows() {
+        Box::pin(workflows.delete_space(space)).await?;
+    }
+    let (catalog, space) = (shared.catalog(), space.as_str());
     catalog.forget_applications(space).await?;
     delete_all::<Subscription>(catalog, space).await?;
     delete_all::<ScheduleRecord>(catalog, space).await?;
@@ -106,7 +111,7 @@ async fn empty(node: &dyn Node, space: &str) -> Result<(), catalog::Error> {
     catalog.delete_layers(space).await?;
     catalog.delete_image_names(space).await?;
     catalog.delete_certificates(space).await?;
-    delete_all::<SecretRecord>(catalog, space).await
+    Ok(delete_all::<SecretRecord>(catalog, space).await?)
 }
 
 async fn delete_all<R: Rules>(catalog: &Catalog, space: &str) -> Result<(), catalog::Error> {
@@ -128,6 +133,6 @@ pub(crate) async fn begin_delete(shared: &Arc<Shared>, id: &UserId) -> Result<St
     let shared = Arc::clone(shared);
     let tasks = shared.tasks.clone();
     // In a task, so that it continues when the client disconnects. The sweep does what it does not finish.
-    tasks.spawn(async move { remove(&*shared.node, &accounts, &user.id).await });
+    tasks.spawn(async move { remove(&shared, &accounts, &user.id).await });
     Ok(user.email)
 }

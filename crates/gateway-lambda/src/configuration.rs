@@ -6,7 +6,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use catalog::Versioned;
 use gateway_core::{AwsKind, Error};
 use protocol::Function;
-use protocol::function::{ContainerProvider, Provider};
+use protocol::function::{
+    ContainerProvider, DURABLE_SECONDS_MAX, DurableSpec, Provider, RETENTION_DAYS_MAX,
+};
 use protocol::version::LATEST;
 use serde_json::{Map, Value, json};
 
@@ -47,6 +49,7 @@ pub(crate) struct Changes {
     memory_mb: Option<u32>,
     env: Option<BTreeMap<String, String>>,
     image: Option<ImageConfig>,
+    durable: Option<DurableSpec>,
     package: package::PackageChanges,
     stored: stored::StoredMembers,
 }
@@ -98,6 +101,7 @@ impl Changes {
             memory_mb: sent.number("MemorySize", (MEMORY_MB_MIN, mb_max))?,
             env,
             image,
+            durable: take_durable(sent)?,
             stored: stored::StoredMembers::take(sent)?,
             package: package::PackageChanges::take(context, sent).await?,
         })
@@ -142,6 +146,13 @@ impl Changes {
         if let Some(image) = &self.image {
             image.apply(function)?;
         }
+        if let Some(sent) = self.durable {
+            let spec = function.durable.get_or_insert_default();
+            spec.execution_timeout_seconds = sent
+                .execution_timeout_seconds
+                .or(spec.execution_timeout_seconds);
+            spec.retention_days = sent.retention_days.or(spec.retention_days);
+        }
         self.package.apply(function)?;
         set_metadata(function, ROLE, self.role.as_deref());
         set_metadata(function, DESCRIPTION, self.description.as_deref());
@@ -179,6 +190,19 @@ impl ImageConfig {
         }
         Ok(())
     }
+}
+
+fn take_durable(sent: &mut Sent) -> Result<Option<DurableSpec>, Error> {
+    let Some(mut config) = sent.object("DurableConfig")? else {
+        return Ok(None);
+    };
+    let spec = DurableSpec {
+        execution_timeout_seconds: config.number("ExecutionTimeout", (1, DURABLE_SECONDS_MAX))?,
+        retention_days: config.number("RetentionPeriodInDays", (1, RETENTION_DAYS_MAX))?,
+    };
+    config.finish("DurableConfig.")?;
+    // An empty member has always been accepted, and changes nothing.
+    Ok(Some(spec).filter(|spec| *spec != DurableSpec::default()))
 }
 
 /// The variables that a client has set.
@@ -304,6 +328,10 @@ pub(crate) fn to_json(context: &Context, stored: &Versioned<Function>) -> Map<St
         fields.insert("Role".to_owned(), json!(role));
     }
     let mut more = stored::fields(function);
+    more.extend(function.durable.map(|spec| {
+        let config = json!({"ExecutionTimeout": spec.timeout_seconds(), "RetentionPeriodInDays": spec.retention_days()});
+        ("DurableConfig", config)
+    }));
     if let Provider::Container(container) = &function.provider {
         more.push(("Architectures", json!([architecture()])));
         match &container.package {

@@ -15,8 +15,10 @@ pub struct LambdaCaller {
     pub caller: Caller,
     /// The region that the request was signed for.
     pub region: Option<String>,
-    /// Counts the request until its operation has ended.
-    pub in_flight: InFlight,
+    /// The function of the instance that sent the request to the inner listener.
+    pub sender: Option<FunctionId>,
+    /// Counts the request until its operation has ended. Checkpoints are not counted: callers that are would wait for them.
+    pub in_flight: Option<InFlight>,
 }
 
 /// What every operation needs of its request.
@@ -29,8 +31,10 @@ pub(crate) struct Context {
     pub(crate) space: Space,
     pub(crate) region: Arc<str>,
     pub(crate) account_id: Arc<str>,
+    /// The function of the instance that sent the request to the inner listener.
+    pub(crate) sender: Option<FunctionId>,
     /// Given back when the last clone of the context is dropped.
-    _in_flight: Arc<InFlight>,
+    _in_flight: Option<Arc<InFlight>>,
 }
 
 impl Context {
@@ -49,7 +53,8 @@ impl Context {
             region: region.into(),
             account_id: settings.account_id.as_str().into(),
             caller: verified.caller,
-            _in_flight: Arc::new(verified.in_flight),
+            sender: verified.sender,
+            _in_flight: verified.in_flight.map(Arc::new),
         }
     }
 

@@ -21,7 +21,9 @@ use serde_json::json;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::context::Context;
+use crate::durable;
 use crate::function_request::{FunctionRequest, Qualified};
 use crate::log_tail::{self, LOG_RESULT};
 use crate::name::{Named, invalid};
@@ -30,10 +32,6 @@ use crate::name::{Named, invalid};
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
 /// JSON in base64, passed to a function of Lambda's contract.
 const CLIENT_CONTEXT: HeaderName = HeaderName::from_static("x-amz-client-context");
-/// The version that ran.
-pub(crate) const EXECUTED_VERSION: HeaderName = HeaderName::from_static("x-amz-executed-version");
-/// Set if the function itself failed. The replies of functions that use Lambda's own contract have it too.
-pub(crate) const FUNCTION_ERROR: HeaderName = HeaderName::from_static("x-amz-function-error");
 
 /// The longest client context, in bytes of base64.
 const CLIENT_CONTEXT_LEN_MAX: usize = 3583;
@@ -101,6 +99,7 @@ pub(crate) fn is_dry_stream(fields: &HeaderMap) -> Result<bool, Error> {
         ("x-amz-invocation-type" = Option<String>, Header, description = "`RequestResponse`, `Event` (the call is queued) or `DryRun`"),
         ("x-amz-log-type" = Option<String>, Header, description = "`Tail` returns the end of the log in `x-amz-log-result`"),
         ("x-amz-client-context" = Option<String>, Header, description = "JSON in base64, passed to a function of Lambda's contract"),
+        ("x-amz-durable-execution-name" = Option<String>, Header, description = "For a durable function: the name of the execution, which makes the call idempotent"),
     ),
     request_body(content = serde_json::Value, description = "The payload"),
     responses(
@@ -121,8 +120,18 @@ pub(crate) async fn invoke(
     let kind = Kind::read(&fields)?;
     let wants_log = log_tail::is_wanted(&fields)?;
     let request = request(&context, (&called, &named), (&fields, payload))?;
+    if !called.function.is_durable() {
+        durable::require_no_name(&fields)?;
+    }
     match kind {
         Kind::DryRun => Ok(dry_run_answer()),
+        _ if called.function.is_durable() => {
+            let waits = kind == Kind::RequestResponse;
+            if !waits {
+                check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;
+            }
+            Box::pin(durable::invoke(&context, request, &fields, waits)).await
+        }
         Kind::Event => {
             check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;
             let now = Wanted::default();

@@ -6,6 +6,7 @@
 
 mod account;
 mod aliases;
+mod answer_headers;
 mod attached;
 mod code;
 mod concurrency;
@@ -15,6 +16,7 @@ mod controls;
 mod defaults;
 mod deploy;
 mod download;
+mod durable;
 mod event_invoke;
 mod function_request;
 mod invoke;
@@ -38,6 +40,7 @@ mod urls;
 mod versions;
 
 pub use context::LambdaCaller;
+pub use durable::DurableOperation;
 pub use log_events::{filter_log_events, is_logs_call};
-pub use request::{add_request_id, is_download, is_path, prepare, read_body};
+pub use request::{add_request_id, is_download, is_invocation, is_path, prepare, read_body};
 pub use routes::{ErrorBody, routes};

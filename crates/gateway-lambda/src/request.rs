@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gateway_core::{Error, Shared, body, headers};
 use http::request::Parts;
-use http::{HeaderMap, Request};
+use http::{HeaderMap, Method, Request};
 use http1::server::Incoming;
 use protocol::{ErrorCode, InvocationId};
 
@@ -20,6 +20,20 @@ pub fn is_path(path: &str) -> bool {
         _ => byte.is_ascii_digit(),
     };
     path.len() > 12 && path.bytes().take(12).enumerate().all(is_valid)
+}
+
+/// Whether a request to one of AWS's paths calls a function.
+pub fn is_invocation(method: &Method, path: &str) -> bool {
+    let mut segments = path.split('/').skip(2);
+    let is_call = matches!(
+        (segments.next(), segments.nth(1), segments.next()),
+        (
+            Some("functions"),
+            Some("invocations" | "response-streaming-invocations"),
+            None
+        )
+    );
+    is_call && method == Method::POST
 }
 
 /// Whether a path is that of a download, whose handler checks the token in it.

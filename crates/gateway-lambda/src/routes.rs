@@ -9,8 +9,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::{
-    account, aliases, concurrency, controls, deploy, download, event_invoke, invoke, layers,
-    mappings, permissions, provisioned, stream, tags, urls, versions,
+    account, aliases, concurrency, controls, deploy, download, durable, event_invoke, invoke,
+    layers, mappings, permissions, provisioned, stream, tags, urls, versions,
 };
 
 /// An error. `x-amzn-errortype` names its type, which decides the fields.
@@ -44,6 +44,7 @@ pub fn routes() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(deploy::update_code))
         .routes(routes!(download::get))
         .merge(layers::routes())
+        .merge(durable::routes())
         .routes(routes!(
             deploy::get_configuration,
             deploy::update_configuration

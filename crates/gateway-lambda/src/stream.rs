@@ -24,9 +24,10 @@ use serde_json::json;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::context::Context;
 use crate::function_request::{FunctionRequest, Qualified};
-use crate::invoke::{self, EXECUTED_VERSION, FUNCTION_ERROR};
+use crate::invoke;
 use crate::log_tail;
 use crate::name::Named;
 

@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | client | bearer token | Origin, Host, token, access, drain, quota, share |
 //! | instance | its token and address | token, address, space, share |
+//! | endpoint of a durable instance | the key in its path, and its address | key, address, operation, in flight, share, body |
 //! | Lambda's API | signature or bearer token | Origin, in flight, Host, key, body, signature, access, share, quota |
 //! | function URL | none, signature or bearer token | URL, share, path, in flight, Host, key, body, signature, access, quota |
 //! | domain | none | challenge, redirect, path, share |
@@ -22,7 +23,7 @@ use gateway_core::invoke::{self, CallerIdentity};
 use gateway_core::shares::{Holder, SharePermit};
 use gateway_core::{AnswerBody, Error, InFlight, Shared, body, headers};
 use gateway_events::{DomainLookup, Target, UrlCall, UrlLookup};
-use gateway_lambda::{self, LambdaCaller};
+use gateway_lambda::{self, DurableOperation, LambdaCaller};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 use http1::server::Incoming;
@@ -31,6 +32,7 @@ use protocol::function_url::AuthType;
 
 use crate::listener::Listener;
 
+mod endpoint;
 mod guard;
 mod host;
 mod instances;
@@ -59,6 +61,8 @@ pub(crate) enum Entrance<'a> {
     Client(Listener),
     /// The inner listener, from this address.
     Instance(&'a dyn Callers, IpAddr, InnerApi),
+    /// The endpoint for Lambda's API that an instance of a durable function has on the inner listener.
+    InstanceEndpoint(&'a dyn Callers, IpAddr),
     /// An operation of AWS Lambda's API.
     Lambda,
     /// `FilterLogEvents` of CloudWatch Logs, with the checks of Lambda's API.
@@ -112,6 +116,9 @@ impl<'a> Entrance<'a> {
     ) -> Self {
         let (method, path) = (&parts.method, parts.uri.path());
         match (listener, callers) {
+            (_, Some(callers)) if endpoint::split(path).is_some() => {
+                Self::InstanceEndpoint(callers, from)
+            }
             (_, Some(callers)) => {
                 Self::Instance(callers, from, InnerApi::of(method, path, &parts.headers))
             }
@@ -159,6 +166,9 @@ impl Guard {
             }
             Entrance::Instance(callers, from, api) => {
                 Box::pin(self.admit_instance(*callers, *from, *api, parts, admission)).await
+            }
+            Entrance::InstanceEndpoint(callers, from) => {
+                Box::pin(self.admit_endpoint((*callers, *from), parts, body, admission)).await
             }
             Entrance::Lambda | Entrance::Logs => {
                 Box::pin(self.admit_lambda(parts, body, admission)).await
@@ -280,12 +290,14 @@ impl Guard {
         admission.is_body_read = true;
         let body = gateway_lambda::read_body(shared, parts, body).await?;
         let (caller, region) = self.verify_signature(unverified, parts, &body).await?;
+        DurableOperation::check(&parts.method, parts.uri.path())?;
         admission.share = shared.enter_call(|| Holder::of(&caller))?;
         admission.quota = self.count(&caller).await?;
         let caller = LambdaCaller {
             caller,
             region,
-            in_flight,
+            sender: None,
+            in_flight: Some(in_flight),
         };
         Ok(Destination::Lambda(Box::new((caller, body))))
     }

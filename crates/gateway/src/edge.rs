@@ -405,7 +405,7 @@ impl Edge {
         if let Ok(accounts) = self.shared.accounts() {
             let (shared, accounts) = (Arc::clone(&self.shared), accounts.clone());
             let interval = self.deletion_interval;
-            let sweep = async move { deletion::sweep(&*shared.node, &accounts, interval).await };
+            let sweep = async move { deletion::sweep(&shared, &accounts, interval).await };
             tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         }
         let sweep = releases::sweep(Arc::clone(&self.shared));

@@ -196,7 +196,7 @@ impl Surface {
                     Box::pin(body::discard(&parts.headers, &mut body)).await;
                 }
                 let shape = match &entrance {
-                    Entrance::FunctionUrl(_) => Shape::Aws,
+                    Entrance::FunctionUrl(_) | Entrance::InstanceEndpoint(..) => Shape::Aws,
                     Entrance::Instance(.., api) => api.shape(),
                     _ => self.shape(parts.uri.path()),
                 };
@@ -219,7 +219,7 @@ impl Surface {
             response = response.map(|body| admission.share.hold(body));
         }
         match entrance {
-            Entrance::Lambda | Entrance::Logs => {
+            Entrance::Lambda | Entrance::Logs | Entrance::InstanceEndpoint(..) => {
                 gateway_lambda::add_request_id(response.headers_mut(), &id);
             }
             Entrance::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
@@ -411,7 +411,7 @@ impl Surface {
     /// The error format of the API that a path belongs to.
     fn shape(&self, path: &str) -> Shape {
         match self.listener {
-            Listener::Functions if gateway_lambda::is_path(path) => Shape::Aws,
+            Listener::Functions | Listener::Inner if gateway_lambda::is_path(path) => Shape::Aws,
             Listener::Functions | Listener::Inner => Shape::Functions,
             Listener::Events | Listener::Config | Listener::Http | Listener::Https => {
                 Shape::EventGateway

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use protocol::function::{TOKEN_VARIABLE, URL_VARIABLE};
+use protocol::function::{ENDPOINT_PREFIX, TOKEN_VARIABLE, URL_VARIABLE};
 use protocol::invocation::Chain;
 use protocol::{Function, FunctionId, Space};
 use sha2::{Digest, Sha256};
@@ -19,6 +19,8 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{SetOnce, mpsc};
 
 use crate::output::RunningInvocations;
+
+mod durable;
 
 /// How long a call waits until its instance's address and invocations are known, which is right after the start.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,6 +51,7 @@ pub struct Instance {
     pub space: Space,
     /// Its function.
     pub function_id: FunctionId,
+    is_durable: bool,
     address: SetOnce<IpAddr>,
     running: SetOnce<Arc<RunningInvocations>>,
 }
@@ -61,6 +64,8 @@ pub(crate) struct InstanceToken {
     token: String,
     digest: TokenDigest,
     instance: Arc<Instance>,
+    /// What AWS's clients need in an instance of a durable function.
+    aws_variables: Vec<(&'static str, String)>,
 }
 
 /// What a later generation of the node needs to accept a token. It does not reveal the token.
@@ -89,6 +94,15 @@ impl Callers {
     /// Finds the running instance that a token was made for.
     pub fn find(&self, token: &[u8]) -> Option<Arc<Instance>> {
         self.0.instances.lock().get(&digest(token)).cloned()
+    }
+
+    /// Finds the running instance of a durable function by the key in its endpoint for Lambda's API. That is the digest of its token,
+    /// since AWS's clients write the endpoint into error messages.
+    pub fn find_by_endpoint(&self, key: &str) -> Option<Arc<Instance>> {
+        let mut digest = TokenDigest::default();
+        hex::decode_to_slice(key, &mut digest).ok()?;
+        let instance = self.0.instances.lock().get(&digest).cloned();
+        instance.filter(|instance| instance.is_durable)
     }
 
     /// Makes the token of a new process.
@@ -173,6 +187,7 @@ impl Callers {
         let instance = Arc::new(Instance {
             space: function.space.clone(),
             function_id: function.function_id.clone(),
+            is_durable: function.is_durable(),
             address: SetOnce::new(),
             running: SetOnce::new(),
         });
@@ -180,8 +195,10 @@ impl Callers {
             .instances
             .lock()
             .insert(digest, Arc::clone(&instance));
+        let endpoint = || format!("{url}{ENDPOINT_PREFIX}{}", hex::encode(digest));
         InstanceToken {
             callers: self.clone(),
+            aws_variables: durable::variables(function, endpoint),
             url,
             token: String::new(),
             digest,
@@ -231,8 +248,13 @@ impl InstanceToken {
     }
 
     /// The variables of the instance's environment.
-    pub(crate) fn variables(&self) -> [(&str, &str); 2] {
-        [(URL_VARIABLE, &self.url), (TOKEN_VARIABLE, &self.token)]
+    pub(crate) fn variables(&self) -> Vec<(&str, &str)> {
+        let own = [(URL_VARIABLE, &*self.url), (TOKEN_VARIABLE, &*self.token)];
+        let of_aws = self
+            .aws_variables
+            .iter()
+            .map(|(name, value)| (*name, &**value));
+        own.into_iter().chain(of_aws).collect()
     }
 }
 

@@ -87,6 +87,8 @@ pub enum Origin {
     Execution(ExecutionId),
     /// It tells a destination that a delivery or an execution ended; this is the id of what ended.
     End(DeliveryId),
+    /// It says that this workflow has work that is due, and carries nothing.
+    Workflow(ExecutionId),
 }
 
 /// The right to make a delivery. It ends with [`Queue::settle`], or is lost when it is not extended in time.
@@ -462,6 +464,7 @@ impl fmt::Display for Origin {
             Self::Subscription(id) => write!(f, "subscription {id}"),
             Self::Execution(id) => write!(f, "execution {id}"),
             Self::End(id) => write!(f, "the end of {id}"),
+            Self::Workflow(id) => write!(f, "workflow {id}"),
         }
     }
 }

@@ -22,6 +22,7 @@ use crate::{ArchiveRecord, Error, ImageRuntime, ObjectStore, Peers};
 mod blobs;
 mod bytecode;
 mod code;
+mod content;
 mod evacuate;
 mod fetch;
 mod images;

@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use vault::Vault;
+use workflows::Workflows;
 
 use super::drainer::{self, Drainer};
 use super::{Node, NodeHandle, StartError};
@@ -40,6 +41,9 @@ const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the gauges of the processors are set.
 const PROCESSORS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// In a debug build, this variable lets superseded invocations of workflows write, which the chaos checker must notice.
+const NO_FENCING: &str = "WORKFLOW_FAULT_NO_FENCING";
 
 /// The bound ports of a node.
 struct Ports {
@@ -139,8 +143,9 @@ impl Startup<'_> {
         let queue = Arc::clone(queues.custom());
         self.spawn(report_delivery_problems(queue, Arc::clone(&membership)));
         self.spawn(report_processors(control.view.clone()));
-        let events = self.start_events(queues, control, &plugins, destinations);
         let paused = watch::Sender::new(drainer::was_drained(self.settings));
+        let workflows = self.start_workflows(control, &queues, paused.subscribe());
+        let events = self.start_events(queues, (control, workflows), &plugins, destinations);
         let scheduler = self.start_scheduler(control, &membership, &events, paused.subscribe());
         let sqs: Arc<dyn sources::SqsApi> = Arc::new(wire::Sqs(self.aws.clone()));
         let event_sources =
@@ -315,7 +320,7 @@ impl Startup<'_> {
     fn start_events(
         &self,
         queues: Queues,
-        control: &Control,
+        (control, workflows): (&Control, Arc<Workflows>),
         plugins: &wire::Plugins,
         destinations: Destinations,
     ) -> Events {
@@ -328,13 +333,39 @@ impl Startup<'_> {
         );
         let events = queues.start(
             settings,
-            (control, executions.clone()),
+            (control, executions.clone(), workflows),
             plugins,
             destinations,
         );
         self.spawn(executions.run_maintenance(Arc::clone(&events.emitter) as _));
         self.spawn(Arc::clone(&events.emitter).sweep_event_keys());
         events
+    }
+
+    fn start_workflows(
+        &self,
+        control: &Control,
+        queues: &Queues,
+        paused: watch::Receiver<bool>,
+    ) -> Arc<Workflows> {
+        let workflows = Arc::new(Workflows::new(workflows::Args {
+            settings: self.settings.workflows.clone(),
+            lambda: self.settings.lambda.clone(),
+            node_name: Arc::clone(&control.node_name),
+            store: Arc::clone(&self.store),
+            queue: Arc::clone(queues.custom()),
+            registry: control.registry.clone(),
+            packages: control.catalog.packages().cloned(),
+            is_fenced: !cfg!(debug_assertions) || std::env::var_os(NO_FENCING).is_none(),
+        }));
+        control
+            .invoker
+            .set_workflows(Arc::downgrade(&workflows) as _);
+        let maintained = Arc::clone(&workflows);
+        self.spawn(Box::pin(
+            async move { maintained.run_maintenance(paused).await },
+        ));
+        workflows
     }
 
     fn start_scheduler(

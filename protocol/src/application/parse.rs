@@ -138,6 +138,7 @@ impl ReleasedFunction {
             scaling: None,
             delivery: None,
             event_format: None,
+            durable: None,
             ..self.record.clone()
         };
         match &mut record.provider {

@@ -12,10 +12,10 @@ use super::cloud::check_url;
 use super::headers::read_headers;
 use super::{
     AwsCredentials, AwsFirehoseProvider, AwsKinesisProvider, AwsLambdaProvider, AwsSqsProvider,
-    AzureFunctionProvider, ContainerProvider, Contract, DeliverySpec, EventFormat, Function,
-    GcloudFunctionProvider, HttpProvider, LAMBDA_VARIABLES, LimitsSpec, OpenWhiskProvider,
-    ProcessProvider, Provider, SECRETS_VARIABLE, SandboxSpec, ScalingSpec, TOKEN_VARIABLE, TYPES,
-    URL_VARIABLE,
+    AzureFunctionProvider, ContainerProvider, Contract, DeliverySpec, DurableSpec, EventFormat,
+    Function, GcloudFunctionProvider, HttpProvider, LAMBDA_VARIABLES, LimitsSpec,
+    OpenWhiskProvider, ProcessProvider, Provider, SECRETS_VARIABLE, SandboxSpec, ScalingSpec,
+    TOKEN_VARIABLE, TYPES, URL_VARIABLE,
 };
 use crate::id::{FunctionId, InvalidId, Space};
 use crate::json::{self, Sent as SentValue};
@@ -81,6 +81,8 @@ struct Sent {
     placement: Option<BTreeMap<String, String>>,
     #[serde(default)]
     event_format: Option<EventFormat>,
+    #[serde(default, deserialize_with = "super::durable::read")]
+    durable: Option<DurableSpec>,
     #[serde(default)]
     metadata: Option<BTreeMap<String, String>>,
 }
@@ -134,6 +136,7 @@ impl Function {
             sandbox: sent.sandbox,
             placement: sent.placement.unwrap_or_default(),
             event_format: sent.event_format,
+            durable: sent.durable,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
         };
         function.check_ranges()?;
@@ -141,6 +144,7 @@ impl Function {
         function.check_freeze()?;
         function.check_user()?;
         function.check_placement()?;
+        function.check_durable()?;
         Ok((function, unknown))
     }
 
@@ -172,7 +176,8 @@ impl Function {
         Ok(())
     }
 
-    fn env(&self) -> Option<&BTreeMap<String, String>> {
+    /// The variables that it sets; `None` for remote types.
+    pub fn env(&self) -> Option<&BTreeMap<String, String>> {
         match &self.provider {
             Provider::Container(provider) => Some(&provider.env),
             Provider::Process(provider) => Some(&provider.env),
@@ -258,7 +263,12 @@ pub(crate) fn check_retry_on(statuses: Option<&[u16]>) -> Result<(), Invalid> {
     }
 }
 
-fn check_range(field: &str, value: Option<u32>, min: u32, max: u32) -> Result<(), Invalid> {
+pub(super) fn check_range(
+    field: &str,
+    value: Option<u32>,
+    min: u32,
+    max: u32,
+) -> Result<(), Invalid> {
     match value {
         Some(value) if !(min..=max).contains(&value) => Err(Invalid(format!(
             "{field} is {value}, expected {min} to {max}"

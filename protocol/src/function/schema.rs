@@ -8,7 +8,7 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::{
     AwsFirehoseProvider, AwsKinesisProvider, AwsLambdaProvider, AwsSqsProvider,
-    AzureFunctionProvider, ContainerProvider, DeliverySpec, EventFormat, Function,
+    AzureFunctionProvider, ContainerProvider, DeliverySpec, DurableSpec, EventFormat, Function,
     GcloudFunctionProvider, HttpProvider, LimitsSpec, OpenWhiskProvider, ProcessProvider,
     SandboxSpec, ScalingSpec,
 };
@@ -45,6 +45,8 @@ struct Record {
     placement: Option<BTreeMap<String, String>>,
     /// The form in which it gets events.
     event_format: Option<EventFormat>,
+    /// Set if each call starts a workflow.
+    durable: Option<DurableSpec>,
     /// Names and values that the owner attaches.
     metadata: Option<BTreeMap<String, String>>,
 }

@@ -6,6 +6,9 @@ pub const URL_VARIABLE: &str = "HEARTH_URL";
 /// The environment variable with the token that an instance sends in these calls. The node sets it; a record cannot.
 pub const TOKEN_VARIABLE: &str = "HEARTH_TOKEN";
 
+/// Precedes an instance's key in the path of `AWS_ENDPOINT_URL_LAMBDA`, which the node sets for durable functions.
+pub const ENDPOINT_PREFIX: &str = "/lambda/";
+
 /// The environment variable with the directory of an instance's secret files. The node sets it; a record cannot.
 pub const SECRETS_VARIABLE: &str = "HEARTH_SECRETS";
 

@@ -231,7 +231,11 @@ fn skip_refused(result: Result<(), Error>) -> Result<(), Error> {
         Ok(())
         | Err(
             Error::NotFound { .. }
-            | Error::Version(VersionError::InUse { .. } | VersionError::NotFound { .. }),
+            | Error::Version(
+                VersionError::InUse { .. }
+                | VersionError::HasWorkflows { .. }
+                | VersionError::NotFound { .. },
+            ),
         ) => Ok(()),
         Err(
             error @ (Error::Store(StoreError::Unavailable { .. })

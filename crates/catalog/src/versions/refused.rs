@@ -35,6 +35,16 @@ pub enum VersionError {
         /// The aliases.
         aliases: String,
     },
+    /// There are workflows that run the version.
+    #[error(
+        "Version {version} of function \"{function}\" cannot be deleted because it has running workflows."
+    )]
+    HasWorkflows {
+        /// The function.
+        function: String,
+        /// The version.
+        version: Version,
+    },
     /// The function has no such alias.
     #[error("Alias \"{name}\" of function \"{function}\" not found.")]
     AliasNotFound {
@@ -138,6 +148,7 @@ impl VersionError {
             }
             Self::TooMany { .. }
             | Self::InUse { .. }
+            | Self::HasWorkflows { .. }
             | Self::AliasInUse { .. }
             | Self::AliasExists { .. }
             | Self::AliasChanged { .. }

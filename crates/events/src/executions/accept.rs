@@ -274,6 +274,7 @@ impl Executions {
                 told: Vec::new(),
                 retry_of: new.retry_of,
                 retried_as: None,
+                workflow: None,
             },
             claim: 1,
             attempts_used: 0,

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Accepted, Claim, Error, IdempotencyKey, NewExecution};
 use crate::emit::Emitter;
+use crate::loops;
 use crate::node::loaded;
 
 /// A caller's options for an asynchronous invocation.
@@ -101,6 +102,9 @@ pub async fn submit(
     let accepted_at = SystemTime::now();
     let delay_max = executions.settings().delay_max;
     let not_before = options.start.not_before(accepted_at, delay_max)?;
+    if function.is_durable() {
+        return Box::pin(start_workflow(emitter, &request, options, not_before)).await;
+    }
     let own_age_max = qualified_age_max(emitter, &request, qualifier.as_ref());
     let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
     let key = options.key.as_deref();
@@ -136,6 +140,38 @@ pub async fn submit(
             let status = enqueue(emitter, claim, call, accepted_at, not_before).await?;
             Ok((id, Some(status)))
         }
+    }
+}
+
+/// The execution of a durable function is a workflow, and its idempotency key is the workflow's name.
+async fn start_workflow(
+    emitter: &Emitter,
+    request: &invoker::Request,
+    options: &Options,
+    not_before: Option<SystemTime>,
+) -> Result<(ExecutionId, Option<Status>), Error> {
+    if options.callback.is_some() {
+        let why = "callback is set, expected none for a durable function: notify from a step of the workflow";
+        return Err(refused(ErrorCode::InvalidRequest, why.to_owned()));
+    }
+    let mut request = request.clone();
+    request.trace.chain = match not_before {
+        Some(_) => None,
+        None => Some(loops::next_hop(
+            request.trace.chain.as_deref(),
+            &*function(emitter, &request)?,
+            0,
+        )?),
+    };
+    let name = options.key.as_deref().map(workflows::Start::name_of_key);
+    match emitter
+        .workflows()?
+        .start(&request, workflows::Start { name, not_before })
+        .await
+    {
+        Ok(head) => Ok((head.id, Some(head.status.of_execution()))),
+        Err(workflows::Error::NameTaken { id, .. }) => Err(Error::KeyReused(id)),
+        Err(error) => Err(Failure::from(error).into()),
     }
 }
 

@@ -60,6 +60,7 @@ impl Executions {
                 told: Vec::new(),
                 retry_of: None,
                 retried_as: None,
+                workflow: None,
             },
             claim: 1,
             attempts_used: 0,

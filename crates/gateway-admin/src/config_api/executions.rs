@@ -14,7 +14,10 @@ use protocol::{Execution, ExecutionId, FunctionId, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use workflows::ErrorObject;
+
 use super::JsonLine;
+use super::workflows::{add_to_page, detail, find};
 
 /// The default and the maximum number of executions on a page.
 const PAGE_LEN: usize = 100;
@@ -25,7 +28,7 @@ const PAGE_LEN_MAX: usize = 1_000;
 #[serde(untagged)]
 #[schema(as = ExecutionError)]
 #[expect(dead_code, reason = "only describes the errors")]
-enum ErrorBody {
+pub(super) enum ErrorBody {
     Functions(InvokeError),
     Config(Errors),
 }
@@ -82,11 +85,7 @@ impl Page {
         shared: &Shared,
         space: &Space,
     ) -> Result<api::Executions, Error> {
-        let limit = self.limit.unwrap_or(PAGE_LEN);
-        if !(1..=PAGE_LEN_MAX).contains(&limit) {
-            let why = format!("limit is {limit}, expected 1 to {PAGE_LEN_MAX}");
-            return Err(Error::invalid(why));
-        }
+        let limit = page_len(self.limit)?;
         let function_id = self.function.map(|id| id.parse::<FunctionId>());
         let function_id = function_id.transpose();
         let function_id =
@@ -99,7 +98,8 @@ impl Page {
         let after = self.after.as_deref().map(parse_id).transpose();
         let after = after.map_err(|why| Error::invalid(format!("after: {why}")))?;
         let executions = shared.emitter.executions();
-        Ok(executions.list(space, &filter, after, limit).await?)
+        let page = executions.list(space, &filter, after, limit).await?;
+        add_to_page(shared, (space, &filter), (after, limit), page).await
     }
 }
 
@@ -120,8 +120,21 @@ pub(super) async fn read(
     Segments((space, id)): Segments<(String, String)>,
 ) -> Result<JsonLine<api::ExecutionDetail>, Error> {
     let (space, id) = parse_path(&space, &id)?;
-    let (execution, result) = shared.emitter.executions().get(&space, id).await?;
-    let payload = shared.emitter.executions().payload(&execution).await?;
+    let executions = shared.emitter.executions();
+    let found = executions.get(&space, id).await;
+    if let Err(executions::Error::NotFound { .. }) = found
+        && let Some(workflows) = find(&shared, &space, id).await?
+    {
+        let bytes_max =
+            usize::try_from(executions.settings().result_max.as_u64()).unwrap_or(usize::MAX);
+        return Ok(JsonLine(
+            workflows
+                .read(&space, id, |state| detail(state, bytes_max))
+                .await?,
+        ));
+    }
+    let (execution, result) = found?;
+    let payload = executions.payload(&execution).await?;
     let function_id = &execution.function_id;
     let logs = format!("/v1/spaces/{space}/functions/{function_id}/logs?invocation={id}");
     Ok(JsonLine(api::ExecutionDetail {
@@ -150,7 +163,16 @@ pub(super) async fn cancel(
     Segments((space, id)): Segments<(String, String)>,
 ) -> Result<JsonLine<Execution>, Error> {
     let (space, id) = parse_path(&space, &id)?;
-    let (execution, notification) = shared.emitter.executions().cancel(&space, id).await?;
+    let cancelled = shared.emitter.executions().cancel(&space, id).await;
+    if let Err(executions::Error::NotFound { .. }) = cancelled
+        && let Some(workflows) = find(&shared, &space, id).await?
+    {
+        let error = ErrorObject::new("Execution.Stopped", "the execution was cancelled");
+        return Ok(JsonLine(
+            workflows.stop(&space, id, &error).await?.to_execution(),
+        ));
+    }
+    let (execution, notification) = cancelled?;
     let Some(notification) = notification else {
         return Ok(JsonLine(execution));
     };
@@ -193,6 +215,10 @@ pub(super) async fn retry(
     if shared.closing.is_cancelled() {
         return Err(Error::draining());
     }
+    if find(&shared, &space, id).await?.is_some() {
+        let why = "it is a workflow, whose steps would run again: start another".to_owned();
+        return Err(executions::Error::NotRetryable { id, why }.into());
+    }
     let (execution, status) =
         executions::retry(&shared.emitter, &space, id, shared.queued_age_max).await?;
     Ok((
@@ -201,13 +227,22 @@ pub(super) async fn retry(
     ))
 }
 
-fn parse_path(space: &str, id: &str) -> Result<(Space, ExecutionId), Error> {
+pub(super) fn page_len(limit: Option<usize>) -> Result<usize, Error> {
+    let limit = limit.unwrap_or(PAGE_LEN);
+    if !(1..=PAGE_LEN_MAX).contains(&limit) {
+        let why = format!("limit is {limit}, expected 1 to {PAGE_LEN_MAX}");
+        return Err(Error::invalid(why));
+    }
+    Ok(limit)
+}
+
+pub(super) fn parse_path(space: &str, id: &str) -> Result<(Space, ExecutionId), Error> {
     let space = parse_space(space)?;
     let id = parse_id(id).map_err(Error::invalid)?;
     Ok((space, id))
 }
 
-fn parse_space(space: &str) -> Result<Space, Error> {
+pub(super) fn parse_space(space: &str) -> Result<Space, Error> {
     let parsed = space.parse::<Space>();
     parsed.map_err(|error| Error::invalid(format!("space: {error}")))
 }

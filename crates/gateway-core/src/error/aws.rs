@@ -14,7 +14,9 @@ const ERROR_TYPE: HeaderName = HeaderName::from_static("x-amzn-errortype");
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     AccessDenied,
+    CallbackTimeout,
     CodeStorageExceeded,
+    DurableExecutionAlreadyStarted,
     ExpiredToken,
     IncompleteSignature,
     InvalidParameterValue,
@@ -41,6 +43,10 @@ impl Kind {
         match self {
             Self::AccessDenied => ("AccessDeniedException", 403),
             Self::CodeStorageExceeded => ("CodeStorageExceededException", 400),
+            Self::CallbackTimeout => ("CallbackTimeoutException", 400),
+            Self::DurableExecutionAlreadyStarted => {
+                ("DurableExecutionAlreadyStartedException", 409)
+            }
             Self::ExpiredToken => ("ExpiredTokenException", 403),
             Self::IncompleteSignature => ("IncompleteSignatureException", 400),
             Self::InvalidParameterValue => ("InvalidParameterValueException", 400),
@@ -78,7 +84,10 @@ impl Kind {
                 ErrorCode::InvalidRequest
             }
             Self::MethodNotAllowed => ErrorCode::MethodNotAllowed,
-            Self::PreconditionFailed | Self::ResourceConflict => ErrorCode::Conflict,
+            Self::CallbackTimeout
+            | Self::DurableExecutionAlreadyStarted
+            | Self::PreconditionFailed
+            | Self::ResourceConflict => ErrorCode::Conflict,
             Self::RequestEntityTooLarge => ErrorCode::PayloadTooLarge,
             Self::ResourceNotFound => ErrorCode::FunctionNotFound,
             Self::PolicyLengthExceeded => ErrorCode::InvalidRequest,
@@ -90,10 +99,12 @@ impl Kind {
         }
     }
 
-    /// The error's body. AWS's model names the message `Message` for two types, and AWS's front end for two without `Type`.
+    /// The error's body. AWS's model names the message `Message` for some types, and AWS's front end for two without `Type`.
     fn body(self, message: &str, reason: Option<&str>) -> serde_json::Value {
         match self {
-            Self::ResourceNotFound => json!({"Type": "User", "Message": message}),
+            Self::CallbackTimeout
+            | Self::DurableExecutionAlreadyStarted
+            | Self::ResourceNotFound => json!({"Type": "User", "Message": message}),
             Self::Service => json!({"Type": "Service", "Message": message}),
             Self::TooManyRequests => {
                 json!({"Type": "User", "message": message, "Reason": reason})

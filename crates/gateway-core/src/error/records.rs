@@ -54,6 +54,19 @@ impl From<executions::Error> for Error {
     }
 }
 
+impl From<workflows::Error> for Error {
+    fn from(error: workflows::Error) -> Self {
+        match error {
+            workflows::Error::NameTaken { .. } => Self::aws(
+                super::AwsKind::DurableExecutionAlreadyStarted,
+                error.to_string(),
+            ),
+            workflows::Error::Store(error) => store_error(&error),
+            error => Failure::from(error).into(),
+        }
+    }
+}
+
 impl From<backups::Error> for Error {
     fn from(error: backups::Error) -> Self {
         match &error {

@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 use gateway_core::{Error, Shape, headers, invoke};
 use http::{HeaderMap, HeaderValue, Method, header};
-use protocol::Space;
 use protocol::invocation::Chain;
+use protocol::{FunctionId, Space};
 
 use super::guard::token;
 
@@ -27,6 +27,18 @@ pub trait Callers: Send + Sync + fmt::Debug + 'static {
         from: IpAddr,
         traceparent: Option<&str>,
     ) -> Result<CallingInstance, UnknownCaller>;
+
+    /// Finds the function of the durable instance that has this key in its endpoint for Lambda's API, and this address.
+    ///
+    /// # Errors
+    /// When there is none.
+    async fn identify_endpoint(
+        &self,
+        _key: &str,
+        _from: IpAddr,
+    ) -> Result<(Space, FunctionId), UnknownCaller> {
+        Err(UnknownCaller::UnknownToken)
+    }
 }
 
 /// The instance that sent a request.
@@ -119,10 +131,14 @@ pub(super) async fn identify(
         .get("traceparent")
         .and_then(|value| value.to_str().ok());
     let instance = callers.identify(token, from, traceparent).await;
-    instance.map_err(|unknown| match unknown {
+    instance.map_err(refuse)
+}
+
+pub(super) fn refuse(unknown: UnknownCaller) -> Error {
+    match unknown {
         UnknownCaller::UnknownToken => Error::unknown_instance(),
         UnknownCaller::OtherAddress => Error::wrong_instance_address(),
-    })
+    }
 }
 
 #[cfg(test)]

@@ -4,16 +4,16 @@ use accounts::Caller;
 use http::{Method, Uri};
 use protocol::Space;
 
-use super::required_access::QUERIES;
+use super::required_access::{QUERIES, is_progress};
 use crate::listener::Listener;
 
-/// Whether a request may change something. All do, except reads, invocations, events, and the steps of a session.
+/// Whether a request may change something. All do, except reads, invocations, events, the progress of workflows, and the steps of a session.
 pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool {
     let is_managing = matches!(
         listener,
         Listener::Config | Listener::Functions | Listener::Inner
     );
-    if !is_managing || method.is_safe() {
+    if !is_managing || method.is_safe() || is_progress(method, path) {
         return false;
     }
     let (is_post, is_lambda) = (*method == Method::POST, gateway_lambda::is_path(path));
@@ -26,9 +26,9 @@ pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool
         ] if is_lambda => !is_post,
         ["api", "v1", "functions", _, ..]
         | ["api", "v1", "users", "login" | "refresh" | "logout"] => !is_post,
-        ["v1", "spaces", _, "functions", _, "check"] | ["v1", "spaces", _, "missing-blobs"] => {
-            !is_post
-        }
+        ["v1", "spaces", _, "functions", _, "check"]
+        | ["v1", "spaces", _, "missing-blobs"]
+        | ["v1", "spaces", _, "executions", "callbacks", _, _] => !is_post,
         ["v1", "spaces", _, ref below @ ..] => {
             !(is_post && QUERIES.contains(&below.join("/").as_str()))
         }

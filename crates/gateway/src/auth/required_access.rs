@@ -3,6 +3,7 @@
 
 use accounts::Scope;
 use gateway_core::invoke;
+use gateway_lambda::DurableOperation;
 use http::Method;
 use protocol::Space;
 
@@ -70,12 +71,22 @@ fn functions_api_access(method: &Method, path: &str) -> RequiredAccess {
 
 /// For AWS's API, whose space is that of the access key.
 fn aws_access(method: &Method, path: &str) -> RequiredAccess {
-    let is_call =
-        path.ends_with("/invocations") || path.ends_with("/response-streaming-invocations");
+    let is_call = path.ends_with("/invocations")
+        || path.ends_with("/response-streaming-invocations")
+        || is_progress(method, path);
     match is_call && *method == Method::POST {
         true => RequiredAccess::Any(Scope::Invoke),
         false => RequiredAccess::Any(scope(method)),
     }
+}
+
+/// Whether a request of AWS's API continues a workflow, which is like an invocation.
+pub(super) fn is_progress(method: &Method, path: &str) -> bool {
+    let operation = DurableOperation::of(method, path);
+    matches!(
+        operation,
+        Some(DurableOperation::Checkpoint | DurableOperation::Callback)
+    )
 }
 
 /// For the paths under `/api/v1`.
@@ -129,6 +140,13 @@ fn space_access(method: &Method, path: &str) -> Option<RequiredAccess> {
     let is_below = |root: &str| below.is_some_and(|below| is_under(below, root));
     if *method == Method::POST && below.is_some_and(|below| QUERIES.contains(&below)) {
         return Some(RequiredAccess::Query(space));
+    }
+    if *method == Method::POST
+        && below.is_some_and(|below| {
+            below.starts_with("executions/callbacks/") && below.split('/').count() == 4
+        })
+    {
+        return Some(RequiredAccess::Space(space, Scope::Invoke));
     }
     if is_read(method) && (is_below("archives") || is_below("blobs")) {
         return Some(RequiredAccess::Code(space));

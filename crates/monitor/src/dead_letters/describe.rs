@@ -42,7 +42,7 @@ fn to_api(dead: &DlqEntry) -> (api::DeadLetter, Option<Event>) {
         alias: delivery.alias.clone(),
         subscription_id: match &delivery.origin {
             Origin::Subscription(id) => Some(id.to_string()),
-            Origin::Execution(_) | Origin::End(_) => None,
+            Origin::Execution(_) | Origin::End(_) | Origin::Workflow(_) => None,
         },
         destination,
         event_id: event_text(|event| &event.id).unwrap_or_default(),

@@ -72,6 +72,9 @@ pub(super) struct Row {
     /// Instead of either.
     #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
     pub(super) end_of: Option<Id>,
+    /// Instead of any of these.
+    #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
+    pub(super) workflow_id: Option<ExecutionId>,
     #[serde(rename = "o")]
     pub(super) ordinal: u32,
     #[serde(rename = "t")]
@@ -126,7 +129,11 @@ impl Row {
         let subscription = self.subscription_id.clone().map(Origin::Subscription);
         let execution = || self.execution_id.map(Origin::Execution);
         let end = || self.end_of.map(|Id(id)| Origin::End(id));
-        subscription.or_else(execution).or_else(end)
+        let workflow = || self.workflow_id.map(Origin::Workflow);
+        subscription
+            .or_else(execution)
+            .or_else(end)
+            .or_else(workflow)
     }
 }
 
@@ -172,10 +179,11 @@ impl<'a> Put<'a> {
             }
             let event = index(put.events.len() - 1);
             let not_before = delivery.not_before.map(micros);
-            let (subscription_id, execution_id, end_of) = match &delivery.origin {
-                Origin::Subscription(id) => (Some(id.clone()), None, None),
-                Origin::Execution(id) => (None, Some(*id), None),
-                Origin::End(id) => (None, None, Some(Id(*id))),
+            let (subscription_id, execution_id, end_of, workflow_id) = match &delivery.origin {
+                Origin::Subscription(id) => (Some(id.clone()), None, None, None),
+                Origin::Execution(id) => (None, Some(*id), None, None),
+                Origin::End(id) => (None, None, Some(Id(*id)), None),
+                Origin::Workflow(id) => (None, None, None, Some(*id)),
             };
             put.deliveries.push(Row {
                 id: Id(delivery.id),
@@ -186,6 +194,7 @@ impl<'a> Put<'a> {
                 subscription_id,
                 execution_id,
                 end_of,
+                workflow_id,
                 ordinal: delivery.ordinal,
                 accepted_at: micros(delivery.accepted_at),
                 not_before,
@@ -356,6 +365,7 @@ mod tests {
         for origin in [
             Origin::Execution(ExecutionId::at(SystemTime::now())),
             Origin::End(DeliveryId::random()),
+            Origin::Workflow(ExecutionId::at(SystemTime::now())),
         ] {
             let written = Delivery {
                 id: DeliveryId::random(),

@@ -68,7 +68,8 @@ impl<'a> Attempt<'a> {
             ..
         } = self.leased;
         let is_needed = |max| handling.is_suspect || attempts + 1 >= max;
-        !matches!(delivery.origin, Origin::Execution(_)) && self.attempts_max.is_some_and(is_needed)
+        !matches!(delivery.origin, Origin::Execution(_) | Origin::Workflow(_))
+            && self.attempts_max.is_some_and(is_needed)
     }
 
     pub(super) fn is_started(&self) -> bool {

@@ -112,7 +112,10 @@ impl Packages {
         }
     }
 
-    async fn read_pages<R: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<R>, Error> {
+    pub(super) async fn read_pages<R: DeserializeOwned>(
+        &self,
+        prefix: &str,
+    ) -> Result<Vec<R>, Error> {
         let (mut records, mut after) = (Vec::new(), None::<String>);
         loop {
             let store = &self.0.args.store;

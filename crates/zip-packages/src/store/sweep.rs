@@ -7,6 +7,7 @@ use config::Revision;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use futures_util::future::join;
 use protocol::package::LayerVersion;
+use protocol::workflow::ARCHIVES_PREFIX;
 use protocol::{Function, PublishedVersion, Record, Space};
 use support::clock::now_ms;
 use support::failure_log::{FailureLog, FailureSummary};
@@ -186,6 +187,10 @@ impl Packages {
         functions.extend(versions.into_iter().map(|version| version.function));
         for layer in self.list::<LayerVersion>(space).await? {
             in_use.archives.insert(file_name(space, &layer.content));
+        }
+        let of_workflows = format!("{ARCHIVES_PREFIX}{space}/");
+        for archive in self.read_pages(&of_workflows).await? {
+            in_use.archives.insert(file_name(space, &archive));
         }
         for function in &functions {
             let copies = self.compiled_trees(function).into_iter();

@@ -396,6 +396,24 @@ pub const METERS: &[Meter] = &[
         "asynchronous invocations that this node accepted, and those that it ended, by status",
     ),
     counter(
+        "hearth_workflows_total",
+        &[(
+            "status",
+            &["running", "succeeded", "failed", "timed_out", "stopped"],
+        )],
+        "workflows that this node started (`running`), and those that it ended, by status",
+    ),
+    counter(
+        "hearth_workflow_checkpoints_total",
+        &[],
+        "checkpoints of workflows that this node acknowledged",
+    ),
+    gauge(
+        "hearth_workflow_store_bytes",
+        &[],
+        "size of the workflows of all nodes and spaces, which `workflows.bytes_max` limits",
+    ),
+    counter(
         "hearth_execution_payloads_dropped_total",
         &[],
         "payloads of failed executions that were dropped because there were too many (`executions.payloads_len_max`, `executions.payloads_bytes_max`)",

@@ -1,0 +1,63 @@
+//! Starts workflows for events and asynchronous invocations, and calls functions for them.
+
+use actors::invoker::{Completed, Request, StartGate};
+use async_trait::async_trait;
+use protocol::{Event, Failure};
+use queue::{Delivery, Leased};
+use workflows::{Error, Start};
+
+use crate::callee::Callee;
+use crate::emit::Emitter;
+use crate::node::{Node, admit};
+
+/// Calls functions for the delivery of a workflow.
+pub(crate) struct Functions<'a> {
+    pub(crate) node: &'a dyn Node,
+    pub(crate) leased: &'a Leased,
+}
+
+#[async_trait]
+impl workflows::Call for Functions<'_> {
+    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
+        let current = Callee::of(&self.node.registry(), &self.leased.delivery)?.current;
+        let _admitted = admit(self.node, &current, self.leased).await?;
+        let outcome = self.node.invoke_job(request, gate).await;
+        outcome.map_err(|failed| failed.failure)
+    }
+}
+
+/// Starts the one workflow of an event, however often that is delivered or emitted.
+///
+/// # Errors
+/// When it is not known to be started.
+pub(crate) async fn start(
+    emitter: &Emitter,
+    delivery: &Delivery,
+    event: &Event,
+    request: &Request,
+) -> Result<Completed, Failure> {
+    let workflows = emitter.workflows()?;
+    // With the data, so that a sender that repeats its ids loses nothing.
+    let (origin, data) = (
+        delivery.origin.to_string(),
+        event.plain().data.bare_bytes(&event.data_type),
+    );
+    let parts = [
+        origin.as_bytes(),
+        event.source().as_bytes(),
+        event.id.as_bytes(),
+        &data[..],
+    ];
+    let start = Start {
+        name: Some(Start::hashed_name("event", &parts)),
+        not_before: None,
+    };
+    let id = match workflows.start(request, start).await {
+        Ok(head) => head.id,
+        // The time of an event can differ between its copies.
+        Err(Error::NameTaken { id, .. }) => id,
+        Err(error) => return Err(error.into()),
+    };
+    let body = serde_json::json!({"execution": id}).to_string();
+    Ok(workflows.completed(body.into()))
+}

@@ -1,0 +1,224 @@
+//! What executions have if they are workflows: a timeline and callbacks. The functions API has the same routes.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use events::content;
+use events::executions::Filter;
+use gateway_core::{Error, Query, Segments, Shared, body};
+use protocol::workflow::Timeline;
+use protocol::{ExecutionId, Space, api};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use workflows::{CallbackAction, Head, Refusal, Status, Workflows};
+
+use super::JsonLine;
+use super::executions::{ErrorBody, page_len, parse_path, parse_space};
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Page {
+    /// Only operations after this many: `next` of the previous page.
+    after: Option<usize>,
+    /// The most operations to return; 100 if it is omitted.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+}
+
+/// List the steps, waits, callbacks and calls of a workflow, and its last invocations.
+#[utoipa::path(
+    get,
+    operation_id = "read_execution_operations",
+    path = "/v1/spaces/{space}/executions/{id}/operations",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id"), Page),
+    responses(
+        (status = 200, description = "A page of the timeline", body = Timeline),
+        (status = 404, description = "There is no such workflow", body = ErrorBody),
+    ),
+)]
+pub(super) async fn operations(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+    Query(page): Query<Page>,
+) -> Result<JsonLine<Timeline>, Error> {
+    let (space, id) = parse_path(&space, &id)?;
+    let (after, len) = (page.after.unwrap_or(0), page_len(page.limit)?);
+    let read = shared
+        .emitter
+        .workflows()?
+        .read(&space, id, |state| state.timeline(after, len));
+    Ok(JsonLine(read.await?))
+}
+
+/// Complete a callback of a workflow with a result.
+#[utoipa::path(
+    post,
+    operation_id = "succeed_callback",
+    path = "/v1/spaces/{space}/executions/callbacks/{callback}/succeed",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("callback" = String, Path, description = "The callback's id")),
+    request_body(content = serde_json::Value, description = "The result, which the workflow gets as text"),
+    responses(
+        (status = 204, description = "The callback has this result, now or from before"),
+        (status = 404, description = "There is no such callback", body = ErrorBody),
+        (status = 409, description = "The callback or its workflow has ended in another way", body = ErrorBody),
+    ),
+)]
+pub(super) async fn succeed(
+    State(shared): State<Arc<Shared>>,
+    Segments(path): Segments<(String, String)>,
+    fields: HeaderMap,
+    mut sent: Body,
+) -> Result<StatusCode, Error> {
+    let sent = body::read(&fields, &mut sent, &shared.limits).await?;
+    send(&shared, path, CallbackAction::succeed(&sent)).await
+}
+
+/// Complete a callback of a workflow with an error.
+#[utoipa::path(
+    post,
+    operation_id = "fail_callback",
+    path = "/v1/spaces/{space}/executions/callbacks/{callback}/fail",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("callback" = String, Path, description = "The callback's id")),
+    request_body(content = serde_json::Value, description = "An object with `ErrorType`, `ErrorMessage` and `ErrorData`, all optional"),
+    responses(
+        (status = 204, description = "The callback has this error, now or from before"),
+        (status = 404, description = "There is no such callback", body = ErrorBody),
+        (status = 409, description = "The callback or its workflow has ended in another way", body = ErrorBody),
+    ),
+)]
+pub(super) async fn fail(
+    State(shared): State<Arc<Shared>>,
+    Segments(path): Segments<(String, String)>,
+    fields: HeaderMap,
+    mut sent: Body,
+) -> Result<StatusCode, Error> {
+    let sent = body::read(&fields, &mut sent, &shared.limits).await?;
+    send(&shared, path, CallbackAction::fail(&sent)).await
+}
+
+/// Keep a callback of a workflow from timing out for lack of heartbeats.
+#[utoipa::path(
+    post,
+    operation_id = "heartbeat_callback",
+    path = "/v1/spaces/{space}/executions/callbacks/{callback}/heartbeat",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("callback" = String, Path, description = "The callback's id")),
+    responses(
+        (status = 204, description = "The callback is still open"),
+        (status = 404, description = "There is no such callback", body = ErrorBody),
+        (status = 409, description = "The callback or its workflow has ended", body = ErrorBody),
+    ),
+)]
+pub(super) async fn heartbeat(
+    State(shared): State<Arc<Shared>>,
+    Segments(path): Segments<(String, String)>,
+) -> Result<StatusCode, Error> {
+    send(&shared, path, Ok(CallbackAction::Heartbeat)).await
+}
+
+async fn send(
+    shared: &Shared,
+    (space, id): (String, String),
+    action: Result<CallbackAction, Refusal>,
+) -> Result<StatusCode, Error> {
+    let (space, action) = (
+        parse_space(&space)?,
+        action.map_err(workflows::Error::from)?,
+    );
+    shared
+        .emitter
+        .workflows()?
+        .callback(&space, &id, &action)
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Finds a workflow by an id that may be that of another execution.
+pub(super) async fn find<'a>(
+    shared: &'a Shared,
+    space: &Space,
+    id: ExecutionId,
+) -> Result<Option<&'a Workflows>, Error> {
+    let Ok(workflows) = shared.emitter.workflows() else {
+        return Ok(None);
+    };
+    match workflows.head(space, id).await {
+        Ok(_) => Ok(Some(workflows)),
+        Err(workflows::Error::NotFound(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// A workflow with its input, and its result or whole error.
+pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::ExecutionDetail {
+    let (head, outcome) = (&state.head, state.outcome());
+    let mut execution = head.to_execution();
+    if let (Some(shown), Some(error)) = (&mut execution.error, &outcome.error) {
+        shown.message = error.shortened(bytes_max).to_string();
+    }
+    let result = (head.status == Status::Succeeded).then(|| {
+        let shown = content::payload(&outcome.result_json(), "application/json", bytes_max);
+        api::ExecutionResult {
+            status: 200,
+            content_type: shown.content_type,
+            bytes: shown.bytes,
+            truncated: shown.truncated,
+            value: shown.value,
+            encoding: shown.encoding,
+        }
+    });
+    let has_failed = matches!(head.status, Status::Failed | Status::TimedOut);
+    api::ExecutionDetail {
+        execution,
+        result,
+        payload: has_failed
+            .then(|| content::payload(state.input().as_bytes(), "application/json", usize::MAX)),
+        logs: format!(
+            "/v1/spaces/{}/functions/{}/logs",
+            head.space, head.function_id
+        ),
+    }
+}
+
+/// Adds the workflows to a page of other executions.
+pub(super) async fn add_to_page(
+    shared: &Shared,
+    (space, filter): (&Space, &Filter),
+    (after, len_max): (Option<ExecutionId>, usize),
+    page: api::Executions,
+) -> Result<api::Executions, Error> {
+    let statuses = filter.status.map(|wanted| {
+        Status::ALL
+            .into_iter()
+            .filter(|it| it.of_execution() == wanted)
+            .collect()
+    });
+    let (Ok(workflows), false) = (
+        shared.emitter.workflows(),
+        statuses.as_ref().is_some_and(Vec::is_empty),
+    ) else {
+        return Ok(page);
+    };
+    let filter = workflows::Filter {
+        function_id: filter.function_id.clone(),
+        statuses,
+        since_ms: filter.since_ms,
+        ..workflows::Filter::default()
+    };
+    let more = workflows.list(space, &filter, after, len_max).await?;
+    let (mut executions, mut next) = (page.executions, page.next.max(more.next));
+    executions.extend(more.heads.iter().map(Head::to_execution));
+    // Both lists are complete down to the later of their ends.
+    executions.retain(|execution| Some(execution.id) >= next);
+    executions.sort_by_key(|execution| std::cmp::Reverse(execution.id));
+    if executions.len() > len_max {
+        executions.truncate(len_max);
+        next = executions.last().map(|execution| execution.id);
+    }
+    Ok(api::Executions { executions, next })
+}

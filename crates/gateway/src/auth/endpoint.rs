@@ -1,0 +1,65 @@
+//! Admits requests to the endpoint that an instance of a durable function has in `AWS_ENDPOINT_URL_LAMBDA`.
+//!
+//! Its path has the credential, and signatures are ignored: a function may sign with its own credentials for AWS.
+
+use std::net::IpAddr;
+
+use accounts::Caller;
+use gateway_core::shares::Holder;
+use gateway_core::{AwsKind, Error, InFlight};
+use gateway_lambda::{DurableOperation, LambdaCaller};
+use http::request::Parts;
+use http1::server::Incoming;
+use protocol::function::ENDPOINT_PREFIX;
+
+use super::{Admission, Callers, Destination, Guard, instances};
+
+/// Splits a path or a request's target into the key of an endpoint, and the part of Lambda's API.
+pub(super) fn split(target: &str) -> Option<(&str, &str)> {
+    let (key, rest) = target.strip_prefix(ENDPOINT_PREFIX)?.split_at_checked(64)?;
+    gateway_lambda::is_path(rest).then_some((key, rest))
+}
+
+impl Guard {
+    /// Admits `Invoke` and the operations for durable executions, in the instance's space. Removes the key from the request.
+    pub(super) async fn admit_endpoint(
+        &self,
+        (callers, from): (&dyn Callers, IpAddr),
+        parts: &mut Parts,
+        body: &mut Incoming,
+        admission: &mut Admission,
+    ) -> Result<Destination<'_>, Error> {
+        let (shared, uri) = (&self.shared, std::mem::take(&mut parts.uri));
+        let target = uri.path_and_query().map_or("", |target| target.as_str());
+        let (key, rest) = split(target).ok_or_else(Error::unknown_instance)?;
+        parts.uri = rest.parse().map_err(|_| Error::unknown_instance())?;
+        let identified = callers.identify_endpoint(key, from).await;
+        let (space, function_id) = identified.map_err(instances::refuse)?;
+        let (method, path) = (&parts.method, parts.uri.path());
+        DurableOperation::check(method, path)?;
+        let operation = DurableOperation::of(method, path);
+        if operation.is_none() && !gateway_lambda::is_invocation(method, path) {
+            let message = format!(
+                "AWS_ENDPOINT_URL_LAMBDA serves only invocations and durable executions, not {method} {path}: give this client another endpoint"
+            );
+            return Err(Error::aws(AwsKind::AccessDenied, message));
+        }
+        let mut in_flight = None;
+        if operation != Some(DurableOperation::Checkpoint) {
+            in_flight = Some(InFlight::new(shared, shared.enter_in_flight()?));
+            admission.share = shared.enter_call(|| Some(Holder::Space(space.to_string())))?;
+        }
+        admission.is_body_read = true;
+        let body = gateway_lambda::read_body(shared, parts, body).await?;
+        let caller = Caller::instance(space);
+        // For the audit log.
+        parts.extensions.insert(caller.clone());
+        let caller = LambdaCaller {
+            caller,
+            region: None,
+            sender: Some(function_id),
+            in_flight,
+        };
+        Ok(Destination::Lambda(Box::new((caller, body))))
+    }
+}

@@ -1,0 +1,109 @@
+//! Why a workflow was not started, read or changed.
+
+use config::store::Error as StoreError;
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
+
+use crate::Status;
+
+/// Why the state machine refused a change.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The request breaks a rule of the protocol, or a limit.
+    #[error("{0}")]
+    Invalid(String),
+    /// The token is used, or its invocation was superseded. By the first words, AWS's SDKs end only the invocation.
+    #[error("Invalid checkpoint token: it was used before, or its invocation has ended")]
+    StaleToken,
+    /// The space has no such callback.
+    #[error("the callback is not known in this space")]
+    UnknownCallback,
+    /// The callback, or its execution, has ended.
+    #[error("the callback has timed out or was completed, or its execution has ended")]
+    CallbackEnded,
+    /// The execution has ended in another way.
+    #[error("the execution has ended as {0} already")]
+    Ended(Status),
+}
+
+/// Why a workflow was not started, read or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The space has no such workflow, or its retention has ended.
+    #[error("execution {0} is not known in this space")]
+    NotFound(ExecutionId),
+    /// The name was used with another payload.
+    #[error(
+        "execution {id} has the name {name} and another payload; another payload needs another name"
+    )]
+    NameTaken {
+        /// The name.
+        name: String,
+        /// The execution that has it.
+        id: ExecutionId,
+    },
+    /// Workflows have used their part of the store.
+    #[error("{0}")]
+    Full(String),
+    /// Concurrent changes of the same execution exhausted the retries.
+    #[error("too many concurrent changes of the same execution")]
+    Contended,
+    /// The state machine refused.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The function is not known, or the archives failed.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+    /// The store did not respond, or refused.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Error {
+    /// The error's code.
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::NotFound(_) | Self::Refused(Refusal::UnknownCallback) => ErrorCode::NotFound,
+            Self::NameTaken { .. } | Self::Refused(Refusal::CallbackEnded | Refusal::Ended(_)) => {
+                ErrorCode::Conflict
+            }
+            Self::Refused(Refusal::Invalid(_) | Refusal::StaleToken) => ErrorCode::InvalidRequest,
+            Self::Full(_) => ErrorCode::RateLimited,
+            Self::Contended => ErrorCode::Overloaded,
+            Self::Failed(failure) => failure.code,
+            Self::Store(error) => error.code(),
+        }
+    }
+
+    /// Whether something may have been changed.
+    pub fn effect(&self) -> Effect {
+        match self {
+            Self::Failed(failure) => failure.effect,
+            Self::Store(error) => error.effect(),
+            _ => Effect::Refused,
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let component = match error {
+            Error::Failed(failure) => return failure,
+            Error::Store(_) | Error::Contended | Error::Full(_) => Component::Store,
+            _ => Component::Gateway,
+        };
+        Self::new(error.code(), component, error.effect(), error.to_string())
+    }
+}
+
+/// Never a fault of the request: a 4xx would fail the workflow for good.
+impl From<packages::Error> for Error {
+    fn from(error: packages::Error) -> Self {
+        match error {
+            packages::Error::SpaceFull { .. } => Self::Full(error.to_string()),
+            _ => Self::Failed(Failure {
+                code: ErrorCode::StoreUnavailable,
+                ..Failure::from(&error)
+            }),
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! The small record of an execution that each change rewrites. Its revision orders all changes of the execution.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use protocol::function::DurableSpec;
+use protocol::{ExecutionId, FunctionId, InvocationId, Space, Version};
+use serde::{Deserialize, Serialize};
+
+use crate::ErrorObject;
+
+/// Work that is due within this time enters the queue.
+pub(crate) const HORIZON_MS: u64 = 10_000;
+
+/// Queued work that is not done this long after it was due is queued again. The pause doubles, up to the second bound.
+const REQUEUE_MS: (u64, u64) = (20_000, 600_000);
+
+/// How long an ended execution is kept at least, so that a repeated start finds it.
+pub(crate) const RETENTION_MIN_MS: u64 = 600_000;
+
+/// The summary of an execution. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Head {
+    /// Its id.
+    pub id: ExecutionId,
+    /// Its function's space.
+    pub space: Space,
+    /// Its function.
+    pub function_id: FunctionId,
+    /// The version that it runs; `None` for `$LATEST`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
+    /// The name that its caller chose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+    /// `None` for the call of a function that is not durable, which lists leave out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) durable: Option<DurableSpec>,
+    /// Its status.
+    pub status: Status,
+    /// The name of the node that accepted it.
+    pub(crate) node: String,
+    pub(crate) started_at_ms: u64,
+    pub(crate) deadline_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ended_at_ms: Option<u64>,
+    /// The beginning of its error, or of that of its last invocation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<ErrorObject>,
+    /// The workflow that called it, until that has learned of its end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) caller: Option<Caller>,
+    /// How many workflows wait for it, each through the next.
+    #[serde(default)]
+    pub(crate) depth: u32,
+    /// Random; the ids of callbacks are derived from it.
+    pub(crate) secret: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) invocation: Option<Invocation>,
+    /// When the function is to be invoked. While it runs, this says that something has changed meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) invoke_at_ms: Option<u64>,
+    pub(crate) invocations: u32,
+    /// Invocations in a row that failed, or returned with nothing to wait for, since the last checkpoint.
+    pub(crate) failures: u32,
+    /// How many events the function knows of.
+    pub(crate) events_seen: usize,
+    /// How many of its calls were started.
+    pub(crate) calls_started: usize,
+    /// The last heartbeat of open callbacks, by position. These would make the history grow without end.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) heartbeats: BTreeMap<usize, u64>,
+    pub(crate) timer: Timer,
+    pub(crate) log: Log,
+    /// The fields of later versions.
+    #[serde(flatten)]
+    pub(crate) unknown: serde_json::Map<String, serde_json::Value>,
+}
+
+/// The status of an execution, by AWS's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum Status {
+    /// It runs or waits.
+    Running,
+    /// It has a result.
+    Succeeded,
+    /// It has an error.
+    Failed,
+    /// Its time limit passed.
+    TimedOut,
+    /// Somebody stopped it.
+    Stopped,
+}
+
+/// The operation of another workflow that waits for an execution.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Caller {
+    pub(crate) id: ExecutionId,
+    pub(crate) operation: usize,
+}
+
+/// The one invocation that may write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Invocation {
+    pub(crate) id: InvocationId,
+    /// The delivery that runs it. If that is leased again, the invocation was lost.
+    pub(crate) delivery: String,
+    /// Random; the beginning of its tokens.
+    pub(crate) secret: String,
+    pub(crate) checkpoints: u32,
+    pub(crate) started_at_ms: u64,
+    /// When it cannot be running any more.
+    pub(crate) deadline_ms: u64,
+    /// The `ClientToken` of its last checkpoint, and the events that it had seen before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_checkpoint: Option<(String, usize)>,
+}
+
+/// When the execution needs a node next.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Timer {
+    /// Grows each time it is set.
+    pub(crate) number: u32,
+    pub(crate) due_ms: u64,
+    /// Its place in the index: when it is due or, once it is queued, when that is repeated.
+    pub(crate) indexed_ms: u64,
+    pub(crate) is_queued: bool,
+}
+
+/// The stored history.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Log {
+    pub(crate) entries: u32,
+    /// What they count towards `workflows.bytes_max`.
+    pub(crate) bytes: u64,
+    /// CRC-32 of all entries, which shows a cached history that a restored store does not have.
+    pub(crate) checksum: u32,
+}
+
+impl Head {
+    /// Its name; without one, its id.
+    pub fn name(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.id.to_string())
+    }
+
+    /// Whether it has ended, and nobody is left to notify.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.status != Status::Running && self.caller.is_none()
+    }
+
+    /// When it is removed. One that cannot be read any more never ends, and is kept from its deadline on.
+    pub(crate) fn expires_at_ms(&self) -> u64 {
+        let days = self.durable.map_or(0, DurableSpec::retention_days);
+        let retention_ms = (u64::from(days) * 86_400_000).max(RETENTION_MIN_MS);
+        let ended_at_ms = self.ended_at_ms.filter(|_| self.is_settled());
+        ended_at_ms.unwrap_or(self.deadline_ms) + retention_ms
+    }
+}
+
+impl Invocation {
+    /// The token of the checkpoint with this number. Hexadecimal digits in groups of four are base64, as AWS's clients expect.
+    pub(crate) fn token(&self, checkpoint: u32) -> String {
+        format!("{}{checkpoint:08x}", self.secret)
+    }
+}
+
+impl Timer {
+    /// Records that a delivery is being queued for it.
+    pub(crate) fn mark_queued(&mut self, now_ms: u64) {
+        let overdue_ms = now_ms.saturating_sub(self.due_ms);
+        let pause_ms = overdue_ms.clamp(REQUEUE_MS.0, REQUEUE_MS.1);
+        self.indexed_ms = self.due_ms.max(now_ms) + pause_ms + HORIZON_MS;
+        self.is_queued = true;
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}

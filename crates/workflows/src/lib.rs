@@ -1,0 +1,20 @@
+//! Workflows: the service's side of AWS Lambda's durable executions. See docs/adr/0073.
+//!
+//! [`State`] is the state machine, without I/O or a clock. [`Workflows`] keeps it in the store, and runs it from the queue.
+
+mod aws;
+mod error;
+mod event;
+mod head;
+mod service;
+mod state;
+mod timeline;
+mod update;
+
+pub use aws::{Arns, HistoryQuery, execution_id_of};
+pub use error::{Error, Refusal};
+pub use event::{ErrorObject, Outcome};
+pub use head::{Head, Status};
+pub use service::{Args, Call, Filter, Page, Start, Workflows};
+pub use state::{CallbackAction, State};
+pub use update::{Checkpoint, is_name};

@@ -1,0 +1,232 @@
+//! The workflows of a cluster, as one node runs them. Every node can read and change each of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::{Reader, Registry};
+use config::Store;
+use config::settings::{LambdaSettings, WorkflowsSettings};
+use config::store::GroupCommit;
+use metrics::Counter;
+use packages::Packages;
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
+use queue::Queue;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use self::cache::Cache;
+use self::storage::Read;
+use self::usage::Usage;
+use crate::state::{Rules, execution_of_callback};
+use crate::{Arns, CallbackAction, Checkpoint, Error, ErrorObject, Head, Refusal, State};
+
+mod cache;
+mod deliver;
+mod keys;
+mod list;
+mod maintenance;
+mod start;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+pub use deliver::Call;
+pub use list::{Filter, Page};
+pub use start::Start;
+
+/// After a commit that took this long, the node may have been paused, and another may have taken over.
+const PAUSE_SUSPECTED: Duration = Duration::from_secs(1);
+
+/// What [`Workflows`] needs.
+#[derive(Debug)]
+pub struct Args {
+    /// The settings of the section `workflows`.
+    pub settings: WorkflowsSettings,
+    /// The region and the account of ARNs.
+    pub lambda: LambdaSettings,
+    /// The `--name` of the node.
+    pub node_name: Arc<str>,
+    /// Has the executions.
+    pub store: Arc<dyn Store>,
+    /// Has the work that is due.
+    pub queue: Arc<dyn Queue>,
+    /// The functions.
+    pub registry: Reader<Registry>,
+    /// Has the large parts of histories. Without it, the store must take them.
+    pub packages: Option<Packages>,
+    /// Whether only the current invocation of an execution may write. False only to prove that the chaos checker notices.
+    pub is_fenced: bool,
+}
+
+/// Starts, runs and reads workflows.
+#[derive(Debug)]
+pub struct Workflows {
+    args: Args,
+    rules: Rules,
+    arns: Arns,
+    commits: GroupCommit,
+    cache: Cache,
+    usage: Usage,
+    checkpoints: Counter,
+}
+
+impl Workflows {
+    /// Gives a node access to the workflows. The metrics recorder must be installed before.
+    pub fn new(args: Args) -> Self {
+        Self {
+            rules: Rules::new(&args.settings, args.is_fenced),
+            arns: Arns::new(&args.lambda),
+            commits: GroupCommit::new(Arc::clone(&args.store)),
+            cache: Cache::new(args.settings.cache_max.as_u64()),
+            usage: Usage::new(args.settings.bytes_max.as_u64()),
+            checkpoints: metrics::counter!("hearth_workflow_checkpoints_total"),
+            args,
+        }
+    }
+
+    /// Writes ARNs, and executions in the form of AWS's API.
+    pub fn arns(&self) -> &Arns {
+        &self.arns
+    }
+
+    /// Stores a checkpoint, and returns the body of its answer. With `sender`, the execution must be of that function.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] stores nothing. After another error, the same request may be repeated.
+    pub async fn checkpoint(
+        &self,
+        (space, id): (&Space, ExecutionId),
+        sender: Option<&FunctionId>,
+        checkpoint: &Checkpoint,
+    ) -> Result<Value, Error> {
+        self.usage.admit_progress(space)?;
+        let (registry, began) = (self.registry()?, Instant::now());
+        let resolve = |name: &str| start::resolve_call(&registry, space, name);
+        let changed = self.change((space, id), Read::IfNeeded, |state, now_ms| {
+            check_sender(&state.head, sender)?;
+            let acknowledged = state.checkpoint(checkpoint, &resolve, self.rules, now_ms)?;
+            Ok(state.acknowledgement(acknowledged))
+        });
+        let answer = changed.await.map_err(hide_absence)?;
+        // The answer lets the function begin its next step, which a successor may have finished.
+        if began.elapsed() > PAUSE_SUSPECTED && self.rules.is_fenced {
+            let head = self.head(space, id).await.map_err(hide_absence)?;
+            let token = head.invocation.map(|it| it.token(it.checkpoints));
+            if token.as_deref() != answer["CheckpointToken"].as_str() {
+                return Err(Refusal::StaleToken.into());
+            }
+        }
+        self.checkpoints.increment(1);
+        Ok(answer)
+    }
+
+    /// The body of the answer with a page of operations, for the invocation that has this token.
+    ///
+    /// # Errors
+    /// [`Refusal::StaleToken`], or the store's.
+    pub async fn operations(
+        &self,
+        (space, id): (&Space, ExecutionId),
+        (sender, token): (Option<&FunctionId>, &str),
+        (from, len_max): (usize, usize),
+    ) -> Result<Value, Error> {
+        let page = self.read(space, id, |state| {
+            check_sender(&state.head, sender)?;
+            state.check_token(token)?;
+            Ok(state.operations_page(from, len_max))
+        });
+        page.await.map_err(hide_absence)?
+    }
+
+    /// Completes a callback of a space, or extends it.
+    ///
+    /// # Errors
+    /// [`Refusal::UnknownCallback`], [`Refusal::CallbackEnded`], or the store's.
+    pub async fn callback(
+        &self,
+        space: &Space,
+        callback: &str,
+        action: &CallbackAction,
+    ) -> Result<(), Error> {
+        let id = execution_of_callback(callback).ok_or(Refusal::UnknownCallback)?;
+        if *action != CallbackAction::Heartbeat {
+            self.usage.admit_progress(space)?;
+        }
+        let changed = self.change((space, id), Read::First, |state, now_ms| {
+            state.callback(callback, action, now_ms)
+        });
+        changed.await.map_err(|error| match error {
+            Error::NotFound(_) => Refusal::UnknownCallback.into(),
+            error => error,
+        })
+    }
+
+    /// Stops an execution, and returns it; also if it was stopped before.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Refusal::Ended`], or the store's.
+    pub async fn stop(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        error: &ErrorObject,
+    ) -> Result<Head, Error> {
+        let changed = self.change((space, id), Read::First, |state, now_ms| {
+            state.stop(error.clone(), now_ms)?;
+            Ok(state.head.clone())
+        });
+        changed.await
+    }
+
+    /// Reads an execution with its history, and passes it to `view`.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], or the store's.
+    pub async fn read<T>(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        view: impl FnOnce(&State) -> T,
+    ) -> Result<T, Error> {
+        let slot = self.cache.slot(space, id);
+        let mut cached = slot.loaded.lock().await;
+        let loaded = self.load((space, id), cached.take()).await?;
+        let viewed = view(&loaded.state);
+        self.cache.keep(&mut cached, loaded);
+        Ok(viewed)
+    }
+
+    fn registry(&self) -> Result<Arc<Registry>, Failure> {
+        let registry = self.args.registry.get();
+        registry.is_loaded.then_some(registry).ok_or_else(|| {
+            let message = "this node has not loaded the functions yet";
+            Failure::new(
+                ErrorCode::StoreUnavailable,
+                Component::Store,
+                Effect::Refused,
+                message,
+            )
+        })
+    }
+}
+
+fn check_sender(head: &Head, sender: Option<&FunctionId>) -> Result<(), Refusal> {
+    match sender {
+        Some(function_id) if *function_id != head.function_id => Err(Refusal::StaleToken),
+        _ => Ok(()),
+    }
+}
+
+/// A token says nothing about executions that it is not for.
+fn hide_absence(error: Error) -> Error {
+    match error {
+        Error::NotFound(_) => Refusal::StaleToken.into(),
+        error => error,
+    }
+}
+
+/// 128 random bits, as text.
+fn new_secret() -> String {
+    hex::encode(rand::random::<[u8; 16]>())
+}

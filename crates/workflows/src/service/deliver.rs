@@ -1,0 +1,459 @@
+//! Does the work of an execution that is due. A delivery names only the execution, so a repeated or outdated one is harmless.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use actors::calls::Trigger;
+use actors::invoker::{Completed, Request, StartGate};
+use async_trait::async_trait;
+use config::store::Error as StoreError;
+use config::store::retry::OUTAGE_BACKOFF;
+use protocol::invocation::{AnswerRule, Call as HttpCall, TraceContext};
+use protocol::time::duration_ms;
+use protocol::{
+    Component, Effect, ErrorCode, ExecutionId, Failure, InvocationId, Space, lambda_error,
+};
+use queue::delivery::is_capacity_refusal;
+use queue::{Attempt, Completion, Delivery, DeliveryId, Origin};
+use sha2::{Digest, Sha256};
+use tokio::time::Instant;
+
+use super::storage::Read;
+use super::{PAUSE_SUSPECTED, Workflows, new_secret};
+use crate::head::{Caller, Invocation};
+use crate::state::{Answer, NewExecution};
+use crate::{Error, ErrorObject, Head, Outcome, State, Status};
+
+/// How long after its function's timeout an invocation counts as lost, if the queue has not repeated its delivery before.
+const LOST_AFTER: Duration = Duration::from_secs(30);
+
+/// How long a node tries to store the end of an invocation. Afterwards, the function is invoked again.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The header of a reply that has the function's error.
+const FUNCTION_ERROR: &str = "x-amz-function-error";
+
+/// Calls functions for a delivery.
+#[async_trait]
+pub trait Call: Send + Sync {
+    /// Runs a job within the limits of its function and its space, once the gate lets it start.
+    ///
+    /// # Errors
+    /// Why it gave no answer.
+    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure>;
+}
+
+/// What a delivery does next.
+enum Work {
+    Nothing,
+    /// Tells the workflow that waits for it of its end.
+    Report(Caller),
+    /// Starts the call at this position, unless it has failed already.
+    StartCall(usize, Option<Box<NewExecution>>),
+    Invoke(Box<Prepared>),
+}
+
+/// An invocation that waits for a slot.
+struct Prepared {
+    request: Request,
+    invocation: Invocation,
+    timeout: Duration,
+    /// The numbers of invocations and of events when its payload was made.
+    basis: (u32, usize),
+    is_durable: bool,
+}
+
+/// One delivery of an execution.
+struct Run<'a> {
+    workflows: &'a Workflows,
+    attempt: &'a Attempt<'a>,
+    key: (&'a Space, ExecutionId),
+    /// The number of the timer that it was queued for.
+    timer: u32,
+}
+
+/// Stores the start of an invocation when it has a slot.
+struct Gate<'a> {
+    run: &'a Run<'a>,
+    request_id: InvocationId,
+    invocation: Invocation,
+    timeout: Duration,
+    basis: (u32, usize),
+    has_begun: AtomicBool,
+}
+
+impl Workflows {
+    /// Does what is due of an execution, with at most one invocation.
+    ///
+    /// # Errors
+    /// When the store fails, or the function has no slot.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels the invocation, which the next lease of the delivery repeats.
+    pub async fn deliver(
+        &self,
+        attempt: &Attempt<'_>,
+        id: ExecutionId,
+        functions: &dyn Call,
+    ) -> Result<Completion, Failure> {
+        let delivery = &attempt.leased.delivery;
+        let run = Run {
+            workflows: self,
+            attempt,
+            key: (&delivery.space, id),
+            timer: delivery.ordinal,
+        };
+        match run.work(functions).await {
+            // Without room, its timer brings it back.
+            Err(Error::NotFound(_) | Error::Full(_)) => Ok(Completion::Void),
+            outcome => Ok(outcome?),
+        }
+    }
+
+    /// The delivery for a timer that a change has marked as queued.
+    pub(super) fn delivery(&self, head: &Head, before: Option<&Head>) -> Option<Delivery> {
+        let timer = head.timer;
+        if !timer.is_queued || before.is_some_and(|before| before.timer == timer) {
+            return None;
+        }
+        // A queue ignores a repetition, and the copies of two nodes do not take each other for lost.
+        let hash = Sha256::digest(format!(
+            "{} {} {} {}",
+            head.id, timer.number, timer.due_ms, self.args.node_name
+        ));
+        let (now, due) = (
+            SystemTime::now(),
+            UNIX_EPOCH + Duration::from_millis(timer.due_ms),
+        );
+        Some(Delivery {
+            id: DeliveryId::from_bytes(std::array::from_fn(|index| hash[index])),
+            event: [].as_slice().into(),
+            space: head.space.clone(),
+            function_id: head.function_id.clone(),
+            alias: None,
+            origin: Origin::Workflow(head.id),
+            ordinal: timer.number,
+            accepted_at: now,
+            not_before: (due > now).then_some(due),
+            may_overflow: false,
+        })
+    }
+
+    /// A failure only delays the work: the index of timers has it too.
+    pub(super) async fn enqueue(&self, delivery: Option<Delivery>) {
+        if let Some(delivery) = delivery
+            && let Err(error) = self.args.queue.enqueue(vec![delivery]).await
+        {
+            tracing::debug!(%error, "workflow not queued, retrying later");
+        }
+    }
+}
+
+impl Run<'_> {
+    async fn work(&self, functions: &dyn Call) -> Result<Completion, Error> {
+        let (workflows, space) = (self.workflows, self.key.0);
+        let mut read = Read::First;
+        loop {
+            let next = workflows.change(self.key, read, |state, now_ms| {
+                Ok(self.next_work(state, now_ms))
+            });
+            match next.await? {
+                Work::Nothing => return Ok(Completion::Void),
+                Work::Report(caller) => self.report(caller).await?,
+                Work::StartCall(position, new) => {
+                    workflows.usage.admit_progress(space)?;
+                    self.start_call(position, new).await?;
+                }
+                Work::Invoke(prepared) => {
+                    workflows.usage.admit_progress(space)?;
+                    return self.invoke(*prepared, functions).await;
+                }
+            }
+            read = Read::IfNeeded;
+        }
+    }
+
+    fn next_work(&self, state: &mut State, now_ms: u64) -> Work {
+        let delivery = self.attempt.leased.delivery.id.to_string();
+        if state
+            .head
+            .invocation
+            .as_ref()
+            .is_some_and(|it| it.delivery == delivery)
+        {
+            state.finish(Answer::lost(), self.workflows.rules, now_ms);
+        }
+        let head = &state.head;
+        if let Some(caller) = head.caller.filter(|_| head.status != Status::Running) {
+            return Work::Report(caller);
+        }
+        if let Some((operation, call)) = state.next_call() {
+            let is_open = !state.operations[operation].status.is_end();
+            let new = call
+                .target
+                .clone()
+                .filter(|_| is_open)
+                .map(|target| NewExecution {
+                    space: head.space.clone(),
+                    target,
+                    name: None,
+                    input: Arc::clone(&call.input),
+                    trace: trace_of(state),
+                    not_before_ms: 0,
+                    caller: Some(Caller {
+                        id: head.id,
+                        operation,
+                    }),
+                    depth: head.depth + 1,
+                });
+            return Work::StartCall(operation, new.map(Box::new));
+        }
+        if state.needs_invocation(now_ms) {
+            return Work::Invoke(Box::new(self.prepare(state, delivery)));
+        }
+        state.use_timer(self.timer);
+        Work::Nothing
+    }
+
+    fn prepare(&self, state: &State, delivery: String) -> Prepared {
+        let (head, registry) = (&state.head, self.workflows.args.registry.get());
+        let function = registry.at(&head.space, &head.function_id, head.version);
+        let limits = function.map(|registered| registered.function.limits());
+        let invocation = Invocation {
+            id: InvocationId::random(),
+            delivery,
+            secret: new_secret(),
+            checkpoints: 0,
+            started_at_ms: 0,
+            deadline_ms: 0,
+            last_checkpoint: None,
+        };
+        let is_durable = head.durable.is_some();
+        let payload = if is_durable {
+            // JSON within JSON can double in size.
+            let bytes_max = limits
+                .and_then(|it| it.body_bytes)
+                .map_or(usize::MAX, |max| max as usize / 2);
+            state.invocation_payload(&self.workflows.arns, &invocation.token(0), bytes_max)
+        } else {
+            state.input().as_bytes().to_vec()
+        };
+        // Only functions of Lambda's contract report their errors in a reply.
+        let is_lambda = function
+            .is_some_and(|it| it.function.contract() == Some(protocol::function::Contract::Lambda));
+        let call = is_lambda.then(|| HttpCall {
+            answer: AnswerRule::Whole,
+            ..HttpCall::default()
+        });
+        Prepared {
+            request: Request {
+                id: invocation.id.clone(),
+                space: head.space.clone(),
+                function_id: head.function_id.clone(),
+                version: head.version,
+                payload: payload.into(),
+                content_type: "application/json".to_owned(),
+                call: call.map(Arc::new),
+                trace: trace_of(state),
+                begun: None,
+            },
+            invocation,
+            timeout: limits.map(|it| it.timeout).unwrap_or_default(),
+            basis: (head.invocations, state.events.len()),
+            is_durable,
+        }
+    }
+
+    async fn invoke(&self, prepared: Prepared, functions: &dyn Call) -> Result<Completion, Error> {
+        let gate = Gate {
+            run: self,
+            request_id: prepared.request.id.clone(),
+            invocation: prepared.invocation,
+            timeout: prepared.timeout,
+            basis: prepared.basis,
+            has_begun: AtomicBool::new(false),
+        };
+        let outcome = functions.call(prepared.request, &gate).await;
+        if let Err(failure) = &outcome
+            && !gate.has_begun.load(Ordering::Acquire)
+        {
+            if is_capacity_refusal(failure) {
+                return Err(failure.clone().into());
+            }
+            // An instance that does not start is an attempt as well.
+            gate.start().await?;
+        }
+        let (read, answer) = match outcome {
+            Ok(completed) if completed.is_forwarded => {
+                (Read::First, answer_of(&completed, prepared.is_durable))
+            }
+            Ok(completed) => (Read::IfNeeded, answer_of(&completed, prepared.is_durable)),
+            Err(failure) => (Read::First, answer_of_failure(&failure, &gate.request_id)),
+        };
+        self.finish(&gate.request_id, read, &answer).await?;
+        Ok(Completion::Delivered)
+    }
+
+    /// Ignores the answer of an invocation that was superseded.
+    async fn finish(&self, id: &InvocationId, read: Read, answer: &Answer) -> Result<(), Error> {
+        let (rules, until, mut backoff) = (
+            self.workflows.rules,
+            Instant::now() + RECORD_TIMEOUT,
+            OUTAGE_BACKOFF,
+        );
+        loop {
+            let changed = self.workflows.change(self.key, read, |state, now_ms| {
+                if state.is_running(id)
+                    || (!rules.is_fenced && state.head.status == Status::Running)
+                {
+                    state.finish(answer.clone(), rules, now_ms);
+                }
+                Ok(())
+            });
+            match changed.await {
+                Err(error)
+                    if error.code() == ErrorCode::StoreUnavailable && Instant::now() < until =>
+                {
+                    backoff.sleep().await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn start_call(
+        &self,
+        position: usize,
+        new: Option<Box<NewExecution>>,
+    ) -> Result<(), Error> {
+        let workflows = self.workflows;
+        if let Some(new) = new {
+            match workflows.create(workflows.new_state(*new)).await {
+                Ok(_) | Err(Error::Store(StoreError::Precondition { .. })) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let marked = workflows.change(self.key, Read::IfNeeded, |state, _| {
+            state.mark_call_started(position);
+            Ok(())
+        });
+        marked.await
+    }
+
+    async fn report(&self, caller: Caller) -> Result<(), Error> {
+        let (workflows, (space, id)) = (self.workflows, self.key);
+        let called = workflows.outcome(space, id).await?;
+        let completed = workflows.change((space, caller.id), Read::First, |state, now_ms| {
+            state.complete_call(caller.operation, &called, now_ms);
+            Ok(())
+        });
+        match completed.await {
+            Ok(()) | Err(Error::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let marked = workflows.change(self.key, Read::IfNeeded, |state, _| {
+            state.head.caller = None;
+            Ok(())
+        });
+        marked.await
+    }
+}
+
+#[async_trait]
+impl StartGate for Gate<'_> {
+    async fn start(&self) -> Result<(), Failure> {
+        let Run {
+            workflows,
+            attempt,
+            key,
+            timer,
+        } = *self.run;
+        attempt.start().await?;
+        let began = Instant::now();
+        let begun = workflows.change(key, Read::IfNeeded, |state, now_ms| {
+            let invocation = Invocation {
+                started_at_ms: now_ms,
+                deadline_ms: now_ms + duration_ms(self.timeout + LOST_AFTER),
+                ..self.invocation.clone()
+            };
+            let has_begun = state.begin(invocation, self.basis);
+            if has_begun {
+                state.use_timer(timer);
+            }
+            Ok(has_begun)
+        });
+        // The function has not seen it in any case, and the next lease finds out what is left to do.
+        let refuse = |why: String| {
+            Failure::new(
+                ErrorCode::StoreUnavailable,
+                Component::Store,
+                Effect::Refused,
+                why,
+            )
+        };
+        let mut has_begun = begun.await.map_err(|error| refuse(error.to_string()))?;
+        if has_begun && began.elapsed() > PAUSE_SUSPECTED && workflows.rules.is_fenced {
+            let head = workflows
+                .head(key.0, key.1)
+                .await
+                .map_err(|error| refuse(error.to_string()))?;
+            has_begun = head.invocation.is_some_and(|it| it.id == self.request_id);
+        }
+        self.has_begun.store(has_begun, Ordering::Release);
+        has_begun
+            .then_some(())
+            .ok_or_else(|| refuse("the execution changed while it waited for a slot".to_owned()))
+    }
+
+    fn is_stored(&self) -> bool {
+        true
+    }
+
+    fn is_of_workflow(&self) -> bool {
+        true
+    }
+
+    fn trigger(&self) -> Trigger<'static> {
+        Trigger::Execution
+    }
+}
+
+/// The trace of the start. Its chain of deliveries ends with the first invocation, as after a delay.
+fn trace_of(state: &State) -> TraceContext {
+    let trace = state.start().1.clone();
+    let chain = trace.chain.filter(|_| state.head.invocations == 0);
+    TraceContext { chain, ..trace }
+}
+
+fn answer_of(completed: &Completed, is_durable: bool) -> Answer {
+    let body = completed.reply.body.expect_whole();
+    if completed.reply.headers.get(FUNCTION_ERROR).is_some() {
+        return Answer::Crashed(error_of(body));
+    }
+    if is_durable {
+        return Answer::parse(body);
+    }
+    let result = (!body.is_empty()).then(|| String::from_utf8_lossy(body).into());
+    Answer::Succeeded(Outcome::result(result))
+}
+
+fn answer_of_failure(failure: &Failure, id: &InvocationId) -> Answer {
+    let is_lost = failure.effect == Effect::Interrupted && failure.component != Component::Function;
+    if (is_lost && failure.code != ErrorCode::DeadlineExceeded) || is_capacity_refusal(failure) {
+        return Answer::Interrupted(ErrorObject::new("Invocation.Interrupted", &failure.message));
+    }
+    Answer::Crashed(match lambda_error::to_object(&failure.into(), id) {
+        Some(object) => error_of(object.as_bytes()),
+        None if failure.code == ErrorCode::DeadlineExceeded => {
+            ErrorObject::new("Sandbox.Timedout", &failure.message)
+        }
+        None => ErrorObject::new("Function.Failed", &failure.message),
+    })
+}
+
+/// Reads the error that a runtime has reported. Some have a stack trace of another shape.
+fn error_of(body: &[u8]) -> ErrorObject {
+    ErrorObject::parse(body)
+        .unwrap_or_else(|_| ErrorObject::new("Function.Failed", String::from_utf8_lossy(body)))
+}

@@ -1,0 +1,334 @@
+//! Starts executions, and waits for their ends.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use actors::invoker::{Completed, Request, WorkflowRunner};
+use async_trait::async_trait;
+use bytes::Bytes;
+use catalog::Registry;
+use config::store::Error as StoreError;
+use protocol::application::live_alias;
+use protocol::invocation::StartKind;
+use protocol::time::unix_ms;
+use protocol::{
+    Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Phases, Qualifier,
+    Reply, Space, Version,
+};
+use sha2::{Digest, Sha256};
+use support::Backoff;
+use support::clock::now_ms;
+use tokio::time::{Instant, timeout_at};
+
+use super::storage::damaged;
+use super::{Workflows, keys, new_secret};
+use crate::event::Target;
+use crate::state::NewExecution;
+use crate::update::EXECUTION_PAYLOAD_BYTES_MAX;
+use crate::{Error, Head, Outcome, Refusal, State, Status, is_name};
+
+/// How long a synchronous caller waits, as on AWS.
+const WAIT_MAX: Duration = Duration::from_secs(900);
+
+/// The pauses between reads of an execution whose end another node may store.
+const POLL_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(1));
+
+/// The options of a start.
+#[derive(Debug, Clone, Default)]
+pub struct Start {
+    /// The name, which makes the start idempotent.
+    pub name: Option<String>,
+    /// When the function is invoked at the earliest.
+    pub not_before: Option<SystemTime>,
+}
+
+impl Start {
+    /// A name for any idempotency key: the key itself if that is a valid name.
+    pub fn name_of_key(key: &str) -> String {
+        if is_name(key) {
+            return key.to_owned();
+        }
+        Self::hashed_name("key", &[key.as_bytes()])
+    }
+
+    /// A name that only these parts have.
+    pub fn hashed_name(prefix: &str, parts: &[&[u8]]) -> String {
+        let mut hash = Sha256::new();
+        for part in parts {
+            hash.update((part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+        format!("{prefix}-{}", hex::encode(&hash.finalize()[..16]))
+    }
+}
+
+impl Workflows {
+    /// Starts an execution of a durable function, or finds the one that has the name.
+    ///
+    /// # Errors
+    /// [`Error::NameTaken`], [`Error::Full`], or when the payload or the function is not valid.
+    pub async fn start(&self, request: &Request, start: Start) -> Result<Head, Error> {
+        let (space, function_id) = (&request.space, &request.function_id);
+        let registry = self.registry()?;
+        let qualifier = request
+            .version
+            .map_or(Qualifier::Latest, Qualifier::Version);
+        let (target, function) = resolve(&registry, space, function_id, &qualifier)?;
+        let input = read_input(&request.payload, function)?;
+        let new = NewExecution {
+            space: space.clone(),
+            target,
+            name: start.name.clone(),
+            input: Arc::clone(&input),
+            trace: request.trace.clone(),
+            not_before_ms: start.not_before.map_or(0, unix_ms),
+            caller: None,
+            depth: 0,
+        };
+        let created = match self.usage.admit_start(space) {
+            Ok(()) => self.create(self.new_state(new)).await,
+            Err(full) => Err(full),
+        };
+        let (Some(name), Err(Error::Full(_) | Error::Store(StoreError::Precondition { .. }))) =
+            (start.name, &created)
+        else {
+            return created;
+        };
+        let Some(id) = self.id_of_name(space, function_id, &name).await? else {
+            return created;
+        };
+        let known = self.read(space, id, |state| {
+            (*state.input() == input).then(|| state.head.clone())
+        });
+        known.await?.ok_or(Error::NameTaken { name, id })
+    }
+
+    /// Waits until an execution has ended, for at most 15 minutes. It goes on without its caller.
+    ///
+    /// # Errors
+    /// When it takes longer, or is removed.
+    pub async fn wait(&self, space: &Space, id: ExecutionId) -> Result<(Head, Outcome), Error> {
+        let (until, mut backoff) = (Instant::now() + WAIT_MAX, POLL_BACKOFF);
+        let slot = self.cache.slot(space, id);
+        let ended = |state: &State| {
+            (state.head.status != Status::Running)
+                .then(|| (state.head.clone(), state.outcome().clone()))
+        };
+        while Instant::now() < until {
+            let notified = slot.ended.notified();
+            if let Some(end) = slot
+                .loaded
+                .lock()
+                .await
+                .as_ref()
+                .and_then(|it| ended(&it.state))
+            {
+                return Ok(end);
+            }
+            if timeout_at(until.min(Instant::now() + backoff.next_pause()), notified)
+                .await
+                .is_ok()
+            {
+                continue;
+            }
+            match self.head(space, id).await {
+                Ok(head) if head.status != Status::Running => return self.outcome(space, id).await,
+                Ok(_) | Err(Error::Store(StoreError::Unavailable { .. })) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let message = format!(
+            "execution {id} goes on, but did not end within {WAIT_MAX:?}: invoke asynchronously"
+        );
+        Err(Failure::new(
+            ErrorCode::DeadlineExceeded,
+            Component::Gateway,
+            Effect::Interrupted,
+            message,
+        )
+        .into())
+    }
+
+    pub(super) async fn outcome(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+    ) -> Result<(Head, Outcome), Error> {
+        self.read(space, id, |state| {
+            (state.head.clone(), state.outcome().clone())
+        })
+        .await
+    }
+
+    pub(super) fn new_state(&self, new: NewExecution) -> State {
+        State::new(new, &self.args.node_name, new_secret(), now_ms())
+    }
+
+    pub(super) async fn id_of_name(
+        &self,
+        space: &Space,
+        function_id: &FunctionId,
+        name: &str,
+    ) -> Result<Option<ExecutionId>, Error> {
+        let Some(entry) = self
+            .args
+            .store
+            .get(&keys::name(space, function_id, name))
+            .await?
+        else {
+            return Ok(None);
+        };
+        let id = String::from_utf8_lossy(&entry.value).parse();
+        Ok(Some(id.map_err(|_| damaged(&entry.key))?))
+    }
+
+    /// The answer of a call that this node has given in place of the function.
+    pub fn completed(&self, body: Bytes) -> Completed {
+        Completed {
+            reply: Reply {
+                status: 200,
+                content_type: Some("application/json".to_owned()),
+                body: body.into(),
+                ..Reply::default()
+            },
+            node: Arc::clone(&self.args.node_name),
+            start: StartKind::Warm,
+            is_forwarded: false,
+            phases: Phases::default(),
+            rate_limit_status: None,
+        }
+    }
+}
+
+#[async_trait]
+impl WorkflowRunner for Workflows {
+    async fn run(&self, request: Request) -> Result<Completed, Failure> {
+        let id = self.start(&request, Start::default()).await?.id;
+        let (head, outcome) = self
+            .wait(&request.space, id)
+            .await
+            .map_err(|error| Failure {
+                effect: Effect::Interrupted,
+                ..error.into()
+            })?;
+        if head.status == Status::Succeeded {
+            return Ok(self.completed(outcome.result_json()));
+        }
+        let error = outcome.error.unwrap_or_default().shortened(2048);
+        let message = format!("execution {id} ended as {}: {error}", head.status);
+        Err(Failure::new(
+            ErrorCode::FunctionFailed,
+            Component::Function,
+            Effect::Finished,
+            message,
+        ))
+    }
+}
+
+impl Outcome {
+    /// The result as the body of an answer; `null` if there is none.
+    pub fn result_json(&self) -> Bytes {
+        let result = self.result.as_deref().filter(|text| !text.is_empty());
+        Bytes::copy_from_slice(result.unwrap_or("null").as_bytes())
+    }
+}
+
+/// Finds what a workflow calls, by a name or an ARN, with a qualifier or not.
+pub(super) fn resolve_call(
+    registry: &Registry,
+    space: &Space,
+    name: &str,
+) -> Result<Target, String> {
+    let name = name.split_once(":function:").map_or(name, |(_, name)| name);
+    let (function_id, qualifier) = Qualifier::split(name).map_err(|error| error.to_string())?;
+    let resolved = resolve(
+        registry,
+        space,
+        &function_id,
+        &qualifier.unwrap_or(Qualifier::Latest),
+    );
+    resolved
+        .map(|(target, _)| target)
+        .map_err(|failure| failure.message)
+}
+
+fn resolve<'a>(
+    registry: &'a Registry,
+    space: &Space,
+    function_id: &FunctionId,
+    qualifier: &Qualifier,
+) -> Result<(Target, &'a Function), Failure> {
+    let version = registry.resolve(space, function_id, qualifier, |_| None, rand::random())?;
+    let registered = registry.at(space, function_id, version);
+    let function = &*registered
+        .expect("the registry has what it resolves")
+        .function;
+    let target = Target {
+        id: ExecutionId::at(SystemTime::now()),
+        function_id: function_id.clone(),
+        version: version.or_else(|| equal_version(registry, function)),
+        durable: function.durable,
+    };
+    Ok((target, function))
+}
+
+/// The version that runs like the current record of a durable function: the one in service, or the newest. Unlike the record, it
+/// keeps its code.
+fn equal_version(registry: &Registry, current: &Function) -> Option<Version> {
+    let published = registry
+        .versions_of(&current.space, &current.function_id)
+        .filter(|_| current.is_durable())?;
+    let live = published
+        .aliases
+        .get(&live_alias())
+        .and_then(|alias| alias.record.target.as_ref());
+    let newest = published.versions.keys().next_back();
+    let runs_alike = |version: &Version| {
+        published.versions.get(version).is_some_and(|registered| {
+            let it = &registered.function;
+            (
+                &it.provider,
+                &it.sandbox,
+                &it.placement,
+                it.durable,
+                it.limits(),
+            ) == (
+                &current.provider,
+                &current.sandbox,
+                &current.placement,
+                current.durable,
+                current.limits(),
+            )
+        })
+    };
+    live.map(|target| target.version)
+        .into_iter()
+        .chain(newest.copied())
+        .find(runs_alike)
+}
+
+fn read_input(payload: &Bytes, function: &Function) -> Result<Arc<str>, Error> {
+    let own_max = function
+        .limits()
+        .body_bytes
+        .map_or(usize::MAX, |max| max as usize);
+    let (bytes, max) = (payload.len(), own_max.min(EXECUTION_PAYLOAD_BYTES_MAX));
+    if bytes > max {
+        let message = format!(
+            "the payload has {bytes} bytes, and a workflow of this function takes at most {max}"
+        );
+        return Err(Failure::new(
+            ErrorCode::PayloadTooLarge,
+            Component::Gateway,
+            Effect::Refused,
+            message,
+        )
+        .into());
+    }
+    let text = std::str::from_utf8(payload).map_err(|error| {
+        Refusal::Invalid(format!(
+            "the payload is no text, expected JSON in UTF-8: {error}"
+        ))
+    })?;
+    Ok(text.into())
+}

@@ -1,0 +1,329 @@
+//! Loads executions from the store, and commits their changes: the head at the revision that was read, and one new entry of the log.
+
+use bytes::Bytes;
+use config::Revision;
+use config::store::retry::pause_after_conflict;
+use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use protocol::package::Archive;
+use protocol::{ExecutionId, Space};
+use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
+
+use super::cache::Loaded;
+use super::{Workflows, keys};
+use crate::event::Event;
+use crate::head::Log;
+use crate::{Error, Head, Refusal, State, Status};
+
+/// How many times a change is tried when the same execution is changed concurrently.
+const ATTEMPTS_MAX: u32 = 24;
+
+/// Larger entries of the log go to the archives.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+
+/// What a key takes in etcd besides its value.
+const KEY_BYTES: u64 = 128;
+
+/// An archive counts with a sixteenth of its size, and at least with this. So the quota also bounds their disk space and number.
+const ARCHIVE_BYTES_MIN: u64 = 16 << 10;
+
+/// Entries of the log that are read at once.
+const PAGE_LEN: usize = 500;
+
+/// Whether a change reads the head before it decides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Read {
+    /// Another node has probably changed the execution.
+    First,
+    /// Only if it is not cached, or the change is refused or writes nothing.
+    IfNeeded,
+}
+
+/// The events of one commit.
+#[derive(Debug, Serialize, Deserialize)]
+enum LogEntry<E> {
+    Events(E),
+    /// Its one file has the entry.
+    Archive(Archive),
+}
+
+impl Workflows {
+    /// Reads the summary of an execution.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], or the store's.
+    pub async fn head(&self, space: &Space, id: ExecutionId) -> Result<Head, Error> {
+        Ok(self.versioned_head(space, id).await?.0)
+    }
+
+    pub(super) async fn versioned_head(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+    ) -> Result<(Head, Revision), Error> {
+        let entry = self.args.store.get(&keys::head(space, id)).await?;
+        let entry = entry.ok_or(Error::NotFound(id))?;
+        Ok((parse_head(&entry)?, entry.revision))
+    }
+
+    /// Changes an execution by `decide`, which gets the time, and is repeated after a concurrent change.
+    ///
+    /// # Cancel safety
+    /// The change may be stored. The index of timers then leads to work that was not queued.
+    pub(super) async fn change<T>(
+        &self,
+        (space, id): (&Space, ExecutionId),
+        read: Read,
+        mut decide: impl FnMut(&mut State, u64) -> Result<T, Refusal>,
+    ) -> Result<T, Error> {
+        let slot = self.cache.slot(space, id);
+        let mut cached = slot.loaded.lock().await;
+        let mut conflicts = 0;
+        for attempt in 0..ATTEMPTS_MAX {
+            let (mut loaded, is_current) = match cached.take() {
+                Some(loaded) if attempt == 0 && read == Read::IfNeeded => (loaded, false),
+                known => (self.load((space, id), known).await?, true),
+            };
+            let (state, now_ms) = (&mut loaded.state, now_ms());
+            let (before, events_len) = (state.head.clone(), state.events.len());
+            state.advance(self.rules, now_ms);
+            let decided = decide(state, now_ms);
+            state.schedule(now_ms);
+            if decided.is_err() || (state.head == before && state.events.len() == events_len) {
+                state.roll_back(before, events_len);
+                self.cache.keep(&mut cached, loaded);
+                if is_current {
+                    return Ok(decided?);
+                }
+                continue;
+            }
+            let written = self
+                .write(state, Some((&before, loaded.revision)), events_len)
+                .await;
+            if let Ok(revision) = written {
+                loaded.revision = revision;
+                let delivery = self.delivery(&loaded.state.head, Some(&before));
+                if loaded.state.head.status != Status::Running {
+                    slot.ended.notify_waiters();
+                }
+                self.cache.keep(&mut cached, loaded);
+                drop(cached);
+                self.enqueue(delivery).await;
+                return Ok(decided?);
+            }
+            // If the commit happened after all, the next one is refused, and reads it.
+            loaded.state.roll_back(before, events_len);
+            self.cache.keep(&mut cached, loaded);
+            if !matches!(written, Err(Error::Store(StoreError::Precondition { .. }))) {
+                written?;
+            }
+            if is_current {
+                pause_after_conflict(conflicts).await;
+                conflicts += 1;
+            }
+        }
+        Err(Error::Contended)
+    }
+
+    /// Stores a new execution, unless its id or its name is taken.
+    pub(super) async fn create(&self, mut state: State) -> Result<Head, Error> {
+        state.schedule(state.head.started_at_ms);
+        let revision = self.write(&mut state, None, 0).await?;
+        let head = state.head.clone();
+        let slot = self.cache.slot(&head.space, head.id);
+        self.cache
+            .keep(&mut *slot.loaded.lock().await, Loaded { state, revision });
+        self.enqueue(self.delivery(&head, None)).await;
+        Ok(head)
+    }
+
+    /// Reads the head, and the entries of the log that `known` lacks.
+    pub(super) async fn load(
+        &self,
+        (space, id): (&Space, ExecutionId),
+        known: Option<Loaded>,
+    ) -> Result<Loaded, Error> {
+        let (head, revision) = self.versioned_head(space, id).await?;
+        if let Some(Loaded { mut state, .. }) = known
+            && let Some(events) = self.read_log(&head, state.head.log).await?
+            && state.catch_up(head.clone(), events).is_some()
+        {
+            return Ok(Loaded { state, revision });
+        }
+        let events = self.read_log(&head, Log::default()).await?;
+        match events.and_then(|events| State::replay(head, events)) {
+            Some(state) => Ok(Loaded { state, revision }),
+            None => {
+                // It may have been removed meanwhile.
+                self.head(space, id).await?;
+                Err(damaged(&keys::log(space, id)).into())
+            }
+        }
+    }
+
+    /// The events after a known part of the log; `None` if the head's log does not continue that.
+    async fn read_log(&self, head: &Head, known: Log) -> Result<Option<Vec<Event>>, Error> {
+        let prefix = keys::log(&head.space, head.id);
+        let (mut number, mut checksum, mut events) = (known.entries, known.checksum, Vec::new());
+        while number < head.log.entries {
+            let after = number.checked_sub(1).map(|last| keys::entry(&prefix, last));
+            let len = PAGE_LEN.min((head.log.entries - number) as usize);
+            let page = self
+                .args
+                .store
+                .list_page(&prefix, after.as_deref(), len)
+                .await?;
+            if page.is_empty() {
+                return Ok(None);
+            }
+            for entry in &page {
+                (number, checksum) = (number + 1, extend_checksum(checksum, &entry.value));
+                events.extend(self.decode(&head.space, entry).await?);
+            }
+        }
+        Ok(((number, checksum) == (head.log.entries, head.log.checksum)).then_some(events))
+    }
+
+    async fn decode(&self, space: &Space, entry: &Entry) -> Result<Vec<Event>, Error> {
+        let mut decoded = rmp_serde::from_slice(&entry.value);
+        if let (Ok(LogEntry::Archive(archive)), Some(packages)) = (&decoded, &self.args.packages) {
+            decoded =
+                rmp_serde::from_slice(&Box::pin(packages.read_content(space, *archive)).await?);
+        }
+        match decoded {
+            Ok(LogEntry::Events(events)) => Ok(events),
+            _ => Err(damaged(&entry.key).into()),
+        }
+    }
+
+    /// Commits the head, the events after the first `stored`, and the indexes. Without `before`, the execution must be new.
+    async fn write(
+        &self,
+        state: &mut State,
+        before: Option<(&Head, Revision)>,
+        stored: usize,
+    ) -> Result<Revision, Error> {
+        let bytes_before = before.map_or(0, |(head, _)| head.stored_bytes());
+        let log_writes = self
+            .append(&mut state.head, &state.events[stored..])
+            .await?;
+        let head = &state.head;
+        let mut transaction = head_transaction(head, before);
+        transaction.writes.extend(log_writes);
+        let revision = self.commits.commit(transaction).await?;
+        self.usage.add(
+            &head.space,
+            head.stored_bytes().cast_signed() - bytes_before.cast_signed(),
+        );
+        if head.durable.is_some() && before.is_none_or(|(before, _)| before.status != head.status) {
+            report(head);
+        }
+        Ok(revision)
+    }
+
+    async fn append(&self, head: &mut Head, events: &[Event]) -> Result<Vec<Write>, Error> {
+        if events.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (space, number, mut writes) = (&head.space, head.log.entries, Vec::new());
+        let mut value = encode(&LogEntry::Events(events));
+        if let Some(packages) = self
+            .args
+            .packages
+            .as_ref()
+            .filter(|_| value.len() > INLINE_BYTES_MAX)
+        {
+            let archive = Box::pin(packages.put_content(space, value)).await?;
+            value = encode(&LogEntry::<()>::Archive(archive));
+            writes.push(Write::Put(
+                keys::entry(&keys::archives(space, head.id), number),
+                to_json(&archive),
+            ));
+            head.log.bytes += (archive.size / 16).max(ARCHIVE_BYTES_MIN);
+        }
+        head.log = Log {
+            entries: number + 1,
+            bytes: head.log.bytes + KEY_BYTES + value.len() as u64,
+            checksum: extend_checksum(head.log.checksum, &value),
+        };
+        writes.push(Write::Put(
+            keys::entry(&keys::log(space, head.id), number),
+            value,
+        ));
+        Ok(writes)
+    }
+}
+
+impl Head {
+    /// What the execution counts towards `workflows.bytes_max`: its log, and its head with its indexes.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.log.bytes + 8 * KEY_BYTES
+    }
+}
+
+/// Replaces a head, or creates it, and keeps its indexes in step.
+pub(super) fn head_transaction(head: &Head, before: Option<(&Head, Revision)>) -> Transaction {
+    let key = keys::head(&head.space, head.id);
+    let precondition = before.map_or(Precondition::Absent, |(_, revision)| {
+        Precondition::At(revision)
+    });
+    let mut preconditions = vec![(key.clone(), precondition)];
+    let mut writes = vec![Write::Put(key, to_json(head))];
+    let before = before.map(|(head, _)| head);
+    if before.is_none_or(|before| before.timer.indexed_ms != head.timer.indexed_ms) {
+        writes.extend(before.map(|before| Write::Delete(keys::timer_of(before))));
+        writes.push(Write::Put(keys::timer_of(head), Bytes::new()));
+    }
+    match before {
+        None => writes.push(Write::Put(keys::running(head), Bytes::new())),
+        Some(before) if before.status != head.status => {
+            writes.push(Write::Delete(keys::running(head)));
+        }
+        Some(_) => {}
+    }
+    if let (None, Some(name)) = (before, &head.name) {
+        let key = keys::name(&head.space, &head.function_id, name);
+        preconditions.push((key.clone(), Precondition::Absent));
+        writes.push(Write::Put(key, head.id.to_string().into()));
+    }
+    Transaction {
+        preconditions,
+        writes,
+    }
+}
+
+pub(super) fn parse_head(entry: &Entry) -> Result<Head, StoreError> {
+    serde_json::from_slice(&entry.value).map_err(|_| damaged(&entry.key))
+}
+
+pub(super) fn damaged(key: &str) -> StoreError {
+    let why = format!("record {key}");
+    StoreError::Damaged { why }
+}
+
+/// Counts a workflow that has entered a status.
+fn report(head: &Head) {
+    let status = head.status.to_string().to_lowercase();
+    if matches!(head.status, Status::Failed | Status::TimedOut) {
+        // Without the error, which is the function's own text.
+        tracing::info!(execution = %head.id, space = %head.space, function = %head.function_id, status, "workflow failed");
+    }
+    metrics::counter!("hearth_workflows_total", "status" => status).increment(1);
+}
+
+fn encode(entry: &LogEntry<impl Serialize>) -> Bytes {
+    let bytes = rmp_serde::to_vec_named(entry).expect("events can be serialized");
+    // The embedded store keeps the buffer.
+    bytes.into_boxed_slice().into()
+}
+
+fn to_json(record: &impl Serialize) -> Bytes {
+    let bytes = serde_json::to_vec(record).expect("a record can be serialized");
+    bytes.into_boxed_slice().into()
+}
+
+fn extend_checksum(checksum: u32, bytes: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new_with_initial(checksum);
+    hasher.update(bytes);
+    hasher.finalize()
+}

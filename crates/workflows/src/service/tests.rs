@@ -1,0 +1,337 @@
+use actors::invoker::{Completed, Request, StartGate};
+use async_trait::async_trait;
+use catalog::testing::TestCatalog;
+use config::store::{MemoryStore, Transaction, Write};
+use protocol::invocation::TraceContext;
+use protocol::{Function, InvocationId, Version};
+use queue::backend::{Permits, conformance, memory};
+use queue::{Attempt, MemoryQueue, Origin};
+use serde_json::json;
+use support::clock::now_ms;
+use tokio::sync::watch;
+
+use super::*;
+use crate::Status;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// A node with the durable function `f` and the plain function `plain`.
+struct Node {
+    workflows: Workflows,
+    queue: Arc<MemoryQueue>,
+    catalog: TestCatalog,
+    space: Space,
+}
+
+fn function(id: &str, command: &str) -> Function {
+    let provider = json!({"command": [command], "contract": "lambda"});
+    let body = json!({"type": "process", "provider": provider, "durable": id == "f"});
+    Function::parse("default", Some(id), body.to_string().as_bytes()).unwrap()
+}
+
+impl Node {
+    async fn start(settings: WorkflowsSettings) -> Self {
+        let node = Self::join(Arc::new(MemoryStore::new()), settings);
+        for id in ["f", "plain"] {
+            node.catalog
+                .catalog
+                .create(function(id, "one"))
+                .await
+                .unwrap();
+        }
+        node
+    }
+
+    fn join(store: Arc<dyn Store>, settings: WorkflowsSettings) -> Self {
+        let catalog = TestCatalog::start(Arc::clone(&store));
+        let queue = Arc::new(MemoryQueue::new(
+            conformance::limits(),
+            memory::Meters::none(),
+        ));
+        let workflows = Workflows::new(Args {
+            settings,
+            lambda: LambdaSettings::default(),
+            node_name: "n1".into(),
+            store,
+            queue: Arc::clone(&queue) as _,
+            registry: catalog.registry.clone(),
+            packages: None,
+            is_fenced: true,
+        });
+        let space = Space::default_space();
+        Self {
+            workflows,
+            queue,
+            catalog,
+            space,
+        }
+    }
+
+    fn store(&self) -> &Arc<dyn Store> {
+        &self.workflows.args.store
+    }
+
+    async fn begin(&self, name: Option<&str>, input: &Value) -> Result<Head, Error> {
+        let request = Request {
+            id: InvocationId::random(),
+            space: self.space.clone(),
+            function_id: "f".parse().unwrap(),
+            version: None,
+            payload: input.to_string().into(),
+            content_type: String::new(),
+            call: None,
+            trace: TraceContext::default(),
+            begun: None,
+        };
+        let (name, not_before) = (name.map(str::to_owned), None);
+        self.workflows
+            .start(&request, Start { name, not_before })
+            .await
+    }
+
+    /// Delivers until nothing is due.
+    async fn work(&self) {
+        while let [leased] = &self
+            .queue
+            .lease(Permits { free: 1, total: 1 })
+            .await
+            .unwrap()[..]
+        {
+            let Origin::Workflow(id) = leased.delivery.origin else {
+                panic!("{leased:?}")
+            };
+            let attempt = Attempt::new(&*self.queue, leased, 1, watch::channel(false).1);
+            self.workflows.deliver(&attempt, id, self).await.unwrap();
+            self.queue
+                .settle(&leased.lease, queue::Outcome::Void)
+                .await
+                .unwrap();
+        }
+    }
+
+    async fn keys(&self) -> Vec<String> {
+        let entries = self.store().list("workflows/").await.unwrap().entries;
+        entries.into_iter().map(|entry| entry.key).collect()
+    }
+
+    async fn timeline(&self, id: ExecutionId) -> Vec<protocol::workflow::TimelineOperation> {
+        let read = self
+            .workflows
+            .read(&self.space, id, |state| state.timeline(0, 10).operations);
+        read.await.unwrap()
+    }
+}
+
+/// `plain` echoes. `f` starts the operation that its input describes, and returns the result of that.
+#[async_trait]
+impl Call for Node {
+    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
+        gate.start().await?;
+        if request.function_id.as_str() == "plain" {
+            return Ok(self.workflows.completed(request.payload));
+        }
+        let payload: Value = serde_json::from_slice(&request.payload).unwrap();
+        let operations = &payload["InitialExecutionState"]["Operations"];
+        let input = operations[0]["ExecutionDetails"]["InputPayload"]
+            .as_str()
+            .unwrap();
+        let answer = if input == "null" || operations[1]["Status"] == "SUCCEEDED" {
+            json!({"Status": "SUCCEEDED", "Result": operations[1]["ChainedInvokeDetails"]["Result"]})
+        } else {
+            let body = format!(
+                r#"{{"CheckpointToken": {}, "Updates": [{input}]}}"#,
+                payload["CheckpointToken"]
+            );
+            let id =
+                crate::execution_id_of(payload["DurableExecutionArn"].as_str().unwrap()).unwrap();
+            let (key, checkpoint) = (
+                (&self.space, id),
+                Checkpoint::parse(body.as_bytes()).unwrap(),
+            );
+            let foreign = self
+                .workflows
+                .checkpoint(key, Some(&"plain".parse().unwrap()), &checkpoint)
+                .await;
+            assert!(matches!(foreign, Err(Error::Refused(Refusal::StaleToken))));
+            self.workflows
+                .checkpoint(key, Some(&request.function_id), &checkpoint)
+                .await?;
+            json!({"Status": "PENDING"})
+        };
+        Ok(self.workflows.completed(answer.to_string().into()))
+    }
+}
+
+fn callback() -> Value {
+    json!({"Id": "c", "Type": "CALLBACK", "Action": "START"})
+}
+
+#[tokio::test]
+async fn call_of_a_plain_function_ends_and_retention_leaves_no_key() {
+    let node = Node::start(WorkflowsSettings::default()).await;
+    let call = json!({"Id": "c", "Type": "CHAINED_INVOKE", "Action": "START", "Payload": "7", "ChainedInvokeOptions": {"FunctionName": "plain"}});
+    let id = node.begin(Some("order-1"), &call).await.unwrap().id;
+    node.work().await;
+    let (head, outcome) = node.workflows.wait(&node.space, id).await.unwrap();
+    assert_eq!(
+        (head.status, outcome.result.as_deref()),
+        (Status::Succeeded, Some("7"))
+    );
+    assert_eq!(node.begin(Some("order-1"), &call).await.unwrap().id, id);
+    let other = node.begin(Some("order-1"), &Value::Null).await;
+    assert!(matches!(other, Err(Error::NameTaken { .. })), "{other:?}");
+    let page = node
+        .workflows
+        .list(&node.space, &Filter::default(), None, 9)
+        .await
+        .unwrap();
+    assert_eq!(page.heads.len(), 1, "the call is not listed");
+
+    node.workflows
+        .queue_timers(now_ms() + 13 * DAY_MS)
+        .await
+        .unwrap();
+    assert!(node.workflows.head(&node.space, id).await.is_ok());
+    for _ in 0..2 {
+        node.workflows
+            .queue_timers(now_ms() + 15 * DAY_MS)
+            .await
+            .unwrap();
+    }
+    assert_eq!(node.keys().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn another_node_continues_work_whose_queue_was_lost() {
+    let first = Node::start(WorkflowsSettings::default()).await;
+    let id = first.begin(None, &Value::Null).await.unwrap().id;
+    let second = Node::join(Arc::clone(first.store()), WorkflowsSettings::default());
+    second.workflows.queue_timers(now_ms()).await.unwrap();
+    assert_eq!(second.queue.stats().waiting, 0, "it is queued elsewhere");
+    second
+        .workflows
+        .queue_timers(now_ms() + 21_000)
+        .await
+        .unwrap();
+    second.work().await;
+    first.work().await;
+    let head = first.workflows.head(&first.space, id).await.unwrap();
+    assert_eq!((head.status, head.invocations), (Status::Succeeded, 1));
+}
+
+#[tokio::test]
+async fn full_space_starts_nothing_while_its_workflows_go_on_and_old_ones_make_room() {
+    let mut settings = WorkflowsSettings::default();
+    settings.bytes_max.0 = 30_000;
+    let node = Node::start(settings).await;
+    let mut ids = Vec::new();
+    let refused = loop {
+        match node.begin(None, &callback()).await {
+            Ok(head) => ids.push(head.id),
+            Err(error) => break error,
+        }
+        node.work().await;
+    };
+    assert!(
+        refused.to_string().contains("workflows.bytes_max"),
+        "{refused}"
+    );
+    assert!(
+        node.workflows
+            .usage
+            .admit_start(&"other".parse().unwrap())
+            .is_ok()
+    );
+    for id in &ids {
+        let callback = node.timeline(*id).await[0].callback_id.clone().unwrap();
+        let action = CallbackAction::succeed(b"1").unwrap();
+        node.workflows
+            .callback(&node.space, &callback, &action)
+            .await
+            .unwrap();
+        node.work().await;
+        assert_eq!(
+            node.workflows.head(&node.space, *id).await.unwrap().status,
+            Status::Succeeded
+        );
+    }
+    node.workflows.count(now_ms() + DAY_MS).await.unwrap();
+    node.workflows
+        .usage
+        .exchange(&**node.store())
+        .await
+        .unwrap();
+    assert!(node.begin(None, &callback()).await.is_ok());
+    assert!(node.workflows.head(&node.space, ids[0]).await.is_err());
+    assert!(
+        node.workflows
+            .head(&node.space, *ids.last().unwrap())
+            .await
+            .is_ok()
+    );
+}
+
+#[tokio::test]
+async fn cached_history_is_dropped_when_the_store_is_restored() {
+    let node = Node::start(WorkflowsSettings::default()).await;
+    let id = node.begin(None, &callback()).await.unwrap().id;
+    let backup = node.store().list("workflows/").await.unwrap().entries;
+    node.work().await;
+    assert_eq!(node.timeline(id).await.len(), 1);
+    let deleted = node.keys().await.into_iter().map(Write::Delete).collect();
+    let restored = backup
+        .into_iter()
+        .map(|entry| Write::Put(entry.key, entry.value))
+        .collect();
+    for writes in [deleted, restored] {
+        node.store()
+            .commit(Transaction {
+                preconditions: Vec::new(),
+                writes,
+            })
+            .await
+            .unwrap();
+    }
+    assert!(node.timeline(id).await.is_empty());
+    node.workflows
+        .queue_timers(now_ms() + 21_000)
+        .await
+        .unwrap();
+    node.work().await;
+    assert_eq!(node.timeline(id).await.len(), 1);
+}
+
+#[tokio::test]
+async fn running_workflow_keeps_the_version_that_equals_its_function() {
+    let node = Node::start(WorkflowsSettings::default()).await;
+    let (catalog, one) = (&node.catalog.catalog, Version::new(1).unwrap());
+    catalog.publish("default", "f", None, None).await.unwrap();
+    let pinned = node.begin(None, &callback()).await.unwrap();
+    catalog.update(function("f", "two"), None).await.unwrap();
+    let latest = node.begin(None, &callback()).await.unwrap();
+    assert_eq!((pinned.version, latest.version), (Some(one), None));
+    let refused = catalog
+        .delete_version("default", "f", one)
+        .await
+        .unwrap_err();
+    assert!(
+        refused.to_string().contains("running workflows"),
+        "{refused}"
+    );
+    node.workflows
+        .stop(&node.space, pinned.id, &ErrorObject::default())
+        .await
+        .unwrap();
+    catalog.delete_version("default", "f", one).await.unwrap();
+    assert!(
+        catalog
+            .delete::<Function>("default", "f", None)
+            .await
+            .is_err()
+    );
+    node.workflows.delete_space(&node.space).await.unwrap();
+    catalog
+        .delete::<Function>("default", "f", None)
+        .await
+        .unwrap();
+}

@@ -1,0 +1,174 @@
+//! The bytes that the workflows of each space have in the store, and the quota on them.
+//!
+//! Each node adds its changes to a record of the space every few seconds, so a checkpoint shares no key with another. A periodic
+//! count corrects what a killed node did not add.
+
+use std::collections::HashMap;
+
+use config::Store;
+use config::store::{Entry, Error as StoreError, Precondition};
+use parking_lot::Mutex;
+use protocol::Space;
+
+use super::keys;
+use crate::Error;
+
+/// The part of `workflows.bytes_max`, in percent, from which ended executions are removed early, and down to which.
+pub(super) const EVICTION_PERCENT: (u64, u64) = (80, 70);
+
+/// The part of `workflows.bytes_max`, in percent, up to which running executions go on.
+const PROGRESS_PERCENT: u64 = 150;
+
+#[derive(Debug)]
+pub(super) struct Usage {
+    bytes_max: u64,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// What the store had at the last read, with this node's later changes.
+    bytes: HashMap<Space, u64>,
+    total: u64,
+    /// This node's changes that the store does not have.
+    unsent: HashMap<Space, i64>,
+}
+
+impl Usage {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        let known = Mutex::default();
+        Self { bytes_max, known }
+    }
+
+    pub(super) fn add(&self, space: &Space, bytes: i64) {
+        if bytes != 0 {
+            let mut known = self.known.lock();
+            known.add(space, bytes);
+            *known.unsent.entry(space.clone()).or_default() += bytes;
+        }
+    }
+
+    pub(super) fn admit_start(&self, space: &Space) -> Result<(), Error> {
+        self.admit(space, 100, "no workflow can start")
+    }
+
+    pub(super) fn admit_progress(&self, space: &Space) -> Result<(), Error> {
+        self.admit(space, PROGRESS_PERCENT, "running workflows pause")
+    }
+
+    /// Whether some space should lose ended executions.
+    pub(super) fn is_tight(&self) -> bool {
+        let known = self.known.lock();
+        let largest = known.bytes.values().copied().max().unwrap_or(0);
+        self.excess(largest, known.total, EVICTION_PERCENT.0) > 0
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.known.lock().total == 0
+    }
+
+    /// The bytes that a space has too many. It may have two thirds of what the others leave, so that they always find room.
+    pub(super) fn excess(&self, own: u64, total: u64, percent: u64) -> u64 {
+        let left = (self.bytes_max / 100 * percent).saturating_sub(total.saturating_sub(own));
+        own.saturating_sub(left / 3 * 2)
+    }
+
+    /// Sends this node's changes, and reads those of the others.
+    pub(super) async fn exchange(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let mut stored = read(store).await?;
+        let unsent = self.known.lock().unsent.clone();
+        for (space, change) in unsent {
+            let (bytes, precondition) = stored
+                .entry(space.clone())
+                .or_insert((0, Precondition::Absent));
+            let sum = bytes.saturating_add_signed(change);
+            match write(store, &space, sum, Some(*precondition)).await {
+                Ok(()) => *bytes = sum,
+                // Another node came first; the next exchange repeats it.
+                Err(StoreError::Precondition { .. }) => continue,
+                Err(error) => return Err(error),
+            }
+            *self.known.lock().unsent.entry(space).or_default() -= change;
+        }
+        let mut known = self.known.lock();
+        let mut unsent = std::mem::take(&mut *known).unsent;
+        unsent.retain(|_, change| *change != 0);
+        stored
+            .iter()
+            .for_each(|(space, (bytes, _))| known.add(space, bytes.cast_signed()));
+        unsent
+            .iter()
+            .for_each(|(space, change)| known.add(space, *change));
+        known.unsent = unsent;
+        metrics::gauge!("hearth_workflow_store_bytes").set(known.total as f64);
+        Ok(())
+    }
+
+    /// Replaces the records of all spaces with what was counted.
+    pub(super) async fn replace(
+        &self,
+        store: &dyn Store,
+        counted: &HashMap<Space, u64>,
+    ) -> Result<(), StoreError> {
+        self.known.lock().unsent.clear();
+        let stored = read(store).await?;
+        let emptied = stored.keys().filter(|space| !counted.contains_key(*space));
+        for space in emptied.chain(counted.keys()) {
+            let bytes = counted.get(space).copied().unwrap_or(0);
+            if stored.get(space).is_none_or(|(before, _)| *before != bytes) {
+                write(store, space, bytes, None).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn admit(&self, space: &Space, percent: u64, consequence: &str) -> Result<(), Error> {
+        let known = self.known.lock();
+        let (own, max) = (known.bytes.get(space).copied().unwrap_or(0), self.bytes_max);
+        if self.excess(own, known.total, percent) == 0 {
+            return Ok(());
+        }
+        Err(Error::Full(format!(
+            "{consequence} in space {space}: its workflows have {own} bytes in the store, and it gets two thirds of what other spaces leave of {max} (workflows.bytes_max)"
+        )))
+    }
+}
+
+impl Known {
+    fn add(&mut self, space: &Space, change: i64) {
+        let bytes = self.bytes.entry(space.clone()).or_default();
+        let before = std::mem::replace(bytes, bytes.saturating_add_signed(change));
+        self.total = self.total + *bytes - before;
+    }
+}
+
+async fn read(store: &dyn Store) -> Result<HashMap<Space, (u64, Precondition)>, StoreError> {
+    let parse = |entry: &Entry| {
+        let space = entry.key.strip_prefix(keys::USAGE)?.parse().ok()?;
+        let bytes = String::from_utf8_lossy(&entry.value).parse().unwrap_or(0);
+        Some((space, (bytes, Precondition::At(entry.revision))))
+    };
+    Ok(store
+        .list(keys::USAGE)
+        .await?
+        .entries
+        .iter()
+        .filter_map(parse)
+        .collect())
+}
+
+async fn write(
+    store: &dyn Store,
+    space: &Space,
+    bytes: u64,
+    precondition: Option<Precondition>,
+) -> Result<(), StoreError> {
+    let key = format!("{}{space}", keys::USAGE);
+    match bytes {
+        0 => store.delete(&key, precondition).await.map(drop),
+        _ => store
+            .put(&key, bytes.to_string().into(), precondition)
+            .await
+            .map(drop),
+    }
+}

@@ -46,6 +46,7 @@ nav:
       - guides/executions.md
       - guides/events.md
       - guides/background-work.md
+      - guides/workflows.md
       - guides/http-requests.md
       - guides/domains.md
       - guides/websockets.md
@@ -66,6 +67,7 @@ nav:
       - lambda/sqs.md
       - lambda/events.md
       - lambda/extensions.md
+      - lambda/durable.md
       - lambda/compatibility.md
   - Concepts:
       - concepts/guarantees.md

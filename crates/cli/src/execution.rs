@@ -1,11 +1,11 @@
-//! `hearth execution …`: manages executions, which are asynchronous invocations. Any node knows all of them.
+//! `hearth execution …`: manages executions, which are asynchronous invocations and workflows. Any node knows all of them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use protocol::execution::{Status, Trouble};
 use protocol::{Execution, ExecutionId, FunctionId, api};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use support::Backoff;
 use tokio::time::Instant;
@@ -17,8 +17,11 @@ use crate::function::invoke;
 use crate::options::{self, Options};
 use crate::table::table;
 
+mod callback;
 mod retry;
+pub(crate) mod timeline;
 
+use callback::{CallbackArgs, CompleteArgs, FailArgs};
 use retry::RetryArgs;
 
 /// The pauses between the requests of `wait`.
@@ -36,15 +39,32 @@ pub enum ExecutionCommand {
     /// Print an execution as JSON: its attempts, its result and, after a failure, its payload
     Get(ExecutionArgs),
 
+    /// Print the state of an execution and, for a workflow, its steps, waits and callbacks
+    Show(ExecutionArgs),
+
+    /// Print the output of all invocations of an execution; of a workflow, the last 100
+    Logs(ExecutionArgs),
+
     /// Wait for the end of an execution and print its result; exit code 1 if it did not succeed
     Wait(WaitArgs),
 
     /// Cancel an execution that is waiting or running
+    #[command(visible_alias = "stop")]
     Cancel(ExecutionArgs),
 
     /// Run failed or expired executions again, each as a new execution with the same payload
     #[command(after_help = retry::AFTER_HELP)]
     Retry(RetryArgs),
+
+    /// Complete a callback of a workflow with a result
+    #[command(after_help = callback::AFTER_HELP)]
+    Complete(CompleteArgs),
+
+    /// End a callback of a workflow with an error
+    Fail(FailArgs),
+
+    /// Restart the heartbeat timeout of a callback
+    Heartbeat(CallbackArgs),
 }
 
 /// Arguments that name one execution.
@@ -74,7 +94,7 @@ pub struct ListArgs {
     #[arg(long, value_name = "ID")]
     function: Option<FunctionId>,
 
-    /// List only executions with this status: accepted, queued, running, succeeded, failed, cancelled or expired
+    /// List only executions with this status: accepted, queued, running, succeeded, failed, cancelled or expired; a waiting workflow counts as running
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<Status>,
 
@@ -110,6 +130,13 @@ pub(crate) async fn run(
             let answer = one(&api, options, Method::GET, args.id).await?;
             Ok(console.json(&answer.text())?)
         }
+        ExecutionCommand::Show(args) => timeline::show(&api, options, args.id, console).await,
+        ExecutionCommand::Logs(args) => timeline::print_logs(&api, options, args.id, console).await,
+        ExecutionCommand::Complete(args) => callback::complete(&api, options, args, console).await,
+        ExecutionCommand::Fail(args) => callback::fail(&api, options, args, console).await,
+        ExecutionCommand::Heartbeat(args) => {
+            callback::heartbeat(&api, options, args, console).await
+        }
         ExecutionCommand::Wait(args) => wait(&api, options, args, console).await,
         ExecutionCommand::Retry(args) => retry::run(&api, options, args, console).await,
         ExecutionCommand::Cancel(args) => {
@@ -122,7 +149,75 @@ pub(crate) async fn run(
     }
 }
 
-async fn one(
+/// Stops an execution, unless it has ended.
+///
+/// # Errors
+/// When the API refuses the request, or does not respond.
+pub(crate) async fn stop(api: &Api, options: &Options, id: ExecutionId) -> Result<(), Failure> {
+    let id = id.to_string();
+    let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
+    let answer = api.call(Call::delete(&path)).await?;
+    if answer.status == StatusCode::CONFLICT {
+        return Ok(());
+    }
+    answer.accept().map(drop)
+}
+
+/// Stops the running executions of a function, at most a page of them.
+///
+/// # Errors
+/// Like [`stop`].
+pub(crate) async fn stop_running(
+    api: &Api,
+    options: &Options,
+    function: &FunctionId,
+) -> Result<(), Failure> {
+    let running = ListArgs {
+        function: Some(function.clone()),
+        status: Some(Status::Running),
+        since: None,
+        limit: PAGE_LEN,
+    };
+    for execution in all(api, options, &running).await? {
+        stop(api, options, execution.id).await?;
+    }
+    Ok(())
+}
+
+/// Prints the result in the response for one execution, if it has one.
+///
+/// # Errors
+/// When the response has another format, or the write fails.
+pub(crate) fn print_result(answer: &Answer, console: &mut Console<'_>) -> Result<(), Failure> {
+    let Some(result) = answer.json::<Answered>()?.result else {
+        return Ok(());
+    };
+    invoke::print(&result.value, console)?;
+    if result.truncated {
+        let bytes = result.bytes;
+        writeln!(
+            console.err,
+            "the result was truncated: it had {bytes} bytes"
+        )?;
+    }
+    Ok(())
+}
+
+/// The status for people: a workflow that holds no instance is `waiting`.
+pub(crate) fn shown_status(execution: &Execution) -> &'static str {
+    let is_waiting = execution.workflow.as_ref().is_some_and(|it| it.is_waiting);
+    if is_waiting {
+        "waiting"
+    } else {
+        execution.status.as_str()
+    }
+}
+
+/// Sends a request for one execution.
+///
+/// # Errors
+/// When the API refuses it, or does not respond.
+pub(crate) async fn one(
     api: &Api,
     options: &Options,
     method: Method,
@@ -149,7 +244,11 @@ async fn wait(
         }
         let pause = backoff.next_pause();
         if give_up.is_some_and(|moment| Instant::now() + pause > moment) {
-            let message = format!("execution {} is still {}", args.id, execution.status);
+            let message = format!(
+                "execution {} is still {}",
+                args.id,
+                shown_status(&execution)
+            );
             return Err(Failure::new(Exit::Failed, message));
         }
         tokio::time::sleep(pause).await;
@@ -164,15 +263,8 @@ fn ended(
 ) -> Result<(), Failure> {
     if options.json {
         console.json(&answer.text())?;
-    } else if let Some(result) = answer.json::<Answered>()?.result {
-        invoke::print(&result.value, console)?;
-        if result.truncated {
-            let bytes = result.bytes;
-            writeln!(
-                console.err,
-                "the result was truncated: it had {bytes} bytes"
-            )?;
-        }
+    } else {
+        print_result(answer, console)?;
     }
     if execution.status == Status::Succeeded {
         return Ok(());
@@ -203,19 +295,22 @@ async fn list(
     }
     let rows = found.into_iter().map(|execution| {
         let node = execution.attempts.last().map(|last| last.node.clone());
+        let status = shown_status(&execution);
+        let kind = execution.workflow.as_ref().map_or("", |_| "workflow");
         let error = execution.error.map(|error| error.code);
         [
             execution.id.to_string(),
             execution.function_id.to_string(),
-            execution.status.to_string(),
+            status.to_owned(),
             format_time(execution.accepted_at_ms),
             execution.attempts_made.to_string(),
             node.unwrap_or_default(),
             error.unwrap_or_default(),
+            kind.to_owned(),
         ]
     });
     let heading = [
-        "ID", "FUNCTION", "STATUS", "ACCEPTED", "ATTEMPTS", "NODE", "ERROR",
+        "ID", "FUNCTION", "STATUS", "ACCEPTED", "ATTEMPTS", "NODE", "ERROR", "KIND",
     ];
     Ok(console.text(&table(heading, rows))?)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use protocol::application::VersionCheck;
-use protocol::function::{DeliverySpec, LimitsSpec, SandboxSpec, ScalingSpec};
+use protocol::function::{DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec};
 use protocol::json::fields;
 use protocol::{ApplicationName, DomainName, Function, FunctionId, RateSpec, SecretUse, Space};
 use serde::Deserialize;
@@ -74,6 +74,7 @@ pub(crate) struct Manifest {
 struct File {
     function_id: Option<FunctionId>,
     contract: Option<String>,
+    durable: Option<Value>,
     port: Option<u16>,
     payload: Option<Value>,
     health: Option<String>,
@@ -190,7 +191,8 @@ impl Project {
             let message = format!("{name} is set, but only an application has this field");
             return Err(locator.wrong(&message).hint(hint));
         }
-        let file: File = locator.read(values)?;
+        let mut file: File = locator.read(values)?;
+        file.fill_contract();
         let Some(id) = file.function_id.clone() else {
             return Err(locator.wrong("missing field `functionId`, or `app` for an application"));
         };
@@ -216,6 +218,17 @@ impl File {
         self.contract.as_deref().is_none_or(|name| name == "http")
     }
 
+    fn is_durable(&self) -> bool {
+        !matches!(self.durable, None | Some(Value::Bool(false)))
+    }
+
+    /// A durable function can have only one contract, so the file need not name it.
+    fn fill_contract(&mut self) {
+        if self.is_durable() {
+            self.contract.get_or_insert_with(|| "lambda".to_owned());
+        }
+    }
+
     /// A function with a domain is a web application. Instances of the other contracts run one call at a time.
     fn fill_domain_defaults(&mut self) {
         if self.domains.is_empty() {
@@ -236,6 +249,14 @@ impl File {
 impl Manifest {
     fn check(&self) -> Result<(), Failure> {
         let (file, space) = (&self.file, Space::default_space());
+        if let Some(value) = &file.durable
+            && !value.is_boolean()
+            && !value.is_object()
+        {
+            return Err(self.wrong(&format!(
+                "durable is {value}, expected true, false or a table"
+            )));
+        }
         self.record(&space, Runs::Image(&self.image_name()?))?;
         if file.process.is_some() {
             self.record(&space, Runs::Process("checked"))?;
@@ -264,6 +285,11 @@ impl Manifest {
         &self.id
     }
 
+    /// Whether each call of the function starts a workflow.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.file.is_durable()
+    }
+
     /// How a new version is tried, unless the file switches that off.
     pub(crate) fn version_check(&self) -> Option<VersionCheck> {
         let file = &self.file;
@@ -272,6 +298,9 @@ impl Manifest {
             None
         } else if let Some(path) = &file.health {
             Some(VersionCheck::Health(path.clone()))
+        } else if file.is_durable() && self.application.is_some() {
+            // A release waits for the end of the execution. Only the author knows a payload with which it does not wait for days.
+            file.payload.clone().map(VersionCheck::Invoke)
         } else if !file.domains.is_empty() || (is_raw && file.payload.is_none()) {
             Some(VersionCheck::Responds("/".to_owned()))
         } else {
@@ -378,6 +407,9 @@ impl Manifest {
         if let Some(format) = &file.event_format {
             record.insert("eventFormat".to_owned(), json!(format));
         }
+        if let Some(durable) = file.durable.as_ref().filter(|_| file.is_durable()) {
+            record.insert("durable".to_owned(), durable.clone());
+        }
         let sections = [
             ("limits", &file.limits),
             ("scaling", &file.scaling),
@@ -480,6 +512,7 @@ fn describe_unknown(message: &str) -> Option<String> {
         "limits.rate" => fields::<RateSpec>(),
         "scaling" => fields::<ScalingSpec>(),
         "delivery" => fields::<DeliverySpec>(),
+        "durable" => fields::<DurableSpec>(),
         "sandbox" => fields::<SandboxSpec>(),
         _ => {
             let path = format!("secrets[{}].{name}", table.strip_prefix("secrets.")?);

@@ -10,7 +10,7 @@ use protocol::FunctionId;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
-use crate::template::Language;
+use crate::template::{File, Language};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -19,6 +19,8 @@ Examples:
   # With a container engine, or without one on a local node.
   hearth up
   hearth up --process
+  # A workflow, which `hearth dev` runs.
+  hearth new --lang node --workflow order
 
 Exit codes:
   0 created, 1 cannot write the files, 64 invalid usage, or the directory exists";
@@ -31,9 +33,24 @@ pub struct NewArgs {
     #[arg(long, value_name = "LANGUAGE", value_enum)]
     lang: Language,
 
+    /// Create a workflow with AWS's durable execution SDK; for python and node
+    #[arg(long)]
+    workflow: bool,
+
     /// ID of the function and name of the new directory: letters, digits, `.`, `-` and `_`
     #[arg(value_name = "NAME", value_parser = crate::function::function_id)]
     name: FunctionId,
+}
+
+impl NewArgs {
+    fn files(&self) -> Result<&'static [File], Failure> {
+        if !self.workflow {
+            return Ok(self.lang.files());
+        }
+        self.lang.workflow_files().ok_or_else(|| {
+            Failure::usage("--workflow has no template for this language, expected --lang python or --lang node")
+        })
+    }
 }
 
 /// Creates the directory and prints the next steps.
@@ -50,7 +67,17 @@ pub(crate) fn run(
         let made = serde_json::json!({ "functionId": args.name, "directory": args.name });
         return Ok(console.json(&made.to_string())?);
     }
-    let files: Vec<_> = args.lang.files().iter().map(|file| file.path).collect();
+    let files: Vec<_> = args.files()?.iter().map(|file| file.path).collect();
+    if args.workflow {
+        let (name, code, files) = (&args.name, files[1], files.join(", "));
+        return Ok(console.text(&format!(
+            "created {name}/ with {files}; your code goes into {code}\n\
+             next steps:\n  \
+             cd {name}\n  \
+             hearth dev             # start a node, deploy the workflow and start an execution\n  \
+             hearth execution list  # in another terminal; README.md has the next commands"
+        ))?);
+    }
     let (name, test) = (&args.name, args.lang.test());
     let width = test.len().max("hearth up --process".len());
     console.text(&format!(
@@ -70,6 +97,7 @@ pub(crate) fn run(
 
 /// Creates the function's directory in `parent`, completely or not at all.
 fn make(parent: &Path, args: &NewArgs) -> Result<(), Failure> {
+    let files = args.files()?;
     let dir = parent.join(args.name.as_str());
     let shown = dir.display().to_string();
     fs::create_dir(&dir).map_err(|error| match error.kind() {
@@ -78,7 +106,7 @@ fn make(parent: &Path, args: &NewArgs) -> Result<(), Failure> {
         )),
         _ => unwritten(&shown, &error),
     })?;
-    let written = args.lang.files().iter().try_for_each(|file| {
+    let written = files.iter().try_for_each(|file| {
         let path = dir.join(file.path);
         let folder = path.parent().unwrap_or(&dir);
         fs::create_dir_all(folder)
@@ -102,7 +130,11 @@ mod tests {
 
     fn args(lang: Language, name: &str) -> NewArgs {
         let name = name.parse().unwrap();
-        NewArgs { lang, name }
+        NewArgs {
+            lang,
+            workflow: false,
+            name,
+        }
     }
 
     #[test]
@@ -123,6 +155,25 @@ mod tests {
             let manifest = fs::read_to_string(dir.join("hearth.toml")).unwrap();
             assert!(manifest.contains(&format!("functionId = \"{name}\"")));
         }
+    }
+
+    #[test]
+    fn workflow_is_made_in_python_and_node_only() {
+        let parent = tempfile::tempdir().unwrap();
+        let workflow = |lang: Language, name: &str| {
+            let args = NewArgs {
+                workflow: true,
+                ..args(lang, name)
+            };
+            make(parent.path(), &args)
+        };
+        workflow(Language::Python, "a").unwrap();
+        workflow(Language::Node, "b").unwrap();
+        let failure = workflow(Language::Go, "c").unwrap_err();
+        assert_eq!(failure.exit, Exit::Usage);
+        assert!(failure.message.contains("--lang python"), "{failure}");
+        let made = ["a/main.py", "b/main.mjs", "c"].map(|it| parent.path().join(it).exists());
+        assert_eq!(made, [true, true, false]);
     }
 
     #[test]

@@ -80,8 +80,38 @@ const GO: &[File] = files!("go":
     ".gitignore" from "gitignore",
     "README.md" from "README.md",
 );
+const PYTHON_WORKFLOW: &[File] = files!("python-workflow":
+    "hearth.toml" from "hearth.toml",
+    "main.py" from "main.py",
+    "requirements.txt" from "requirements.txt",
+    "install.sh" from "../python/install.sh",
+    "Dockerfile" from "Dockerfile",
+    ".dockerignore" from "../python/dockerignore",
+    ".gitignore" from "../python/gitignore",
+    "README.md" from "README.md",
+);
+const NODE_WORKFLOW: &[File] = files!("node-workflow":
+    "hearth.toml" from "hearth.toml",
+    "main.mjs" from "main.mjs",
+    "runtime.mjs" from "runtime.mjs",
+    "package.json" from "package.json.template",
+    "install.sh" from "../node/install.sh",
+    "Dockerfile" from "Dockerfile",
+    ".dockerignore" from "../node/dockerignore",
+    ".gitignore" from "../node/gitignore",
+    "README.md" from "README.md",
+);
 
 impl Language {
+    /// The files of the template of a workflow, if the language has one. The second is for the user's code.
+    pub(crate) fn workflow_files(self) -> Option<&'static [File]> {
+        match self {
+            Self::Python => Some(PYTHON_WORKFLOW),
+            Self::Node => Some(NODE_WORKFLOW),
+            Self::Rust | Self::Go => None,
+        }
+    }
+
     /// The files of the template.
     pub(crate) fn files(self) -> &'static [File] {
         match self {

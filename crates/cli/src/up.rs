@@ -27,6 +27,7 @@ mod application;
 mod candidate;
 mod output;
 mod trial;
+mod workflow;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -45,6 +46,8 @@ Examples:
 An application switches to a new release after all its new versions have passed their checks. The release goes on if the command is stopped.
 
 If a single function exists, the new version replaces it after it has answered an invocation. If it fails, the old one stays in service.
+
+A single durable function is tried until its workflow first waits. That execution goes on if the function is new, and is stopped otherwise.
 
 The function's result goes to standard output. Details of the build and the invocation go to standard error.
 
@@ -126,6 +129,14 @@ pub(crate) async fn run(
     };
     // If the node does not respond or refuses access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
+    let trial = trial.map(|trial| match trial {
+        Trial::Invoke(payload) if manifest.is_durable() => Trial::Workflow {
+            payload,
+            // Otherwise each change under `hearth dev` would leave another execution.
+            goes_on: before.is_none(),
+        },
+        trial => trial,
+    });
     let (record, mut unsent) = if args.process {
         compile(&manifest, args.source.build_timeout, console).await?;
         let build = humantime::format_rfc3339_millis(SystemTime::now()).to_string();

@@ -1,5 +1,7 @@
 use crate::testing::{Server, check_ok, parse};
 
+mod workflows;
+
 const ID: &str = "01935b9e-7c1a-7000-8000-000000000001";
 
 fn execution(status: &str, more: &str) -> String {
@@ -65,7 +67,16 @@ fn executions_are_listed_page_by_page_up_to_the_limit() {
     let rows: Vec<_> = outcome.out.lines().skip(1).collect();
     assert_eq!(rows.len(), 2, "{outcome:?}");
     let cells: Vec<_> = rows[0].split_whitespace().collect();
-    let expected = [ID, "f", "queued", "1970-01-01T00:00:00Z", "2", "n2", "-"];
+    let expected = [
+        ID,
+        "f",
+        "queued",
+        "1970-01-01T00:00:00Z",
+        "2",
+        "n2",
+        "-",
+        "-",
+    ];
     assert_eq!(cells, expected);
     let lines = server.requests().into_iter().map(|sent| sent.line);
     let path = "GET /v1/spaces/default/executions";

@@ -1,5 +1,6 @@
 //! `hearth function invoke`.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,6 +18,9 @@ use crate::options::{self, Options};
 
 /// A record allows a run of at most 24 h, and the node ends the invocation soon after. No response can come later.
 pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
+
+/// After this time without a result, the user is told if the function is durable.
+const WORKFLOW_NOTICE_AFTER: Duration = Duration::from_secs(2);
 
 /// The headers with details of the invocation, and their names in the output of `--verbose`.
 const DETAILS: [(&str, &str); 6] = [
@@ -45,6 +49,8 @@ Examples:
   hearth function invoke report --async --callback https://example.com/ended
 
 A string result is printed without quotes, any other result as JSON.
+
+Without --async, the command waits for a workflow for at most 15 minutes. The workflow goes on when the command ends.
 
 Exit codes:
   0 success, 1 function not found or failed, 64 payload is not JSON,
@@ -151,7 +157,11 @@ pub(crate) async fn run(
     if let Some(key) = &args.idempotency_key {
         call = call.header("idempotency-key", key);
     }
-    let answer = Api::functions(options)?.call(call).await?;
+    let api = Api::functions(options)?;
+    let answer = tokio::select! {
+        answer = Box::pin(api.call(call)) => answer?,
+        never = Box::pin(notice_workflow(options, &args.function.id, console)), if !args.is_async => match never {},
+    };
     if args.verbose {
         show_details(&answer, console)?;
     }
@@ -169,6 +179,43 @@ pub(crate) async fn run(
     print(&result, console)
 }
 
+/// Explains a long wait if the function is durable, and never ends. The invocation does not depend on it, so failures are ignored.
+async fn notice_workflow(
+    options: &Options,
+    id: &FunctionId,
+    console: &mut Console<'_>,
+) -> Infallible {
+    tokio::time::sleep(WORKFLOW_NOTICE_AFTER).await;
+    let path = [
+        "v1",
+        "spaces",
+        options.space.as_str(),
+        "functions",
+        id.as_str(),
+    ];
+    if let Ok(api) = Api::config(options)
+        && let Ok(answer) = api.get(&path).await
+        && let Ok(record) = answer.json::<serde_json::Value>()
+        && record["durable"].is_object()
+    {
+        let space = space_option(options);
+        let _ = writeln!(
+            console.err,
+            "waiting up to 15 minutes for the workflow, which goes on when this command ends; \
+             find it with `hearth execution list --function {id}{space}`"
+        );
+    }
+    std::future::pending().await
+}
+
+/// `--space` for a suggested command, with a space before it; empty if the user has selected none.
+pub(crate) fn space_option(options: &Options) -> String {
+    match &options.selected_space {
+        Some(space) => format!(" --space {space}"),
+        None => String::new(),
+    }
+}
+
 /// Invokes the function and returns the response, which may be an error.
 ///
 /// # Errors
@@ -178,11 +225,32 @@ pub(crate) async fn once(
     id: &FunctionId,
     payload: &RawValue,
 ) -> Result<Answer, Failure> {
+    post(options, id, payload, false).await
+}
+
+/// Starts an execution and returns the response, which may be an error.
+///
+/// # Errors
+/// When no response came.
+pub(crate) async fn start(
+    options: &Options,
+    id: &FunctionId,
+    payload: &RawValue,
+) -> Result<Answer, Failure> {
+    post(options, id, payload, true).await
+}
+
+async fn post(
+    options: &Options,
+    id: &FunctionId,
+    payload: &RawValue,
+    is_async: bool,
+) -> Result<Answer, Failure> {
     let body = Body {
         function_name: id.as_str(),
         payload,
         space: &options.space,
-        is_async: false,
+        is_async,
         delay_seconds: None,
         callback: None,
     };
@@ -278,10 +346,7 @@ pub(crate) fn failure(options: &Options, id: &FunctionId, answer: &Answer) -> Fa
     if !is_of_function {
         return failure;
     }
-    let space = match &options.selected_space {
-        Some(space) => format!(" --space {space}"),
-        None => String::new(),
-    };
+    let space = space_option(options);
     failure.hint(format!(
         "print the function's output with `hearth logs {id}{space}`"
     ))

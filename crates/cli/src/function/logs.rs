@@ -51,7 +51,7 @@ pub struct LogsArgs {
     #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "follow")]
     until: Option<u64>,
 
-    /// Print only output from the time of this invocation; for an execution, use its ID
+    /// Print only output from the time of this invocation; for a workflow, use `hearth execution logs`; for another execution, its ID
     #[arg(long, value_name = "ID")]
     invocation: Option<InvocationId>,
 
@@ -132,6 +132,34 @@ pub(crate) async fn run(
         print(&line, options, args, console)?;
     }
     Ok(())
+}
+
+/// Prints the stored lines of these invocations, one invocation after the other.
+///
+/// # Errors
+/// Like [`run`].
+pub(crate) async fn print_invocations(
+    api: &Api,
+    options: &Options,
+    id: &FunctionId,
+    invocations: Vec<InvocationId>,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let mut warnings = Vec::new();
+    for invocation in invocations {
+        let args = LogsArgs {
+            id: Some(id.clone()),
+            invocation: Some(invocation),
+            ..LogsArgs::default()
+        };
+        let opened = LineReader::open(api, options, &args, &args.query()).await;
+        let mut lines = opened.map_err(|failure| explain_missing(failure, false))?;
+        warnings.append(&mut lines.warnings);
+        print_by_time(&mut lines, options, console).await?;
+    }
+    warnings.sort();
+    warnings.dedup();
+    warn(&warnings, console)
 }
 
 /// Adds to the failure for an unknown function what has become of its logs.

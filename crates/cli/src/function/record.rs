@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use protocol::function::{
-    self, ContainerProvider, DeliverySpec, HeaderSource, HttpProvider, LimitsSpec, ProcessProvider,
-    Provider, SandboxSpec, ScalingSpec,
+    self, ContainerProvider, DeliverySpec, DurableSpec, HeaderSource, HttpProvider, LimitsSpec,
+    ProcessProvider, Provider, SandboxSpec, ScalingSpec,
 };
 use protocol::{Function, FunctionId, RateSpec};
 use serde_json::Value;
@@ -99,6 +99,10 @@ fn from_options(
             EventFormat::S3 => function::EventFormat::S3,
             EventFormat::Sns => function::EventFormat::Sns,
         }),
+        durable: args.durable.then_some(DurableSpec {
+            execution_timeout_seconds: args.execution_timeout_seconds,
+            retention_days: args.retention_days,
+        }),
         metadata: None,
     };
     let body = serde_json::to_vec(&function).expect("a record has a JSON form");
@@ -131,7 +135,8 @@ fn provider(args: &RegisterArgs) -> Result<Provider, Failure> {
     } else {
         args.arguments.clone()
     };
-    let contract = args.contract.map(|contract| match contract {
+    let implied = args.durable.then_some(Contract::Lambda);
+    let contract = args.contract.or(implied).map(|contract| match contract {
         Contract::Http => function::Contract::Http,
         Contract::Stdio => function::Contract::Stdio,
         Contract::Lambda => function::Contract::Lambda,

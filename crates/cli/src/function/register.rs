@@ -59,7 +59,7 @@ pub struct RegisterArgs {
     pub(super) image: Option<String>,
 
     /// Send invocations to this webhook, as POST requests
-    #[arg(long, value_name = "URL", conflicts_with_all = ["contract", "port", "env", "secret", "command", "arguments"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["contract", "port", "env", "secret", "command", "arguments", "durable"])]
     pub(super) url: Option<String>,
 
     /// Header of each call of the webhook; repeatable
@@ -77,7 +77,7 @@ pub struct RegisterArgs {
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "disk_mb", "timeout_ms", "concurrency",
-        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "placement", "idempotent", "attempts", "max_age_seconds", "retry_on", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format",
+        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "placement", "idempotent", "attempts", "max_age_seconds", "retry_on", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format", "durable", "execution_timeout_seconds", "retention_days",
     ])]
     pub(super) file: Option<PathBuf>,
 
@@ -197,6 +197,18 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) hops_max: Option<u32>,
 
+    /// Start a workflow for each call; the contract is then lambda
+    #[arg(long, help_heading = WORKFLOWS)]
+    pub(super) durable: bool,
+
+    /// Time limit of a workflow with all its waits, in seconds [default: 366 days]
+    #[arg(long, value_name = "N", requires = "durable", help_heading = WORKFLOWS)]
+    pub(super) execution_timeout_seconds: Option<u32>,
+
+    /// Days for which an ended workflow is kept [default: 14]
+    #[arg(long, value_name = "N", requires = "durable", help_heading = WORKFLOWS)]
+    pub(super) retention_days: Option<u32>,
+
     /// Mount the root file system read-only
     #[arg(long, help_heading = SANDBOX)]
     pub(super) read_only_root: bool,
@@ -213,6 +225,7 @@ pub struct RegisterArgs {
 const CODE: &str = "Code";
 const LIMITS: &str = "Limits";
 const SCALING: &str = "Scaling and retries";
+const WORKFLOWS: &str = "Workflows";
 const SANDBOX: &str = "Sandbox";
 
 /// The interface between the node and the code of a container or process.

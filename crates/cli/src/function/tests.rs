@@ -425,3 +425,15 @@ fn records_in_utf_16_and_with_a_byte_order_mark_are_sent_as_utf_8() {
         outcome.err
     );
 }
+
+#[test]
+fn durable_flag_selects_the_lambda_contract() {
+    let server = Server::new(&[("201 Created", &[], "{}")]);
+    let outcome = server.run("function register f --image f:1 --durable --retention-days 3");
+    assert_eq!(outcome.code, 0, "{}", outcome.err);
+    let sent: serde_json::Value = serde_json::from_str(&server.request().body).unwrap();
+    assert_eq!(sent["durable"].to_string(), r#"{"retentionDays":3}"#);
+    assert_eq!(sent["provider"]["contract"], "lambda");
+    let other = server.run("function register f --image f:1 --durable --contract http");
+    assert_eq!(other.code, 64, "{}", other.err);
+}

@@ -136,6 +136,7 @@ impl Application {
                 return Err(function
                     .wrong("functionId is set, expected none: the name of the table is the ID"));
             }
+            function.file.fill_contract();
             function.file.fill_domain_defaults();
             function.check()?;
             function.subscriptions()?;

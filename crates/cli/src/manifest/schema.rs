@@ -25,7 +25,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use protocol::function::{
-        Contract, DeliverySpec, EventFormat, LimitsSpec, SandboxSpec, ScalingSpec,
+        Contract, DeliverySpec, DurableSpec, EventFormat, LimitsSpec, SandboxSpec, ScalingSpec,
     };
     use protocol::json::fields;
     use protocol::{RateSpec, SecretUse};
@@ -73,6 +73,7 @@ mod tests {
         check("rate", fields::<RateSpec>());
         check("scaling", fields::<ScalingSpec>());
         check("delivery", fields::<DeliverySpec>());
+        check("durable", fields::<DurableSpec>());
         check("sandbox", fields::<SandboxSpec>());
     }
 

@@ -157,6 +157,46 @@ fn template_manifests_run_as_image_or_process() {
 }
 
 #[test]
+fn durable_is_a_flag_or_a_table_and_selects_the_contract() {
+    let sent = |line: &str| {
+        let record = record(&format!("{SHORT}{line}"), Runs::Image("a:1"));
+        json!([record["durable"], record["provider"]["contract"]])
+    };
+    assert_eq!(sent("durable = true"), json!([true, "lambda"]));
+    assert_eq!(sent("durable = false"), json!([null, null]));
+    let table = json!([{"retentionDays": 3}, "lambda"]);
+    assert_eq!(sent("durable.retentionDays = 3"), table);
+    for (lines, expected) in [
+        (
+            "durable = 1",
+            "durable is 1, expected true, false or a table",
+        ),
+        ("durable.retentionDays = 91", "durable.retentionDays is 91"),
+        (
+            "durable.retentionDay = 1",
+            "the nearest is \"retentionDays\"",
+        ),
+        (
+            "contract = 'http'\ndurable = true",
+            "the contract \"lambda\"",
+        ),
+    ] {
+        check_bad(&format!("{SHORT}{lines}"), &[expected]);
+    }
+}
+
+#[test]
+fn workflow_templates_are_durable() {
+    for language in [Language::Python, Language::Node] {
+        let files = language.workflow_files().unwrap();
+        let file = files.iter().find(|it| it.path == "hearth.toml").unwrap();
+        let manifest = parse(&file.render(&"hello".parse().unwrap())).unwrap();
+        assert!(manifest.is_durable(), "{language:?}");
+        assert!(!manifest.process().unwrap().build.is_empty());
+    }
+}
+
+#[test]
 fn foreign_record_is_recognised() {
     for other in [
         json!({}),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::endpoint::{Endpoint, failed};
 use super::location::Location;
 use super::plan::Action;
-use super::{FUNCTIONS, Migration, differences, items, pick, text};
+use super::{FUNCTIONS, Migration, differences, is_empty, items, pick, text};
 use crate::failure::Failure;
 
 /// What a version consists of, in a form that both sides give alike.
@@ -53,6 +53,13 @@ impl Definition {
             });
         }
         settings["Environment"] = json!({"Variables": variables});
+        let durable = pick(
+            &config["DurableConfig"],
+            &["ExecutionTimeout", "RetentionPeriodInDays"],
+        );
+        if !is_empty(&durable) {
+            settings["DurableConfig"] = durable;
+        }
         let code = if is_image {
             settings["ImageConfig"] = pick(
                 &config["ImageConfigResponse"]["ImageConfig"],
@@ -245,5 +252,23 @@ impl Migration<'_> {
             false => self.source.archive(Location::of(&source["Code"])?).await?,
         };
         Ok((code, source["Configuration"]["Architectures"].clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durable_config_is_copied_without_its_key() {
+        let of = |config: Value| Definition::of(&json!({ "Configuration": config }));
+        let durable = of(json!({"DurableConfig": {"ExecutionTimeout": 60, "KMSKeyArn": "arn"}}));
+        assert_eq!(
+            durable.settings["DurableConfig"],
+            json!({"ExecutionTimeout": 60})
+        );
+        let plain = of(json!({}));
+        assert_eq!(plain.settings.get("DurableConfig"), None);
+        assert_eq!(durable.differences(&plain), ["DurableConfig"]);
     }
 }

@@ -23,7 +23,10 @@ const UNSUPPORTED: [(&str, &str); 6] = [
         "its variables are stored in plain text; move confidential ones to `hearth secret`",
     ),
     ("/SigningJobArn", "signatures of code are not checked"),
-    ("/DurableConfig", "there are no durable executions"),
+    (
+        "/DurableConfig/KMSKeyArn",
+        "the histories of its executions are not encrypted with a KMS key",
+    ),
     ("/TenancyConfig", "tenants share instances"),
 ];
 

@@ -14,9 +14,13 @@ use super::trial::{Invocation, Trial};
 use super::{output, register, revision};
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
+use crate::execution;
 use crate::failure::{Exit, Failure};
 use crate::manifest::MADE_BY;
 use crate::options::Options;
+
+/// What the ID of a candidate adds to that of the function.
+pub(super) const SUFFIX: &str = ".candidate";
 
 /// The metadata with the ID of the function that a candidate is to replace.
 const CANDIDATE_OF: &str = "candidateOf";
@@ -71,7 +75,7 @@ pub(super) async fn invoke_until(
     let mut candidate = Candidate {
         options,
         target,
-        id: format!("{target}.candidate")
+        id: format!("{target}{SUFFIX}")
             .parse()
             .expect("the suffix has only characters of an ID, whose length has no limit"),
         revision: None,
@@ -191,9 +195,17 @@ impl Candidate<'_> {
     /// Deletes the candidate if it has this revision. Returns whether it had.
     async fn delete_revision(&self, revision: &HeaderValue) -> Result<bool, Failure> {
         let path = self.path();
-        let call = Call::new(Method::DELETE, &path, None).header("if-match", revision);
-        let call = call.timeout(DELETE_TIMEOUT);
-        let answer = Api::config(self.options)?.call(call).await?;
+        let api = Api::config(self.options)?;
+        let delete = || {
+            let call = Call::new(Method::DELETE, &path, None).header("if-match", revision);
+            call.timeout(DELETE_TIMEOUT)
+        };
+        let mut answer = api.call(delete()).await?;
+        if answer.status == StatusCode::CONFLICT {
+            // An interrupted trial has left its workflow running.
+            Box::pin(execution::stop_running(&api, self.options, &self.id)).await?;
+            answer = api.call(delete()).await?;
+        }
         match answer.status {
             StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => Ok(false),
             _ => answer.accept().map(|_| true),

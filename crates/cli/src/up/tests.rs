@@ -90,6 +90,7 @@ fn body(request: &Request) -> Value {
 
 mod application;
 mod trial;
+mod workflow;
 
 const FUNCTION: &str = "/v1/spaces/default/functions/greet";
 

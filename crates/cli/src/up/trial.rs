@@ -1,8 +1,8 @@
-//! The request with which `hearth up` tries a single function: an invocation, or `GET` of a path.
+//! The request with which `hearth up` tries a single function: an invocation, a workflow, or `GET` of a path.
 
 use std::time::Duration;
 
-use protocol::api::{CheckFunction, FunctionChecked};
+use protocol::api::{Accepted, CheckFunction, FunctionChecked};
 use protocol::application::VersionCheck;
 use protocol::time::duration_ms;
 use protocol::{ErrorCode, FunctionId};
@@ -10,6 +10,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::{Instant, sleep};
 
+use super::workflow::{self, Progress};
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -24,6 +25,11 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 pub(super) enum Trial {
     /// An invocation with this payload succeeds.
     Invoke(Box<RawValue>),
+    /// An execution with this payload succeeds, or gets to a wait. There it is stopped, unless it `goes_on`.
+    Workflow {
+        payload: Box<RawValue>,
+        goes_on: bool,
+    },
     /// It answers `GET` of a path with a status below a bound.
     Get { path: String, status_below: u16 },
 }
@@ -34,6 +40,8 @@ pub(super) struct Invocation {
     took: Duration,
     /// For `GET`: what the function answered, as an error if it has failed.
     verdict: Option<Result<String, String>>,
+    /// For a workflow: how far its execution got. The answer is then that execution.
+    progress: Option<Progress>,
 }
 
 impl From<VersionCheck> for Trial {
@@ -60,8 +68,23 @@ impl Trial {
         loop {
             let (answer, verdict) = match self {
                 Self::Invoke(payload) => (invoke::once(options, id, payload).await?, None),
+                Self::Workflow { payload, .. } => {
+                    (invoke::start(options, id, payload).await?, None)
+                }
                 Self::Get { path, status_below } => get(options, id, path, *status_below).await?,
             };
+            if let Self::Workflow { goes_on, .. } = self
+                && answer.status.is_success()
+            {
+                let id = answer.json::<Accepted>()?.execution;
+                let (answer, progress) = Box::pin(workflow::observe(options, id, *goes_on)).await?;
+                return Ok(Invocation {
+                    answer,
+                    took: began.elapsed(),
+                    verdict: None,
+                    progress: Some(progress),
+                });
+            }
             let is_unknown = answer.code() == ErrorCode::FunctionNotFound.as_str();
             let took = began.elapsed();
             if !is_unknown || took >= KNOWN_WITHIN {
@@ -69,6 +92,7 @@ impl Trial {
                     answer,
                     took,
                     verdict,
+                    progress: None,
                 });
             }
             sleep(Duration::from_millis(100)).await;
@@ -111,6 +135,9 @@ async fn get(
 impl Invocation {
     /// Why the trial has failed, if it has. `of_answer` describes an error of the API.
     pub(super) fn failure(&self, of_answer: impl FnOnce(&Answer) -> Failure) -> Option<Failure> {
+        if let Some(Progress::Failed(why)) = &self.progress {
+            return Some(Failure::new(Exit::Failed, why.as_str()));
+        }
         match &self.verdict {
             Some(Err(why)) => Some(Failure::new(Exit::Failed, why.as_str())),
             _ if self.answer.status.is_success() => None,
@@ -128,6 +155,9 @@ impl Invocation {
         let took = humantime::format_duration(Duration::from_millis(duration_ms(self.took)));
         if options.json {
             console.json(&answer.text())?;
+        }
+        if let Some(progress) = &self.progress {
+            return workflow::print(options, answer, progress, console);
         }
         if let Some(Ok(said) | Err(said)) = &self.verdict {
             return Ok(writeln!(console.err, "{said} in {took}")?);

@@ -161,3 +161,13 @@ fn an_unknown_function_and_an_interrupted_run_come_with_a_hint() {
         "hint: only functions registered with --idempotent",
     );
 }
+
+#[test]
+fn slow_call_of_a_workflow_is_explained() {
+    let record = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"durable\":{}}";
+    let server = Server::raw(vec![String::new(), record.to_owned()]);
+    let outcome = server.run("--timeout 4s function invoke f");
+    assert_eq!(outcome.code, 69);
+    let advice = "`hearth execution list --function f`";
+    assert!(outcome.err.contains(advice), "{}", outcome.err);
+}

@@ -192,5 +192,17 @@ fn environment_cannot_overwrite_the_base() {
 #[test]
 fn example_is_valid() {
     let text = include_str!("../../../../../examples/shop/hearth.toml");
-    assert_eq!(parse(text, Some("staging")).unwrap().functions.len(), 3);
+    assert_eq!(parse(text, Some("staging")).unwrap().functions.len(), 4);
+}
+
+#[test]
+fn release_checks_a_durable_function_only_with_a_payload() {
+    let has_check = |lines: &str| {
+        let text = format!("app = 'shop'\n[functions.pay]\ndurable = true\n{lines}");
+        let application = parse(&text, None).unwrap();
+        application.functions[0].version_check().is_some()
+    };
+    assert!(!has_check(""));
+    assert!(!has_check("domains = ['pay.example.com']"));
+    assert!(has_check("payload = {}"));
 }

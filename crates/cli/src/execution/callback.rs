@@ -1,0 +1,180 @@
+//! `hearth execution complete`, `fail` and `heartbeat`: answers the callback for which a workflow waits.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use protocol::ExecutionId;
+use reqwest::Method;
+use serde_json::json;
+
+use super::timeline;
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+pub(super) const AFTER_HELP: &str = "\
+Examples:
+  # The callback of an execution that waits for only one.
+  hearth execution complete 7d6f1c52-3b0e-4a8e-9c41-5f2d8e6a9b13 --result yes
+  # A callback by its ID, which `hearth execution show` prints.
+  hearth execution complete \"$callback\" --result '{\"approved\": true}'
+
+The workflow gets the result as text, unchanged.";
+
+/// Arguments that name one callback.
+#[derive(Debug, Clone, Args)]
+pub struct CallbackArgs {
+    /// ID of the callback, or of an execution that waits for only one
+    #[arg(value_name = "ID", value_parser = target)]
+    id: Target,
+}
+
+/// Arguments of `hearth execution complete`.
+#[derive(Debug, Clone, Args)]
+pub struct CompleteArgs {
+    #[command(flatten)]
+    callback: CallbackArgs,
+
+    /// Result for the workflow, any text [default: none]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        conflicts_with = "result_file",
+        allow_hyphen_values = true
+    )]
+    result: Option<String>,
+
+    /// File with the result; `-` for standard input
+    #[arg(long, value_name = "FILE")]
+    result_file: Option<PathBuf>,
+}
+
+/// Arguments of `hearth execution fail`.
+#[derive(Debug, Clone, Args)]
+pub struct FailArgs {
+    #[command(flatten)]
+    callback: CallbackArgs,
+
+    /// Message of the error that the workflow gets
+    #[arg(long, value_name = "TEXT")]
+    message: Option<String>,
+
+    /// Type of that error, such as `Rejected`
+    #[arg(long = "type", value_name = "NAME")]
+    kind: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+enum Target {
+    Callback(String),
+    Execution(ExecutionId),
+}
+
+pub(super) async fn complete(
+    api: &Api,
+    options: &Options,
+    args: &CompleteArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let result = match &args.result_file {
+        Some(path) => console.read(path)?,
+        None => args.result.clone().unwrap_or_default().into_bytes(),
+    };
+    let body = ("text/plain; charset=utf-8", result);
+    let id = send(api, options, &args.callback, "succeed", Some(body)).await?;
+    report(options, "completed", &id, console)
+}
+
+pub(super) async fn fail(
+    api: &Api,
+    options: &Options,
+    args: &FailArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let mut error = json!({});
+    for (name, value) in [("ErrorMessage", &args.message), ("ErrorType", &args.kind)] {
+        if let Some(value) = value {
+            error[name] = json!(value);
+        }
+    }
+    let body = ("application/json", error.to_string().into_bytes());
+    let id = send(api, options, &args.callback, "fail", Some(body)).await?;
+    report(options, "failed", &id, console)
+}
+
+pub(super) async fn heartbeat(
+    api: &Api,
+    options: &Options,
+    args: &CallbackArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let id = send(api, options, args, "heartbeat", None).await?;
+    report(options, "sent a heartbeat to", &id, console)
+}
+
+/// Posts a body with its content type to a callback, and returns the callback's ID.
+async fn send(
+    api: &Api,
+    options: &Options,
+    args: &CallbackArgs,
+    action: &str,
+    body: Option<(&'static str, Vec<u8>)>,
+) -> Result<String, Failure> {
+    let id = match &args.id {
+        Target::Callback(id) => id.clone(),
+        Target::Execution(id) => only_open(api, options, *id).await?,
+    };
+    let space = options.space.as_str();
+    let path = [
+        "v1",
+        "spaces",
+        space,
+        "executions",
+        "callbacks",
+        &id,
+        action,
+    ];
+    let mut call = Call::new(Method::POST, &path, None);
+    if let Some((content_type, body)) = body {
+        call = call.body(content_type, body.into());
+    }
+    api.call(call).await?.accept()?;
+    Ok(id)
+}
+
+/// The ID of the one callback of an execution that has not ended.
+async fn only_open(api: &Api, options: &Options, id: ExecutionId) -> Result<String, Failure> {
+    let operations = timeline::read(api, options, id).await?.operations;
+    let open = operations.into_iter().filter(|it| !it.status.is_end());
+    let mut callbacks: Vec<_> = open.filter_map(|it| it.callback_id).collect();
+    let count = callbacks.len();
+    callbacks.pop().filter(|_| count == 1).ok_or_else(|| {
+        let message = format!("execution {id} waits for {count} callbacks, expected one");
+        Failure::new(Exit::Failed, message).hint(format!(
+            "print its callbacks and their IDs with `hearth execution show {id}`"
+        ))
+    })
+}
+
+fn report(
+    options: &Options,
+    verb: &str,
+    id: &str,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if options.json {
+        return Ok(console.json(&json!({ "callbackId": id }).to_string())?);
+    }
+    Ok(console.text(&format!("{verb} callback {id}"))?)
+}
+
+fn target(text: &str) -> Result<Target, String> {
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(Target::Callback(text.to_owned()));
+    }
+    let expected = "expected the hexadecimal ID of a callback, or the UUID of an execution";
+    text.parse()
+        .map(Target::Execution)
+        .map_err(|_| expected.to_owned())
+}

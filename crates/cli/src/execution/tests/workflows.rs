@@ -1,0 +1,119 @@
+use serde_json::{Value, json};
+
+use super::{ID, execution};
+use crate::testing::{Server, check_ok, parse};
+
+const EXECUTIONS: &str = "/v1/spaces/default/executions";
+
+fn waiting() -> String {
+    execution("running", r#","workflow":{"name":"a-17","isWaiting":true}"#)
+}
+
+fn callback(id: &str, status: &str) -> Value {
+    json!({"id": id, "name": "approval", "type": "CALLBACK", "status": status, "startedAtMs": 0, "dueAtMs": 60_000, "callbackId": id})
+}
+
+fn page(operations: &[Value], next: Option<usize>) -> String {
+    let invocations = ["i1", "i2"].map(|id| json!({"id": id, "startedAtMs": 0}));
+    json!({"operations": operations, "invocations": invocations, "next": next}).to_string()
+}
+
+fn lines(server: &Server) -> Vec<String> {
+    server.requests().into_iter().map(|it| it.line).collect()
+}
+
+#[test]
+fn list_marks_a_waiting_workflow() {
+    let page = format!(r#"{{"executions":[{}],"next":null}}"#, waiting());
+    let outcome = Server::new(&[("200 OK", &[], &page)]).run("execution list");
+    let row = outcome.out.lines().nth(1).unwrap();
+    let cells: Vec<_> = row.split_whitespace().collect();
+    assert_eq!((cells[2], cells[7]), ("waiting", "workflow"));
+}
+
+#[test]
+fn show_prints_all_pages_of_the_timeline() {
+    let attempts = json!([{"number": 1, "startedAtMs": 0, "error": "Timeout: no\nanswer"}, {"number": 2, "startedAtMs": 0}]);
+    let step = json!({"id": "1", "name": "charge", "type": "STEP", "status": "SUCCEEDED", "startedAtMs": 0, "result": "7", "attempts": attempts});
+    let first = page(&[step], Some(1));
+    let last = page(&[callback("c0ffee", "STARTED")], None);
+    let server = Server::new(&[
+        ("200 OK", &[], &waiting()),
+        ("200 OK", &[], &first),
+        ("200 OK", &[], &last),
+    ]);
+    let outcome = server.run(&format!("execution show {ID}"));
+    let words: Vec<_> = outcome.out.split_whitespace().collect();
+    let printed = words.join(" ");
+    for expected in [
+        "name: a-17 status: waiting",
+        "charge STEP SUCCEEDED 2 1970-01-01T00:00:00Z result 7",
+        "#1 ATTEMPT FAILED - 1970-01-01T00:00:00Z Timeout: no answer",
+        "approval CALLBACK STARTED - 1970-01-01T00:00:00Z callback c0ffee due 1970-01-01T00:01:00Z",
+        "i2 1970-01-01T00:00:00Z",
+    ] {
+        assert!(printed.contains(expected), "{expected}: {outcome:?}");
+    }
+    let second = format!("GET {EXECUTIONS}/{ID}/operations?limit=1000&after=1");
+    assert_eq!(lines(&server)[2], second);
+}
+
+#[test]
+fn logs_prints_the_output_of_each_invocation() {
+    let line = |id: &str| {
+        json!({"at_ms": 0, "node": "n1", "stream": "stdout", "instance": "p", "invocations": [id], "text": id}).to_string()
+    };
+    let server = Server::new(&[
+        ("200 OK", &[], &waiting()),
+        ("200 OK", &[], &page(&[], None)),
+        ("200 OK", &[], &line("i1")),
+        ("200 OK", &[], &line("i2")),
+    ]);
+    let prefix = "1970-01-01T00:00:00.000Z n1 p stdout:";
+    let expected = format!("{prefix} i1\n{prefix} i2\n");
+    check_ok(&server.run(&format!("execution logs {ID}")), &expected);
+    let last = "GET /v1/spaces/default/functions/f/logs?invocation=i2";
+    assert_eq!(lines(&server)[3], last);
+}
+
+#[test]
+fn callback_is_answered_by_its_id() {
+    for (line, action, body) in [
+        ("complete c0ffee --result -1", "succeed", "-1"),
+        ("complete c0ffee", "succeed", ""),
+        (
+            "fail c0ffee --message no",
+            "fail",
+            r#"{"ErrorMessage":"no"}"#,
+        ),
+        ("heartbeat c0ffee", "heartbeat", ""),
+    ] {
+        let server = Server::new(&[("204 No Content", &[], "")]);
+        let outcome = server.run(&format!("execution {line}"));
+        assert!(outcome.out.ends_with(" callback c0ffee\n"), "{outcome:?}");
+        let request = server.request();
+        let expected = format!("POST {EXECUTIONS}/callbacks/c0ffee/{action}");
+        assert_eq!((request.line, request.body.as_str()), (expected, body));
+    }
+    assert!(parse("execution complete ../x").is_err());
+    assert!(parse(&format!("execution stop {ID}")).is_ok());
+}
+
+#[test]
+fn execution_stands_for_its_only_open_callback() {
+    let one = page(
+        &[callback("aa", "SUCCEEDED"), callback("bb", "STARTED")],
+        None,
+    );
+    let server = Server::new(&[("200 OK", &[], &one), ("204 No Content", &[], "")]);
+    let line = format!("execution complete {ID}");
+    check_ok(&server.run(&line), "completed callback bb\n");
+    let two = page(
+        &[callback("aa", "STARTED"), callback("bb", "STARTED")],
+        None,
+    );
+    let server = Server::new(&[("200 OK", &[], &two)]);
+    let outcome = server.run(&line);
+    assert!(outcome.err.contains("waits for 2 callbacks"), "{outcome:?}");
+    assert_eq!((outcome.code, server.requests().len()), (1, 1));
+}

@@ -1,0 +1,214 @@
+//! `hearth execution show` and `logs`: what a workflow has done, and what it waits for.
+
+use std::collections::HashMap;
+
+use protocol::workflow::{OperationType, Timeline, TimelineOperation};
+use protocol::{Execution, ExecutionId, InvocationId};
+use reqwest::Method;
+
+use super::{Answered, format_time, one, shown_status};
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::function::logs;
+use crate::options::Options;
+use crate::table::table;
+
+/// Operations per request, which is the most that the API allows.
+const PAGE_LEN: usize = 1000;
+
+/// How much of a result or an error is printed. `--json` has all that the API sends.
+const TEXT_CHARS_MAX: usize = 120;
+
+/// Reads all pages of a workflow's timeline.
+///
+/// # Errors
+/// When the execution is no workflow, or the API does not respond.
+pub(crate) async fn read(
+    api: &Api,
+    options: &Options,
+    id: ExecutionId,
+) -> Result<Timeline, Failure> {
+    let mut timeline = read_page(api, options, id, &format!("limit={PAGE_LEN}")).await?;
+    while let Some(after) = timeline.next {
+        let page = read_page(api, options, id, &format!("limit={PAGE_LEN}&after={after}")).await?;
+        timeline.operations.extend(page.operations);
+        timeline.invocations = page.invocations;
+        timeline.next = page.next;
+    }
+    Ok(timeline)
+}
+
+/// The name of an operation, or else its ID.
+pub(crate) fn name(operation: &TimelineOperation) -> String {
+    one_line(operation.name.as_deref().unwrap_or(&operation.id))
+}
+
+/// Prints the state of an execution, and the timeline of a workflow.
+pub(super) async fn show(
+    api: &Api,
+    options: &Options,
+    id: ExecutionId,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let answer = one(api, options, Method::GET, id).await?;
+    let execution: Execution = answer.json()?;
+    let timeline = match &execution.workflow {
+        Some(_) => Some(read(api, options, id).await?),
+        None => None,
+    };
+    if options.json {
+        let timeline = serde_json::to_string(&timeline).expect("a timeline has a JSON form");
+        let execution = answer.text();
+        let execution = execution.trim_end();
+        return Ok(console.json(&format!(
+            r#"{{"execution":{execution},"timeline":{timeline}}}"#
+        ))?);
+    }
+    console.text(&summary(&execution, &answer.json()?))?;
+    if let Some(timeline) = timeline {
+        console.text(&format!(
+            "\n{}\n\n{}",
+            operations(&timeline),
+            invocations(&timeline)
+        ))?;
+    }
+    Ok(())
+}
+
+/// Prints the output of the invocations of an execution, oldest first.
+pub(super) async fn print_logs(
+    api: &Api,
+    options: &Options,
+    id: ExecutionId,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let execution: Execution = one(api, options, Method::GET, id).await?.json()?;
+    let invocations: Vec<InvocationId> = if execution.workflow.is_some() {
+        let timeline = read_page(api, options, id, "limit=1").await?;
+        timeline.invocations.into_iter().map(|it| it.id).collect()
+    } else {
+        vec![id.to_string().parse().expect("a UUID is a valid ID")]
+    };
+    let function = &execution.function_id;
+    logs::print_invocations(api, options, function, invocations, console).await
+}
+
+async fn read_page(
+    api: &Api,
+    options: &Options,
+    id: ExecutionId,
+    query: &str,
+) -> Result<Timeline, Failure> {
+    let (space, id) = (options.space.as_str(), id.to_string());
+    let path = ["v1", "spaces", space, "executions", &id, "operations"];
+    let answer = api.call(Call::get(&path).query(query)).await?;
+    answer.accept()?.json()
+}
+
+fn summary(execution: &Execution, answered: &Answered) -> String {
+    let workflow = execution.workflow.as_ref();
+    let version = workflow.and_then(|it| it.version);
+    let (result, error) = (answered.result.as_ref(), execution.error.as_ref());
+    let fields = [
+        ("function", Some(execution.function_id.to_string())),
+        ("version", version.map(|it| it.to_string())),
+        ("name", workflow.map(|it| it.name.clone())),
+        ("status", Some(shown_status(execution).to_owned())),
+        ("accepted", Some(format_time(execution.accepted_at_ms))),
+        ("ended", execution.ended_at_ms.map(format_time)),
+        ("result", result.map(|it| one_line(it.value.get()))),
+        ("error", error.map(|it| one_line(&it.message))),
+    ];
+    let lines = fields
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("{name}: {}", value?)));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// A row for each operation, indented below its context, and one for each failed attempt.
+fn operations(timeline: &Timeline) -> String {
+    let (mut rows, mut depths) = (Vec::new(), HashMap::<&str, usize>::new());
+    let operations = timeline.operations.iter();
+    for operation in operations.filter(|it| it.kind != OperationType::Execution) {
+        let parent = operation.parent_id.as_deref().and_then(|id| depths.get(id));
+        let depth = parent.map_or(0, |depth| depth + 1);
+        depths.insert(operation.id.as_str(), depth);
+        let indent = "  ".repeat(depth);
+        let attempts = operation.attempts.last().map(|it| it.number.to_string());
+        rows.push([
+            format!("{indent}{}", name(operation)),
+            operation.kind.to_string(),
+            operation.status.to_string(),
+            attempts.unwrap_or_default(),
+            format_time(operation.started_at_ms),
+            details(operation),
+        ]);
+        for attempt in &operation.attempts {
+            if let Some(error) = &attempt.error {
+                rows.push([
+                    format!("{indent}  #{}", attempt.number),
+                    "ATTEMPT".to_owned(),
+                    "FAILED".to_owned(),
+                    String::new(),
+                    format_time(attempt.started_at_ms),
+                    one_line(error),
+                ]);
+            }
+        }
+    }
+    let heading = [
+        "OPERATION",
+        "TYPE",
+        "STATUS",
+        "ATTEMPTS",
+        "STARTED",
+        "DETAILS",
+    ];
+    table(heading, rows)
+}
+
+fn details(operation: &TimelineOperation) -> String {
+    let is_open = !operation.status.is_end();
+    let parts = [
+        ("function", operation.function.as_deref().map(one_line)),
+        (
+            "callback",
+            operation.callback_id.clone().filter(|_| is_open),
+        ),
+        (
+            "due",
+            operation.due_at_ms.filter(|_| is_open).map(format_time),
+        ),
+        ("result", operation.result.as_deref().map(one_line)),
+        ("error", operation.error.as_deref().map(one_line)),
+    ];
+    let parts = parts
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("{name} {}", value?)));
+    parts.collect::<Vec<_>>().join("  ")
+}
+
+fn invocations(timeline: &Timeline) -> String {
+    let rows = timeline.invocations.iter().map(|it| {
+        [
+            it.id.to_string(),
+            format_time(it.started_at_ms),
+            it.ended_at_ms.map(format_time).unwrap_or_default(),
+            it.error.as_deref().map(one_line).unwrap_or_default(),
+        ]
+    });
+    table(["INVOCATION", "STARTED", "ENDED", "ERROR"], rows)
+}
+
+/// The beginning of a function's text, without line breaks or escape sequences.
+fn one_line(text: &str) -> String {
+    let mut chars = text
+        .chars()
+        .map(|it| if it.is_control() { ' ' } else { it });
+    let mut line: String = chars.by_ref().take(TEXT_CHARS_MAX).collect();
+    if chars.next().is_some() {
+        line.push_str("...");
+    }
+    line
+}

@@ -1,0 +1,134 @@
+//! The trial of a durable function. Its execution may wait for days, so only the first invocation decides.
+
+use std::time::Duration;
+
+use protocol::execution::Status;
+use protocol::workflow::{OperationStatus, OperationType, Timeline};
+use protocol::{Execution, ExecutionId};
+use reqwest::Method;
+use support::Backoff;
+use tokio::time::{Instant, sleep};
+
+use super::candidate;
+use crate::api::{Answer, Api};
+use crate::console::Console;
+use crate::execution::{self, timeline};
+use crate::failure::Failure;
+use crate::function::invoke::space_option;
+use crate::options::Options;
+
+const PAUSES: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_millis(500));
+
+/// A first invocation that has made a checkpoint passes after this time, although it still runs.
+const RUNS_FOR: Duration = Duration::from_secs(10);
+
+/// How long an execution may show no progress, with a cold start on a busy node.
+const STARTS_WITHIN: Duration = Duration::from_secs(120);
+
+/// How far the execution of a trial got.
+pub(super) enum Progress {
+    Succeeded,
+    /// It has passed, and still waits or runs.
+    GoesOn,
+    /// It has passed, and was stopped.
+    Stopped,
+    /// Why it has not passed. It no longer runs.
+    Failed(String),
+}
+
+/// Follows an execution until it has passed or failed, and returns its last state. It is stopped, unless it has passed and `goes_on`.
+///
+/// # Errors
+/// When the API refuses a request, or does not respond.
+pub(super) async fn observe(
+    options: &Options,
+    id: ExecutionId,
+    goes_on: bool,
+) -> Result<(Answer, Progress), Failure> {
+    let api = Api::config(options)?;
+    let (began, mut pauses) = (Instant::now(), PAUSES);
+    loop {
+        // In this order, the execution has the outcome of each invocation that has ended in the timeline.
+        let timeline = timeline::read(&api, options, id).await?;
+        let answer = execution::one(&api, options, Method::GET, id).await?;
+        let progress = match classify(&answer.json()?, &timeline, began.elapsed()) {
+            Some(Progress::GoesOn) if !goes_on => Progress::Stopped,
+            Some(progress) => progress,
+            None => {
+                sleep(pauses.next_pause()).await;
+                continue;
+            }
+        };
+        if matches!(progress, Progress::Stopped | Progress::Failed(_)) {
+            execution::stop(&api, options, id).await?;
+        }
+        return Ok((answer, progress));
+    }
+}
+
+/// Prints the result of a trial that has passed, or how to go on.
+///
+/// # Errors
+/// When the answer is no execution, or the write fails.
+pub(super) fn print(
+    options: &Options,
+    answer: &Answer,
+    progress: &Progress,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let execution: Execution = answer.json()?;
+    if !options.json {
+        execution::print_result(answer, console)?;
+    }
+    let (id, space) = (execution.id, space_option(options));
+    let function = execution.function_id.as_str();
+    let function = function.strip_suffix(candidate::SUFFIX).unwrap_or(function);
+    let status = execution::shown_status(&execution);
+    let state = match progress {
+        Progress::GoesOn => {
+            format!("is {status}; follow it with `hearth execution show {id}{space}`")
+        }
+        Progress::Stopped => format!(
+            "was only a trial, and is stopped; start one with `hearth invoke {function} --async{space}`"
+        ),
+        Progress::Succeeded | Progress::Failed(_) => status.to_owned(),
+    };
+    Ok(writeln!(console.err, "execution {id} {state}")?)
+}
+
+/// The outcome of the trial; `None` while it is open.
+fn classify(execution: &Execution, timeline: &Timeline, elapsed: Duration) -> Option<Progress> {
+    if execution.status == Status::Succeeded {
+        return Some(Progress::Succeeded);
+    }
+    if let Some(error) = &execution.error {
+        return Some(Progress::Failed(error.message.clone()));
+    }
+    if execution.status.is_end() {
+        return Some(Progress::Failed(format!(
+            "the execution is {}",
+            execution.status
+        )));
+    }
+    // The SDKs retry a step that throws, so a mistake in it would look like a wait.
+    let retried = timeline.operations.iter().find_map(|operation| {
+        let error = operation.attempts.last()?.error.as_ref()?;
+        let is_retried = operation.status == OperationStatus::Pending;
+        is_retried.then(|| format!("step {} failed: {error}", timeline::name(operation)))
+    });
+    if let Some(why) = retried {
+        return Some(Progress::Failed(why));
+    }
+    let (mut invocations, mut operations) =
+        (timeline.invocations.iter(), timeline.operations.iter());
+    let has_answered = invocations.any(|it| it.ended_at_ms.is_some() && it.error.is_none());
+    let has_checkpoint = operations.any(|it| it.kind != OperationType::Execution);
+    if has_answered || (has_checkpoint && elapsed >= RUNS_FOR) {
+        return Some(Progress::GoesOn);
+    }
+    (elapsed >= STARTS_WITHIN).then(|| {
+        Progress::Failed(format!(
+            "the execution made no checkpoint within {STARTS_WITHIN:?}"
+        ))
+    })
+}

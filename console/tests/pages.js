@@ -10,6 +10,7 @@ import {
   addUser,
   api,
   deploy,
+  durableRecord,
   invoke,
   keepBusy,
   nodes,
@@ -222,7 +223,54 @@ await step('markup, direction marks and long lines stay text', async () => {
   return `${paths.length} pages, the slowest took ${Math.round(slowestMs)} ms of processor time`;
 });
 
-await step('a viewer is offered no rollback, call or event', async () => {
+let waiting;
+
+await step('a workflow shows its timeline, and is completed, failed or stopped', async () => {
+  const main = page.getByRole('main');
+  await api('POST', `${SPACE}/functions`, durableRecord('order'));
+  await settle();
+  const rejected = await submit('order', { payload: 'rejected' });
+  const stopped = await submit('order', { payload: 'stopped' });
+  waiting = await submit('order', { payload: 'waiting' });
+  await visit(page, 'functions/order/settings');
+  await see(main, 'durable process');
+  await submitDialog(page, 'Edit');
+  assert.deepEqual((await api('GET', `${SPACE}/functions/order`)).durable, {});
+  await visit(page, 'functions/order/call');
+  await page.getByLabel('Payload').fill(JSON.stringify(FOREIGN));
+  await button(page, 'Start workflow').click();
+  await link(page, 'Follow this workflow').click();
+
+  await button(page, 'Complete callback').waitFor();
+  const payment = page.getByRole('listitem').filter({ has: button(page, 'payment') });
+  await button(payment, 'charge').click();
+  await see(payment, `receipt ${MARKUP}`);
+  await button(payment.getByRole('row', { name: `declined ${MARKUP}\\u202e` }), 'Its logs').click();
+  await see(payment.getByRole('log'), 'charging, attempt 1');
+  await check('workflow', `approval ${MARKUP}\\u202e`);
+  assert.equal(await page.locator('main img, main script').count(), 0);
+  await submitDialog(page, 'Complete callback', { Result: '"approved"' });
+  await page.getByRole('heading', { name: 'Result' }).waitFor();
+  await see(main, 'approved');
+
+  await visit(page, `executions/${rejected}`);
+  await submitDialog(page, 'Fail callback', { Message: 'too expensive' });
+  await see(page.locator('[aria-live=polite]'), 'failed');
+  await see(page.getByRole('list', { name: 'Operations' }), 'too expensive');
+  assert.equal(await button(page, 'Retry').count(), 0);
+  await visit(page, `executions/${stopped}`);
+  await submitDialog(page, 'Stop workflow');
+  await waitForExecution(stopped, 'cancelled');
+  await eventually(async () => {
+    const { operations } = await api('GET', `${SPACE}/executions/${waiting}/operations`);
+    assert.ok(operations.some(({ callbackId }) => callbackId));
+    assert.ok((await api('GET', `${SPACE}/executions/${waiting}`)).workflow.isWaiting);
+  });
+  await visit(page, 'executions');
+  await see(page.getByRole('row', { name: waiting }), 'waiting workflow');
+});
+
+await step('a viewer is offered no rollback, call or event, and cannot end a workflow', async () => {
   await api('PATCH', `/v1/users/${ada.id}`, { role: 'member' });
   await api('PUT', `${SPACE}/viewers/${ada.id}`);
   await visit(page, 'applications/site');
@@ -235,6 +283,9 @@ await step('a viewer is offered no rollback, call or event', async () => {
   await visit(page, 'events');
   await see(page, 'Recent deliveries');
   assert.equal(await button(page, 'Publish').count(), 0);
+  await visit(page, `executions/${waiting}`);
+  await see(page, 'approval waiting');
+  assert.equal(await page.getByRole('button', { name: /^(Stop workflow|\w+ callback)$/ }).count(), 0);
 });
 
 await finish();

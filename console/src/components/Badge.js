@@ -2,9 +2,9 @@ import { html } from '../lib/html.js';
 
 const TONES = Object.entries({
   good: ['live', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded', 'valid'],
-  info: ['frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering'],
+  info: ['frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering', 'waiting', 'ready'],
   warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning'],
-  bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error'],
+  bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error', 'timed out'],
 });
 
 /**

@@ -8,3 +8,10 @@ export const hasEnded = ({ status }) => !['accepted', 'queued', 'running'].inclu
  * @param {Api['Execution']} execution
  */
 export const hasFailed = ({ status }) => status === 'failed' || status === 'expired';
+
+/**
+ * Its status, or `waiting` for a workflow that holds no instance.
+ * @param {Api['Execution']} execution
+ */
+export const executionState = ({ status, workflow }) =>
+  status === 'running' && workflow?.isWaiting ? 'waiting' : status;

@@ -44,6 +44,9 @@ export function describeSource(record) {
 export function flattenSettings(record, prefix = '') {
   const entries = Object.entries(record).flatMap(([name, value]) => {
     if (!prefix && ['space', 'functionId', 'version'].includes(name)) return [];
+    // With its defaults it is an empty object, which has no paths.
+    if (!prefix && name === 'durable' && value)
+      return [[name, 'true'], ...Object.entries(flattenSettings(value, 'durable.'))];
     if (value && typeof value === 'object' && !Array.isArray(value))
       return Object.entries(flattenSettings(value, `${prefix}${name}.`));
     return [[prefix + name, typeof value === 'string' ? value : JSON.stringify(value)]];

@@ -62,6 +62,14 @@ export function record(functionId, env) {
   };
 }
 
+/** A durable function on AWS's SDK and runtime for Python, which scripts/clients.sh installs. */
+export function durableRecord(functionId) {
+  const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
+  const command = [path('../../../target/clients/venv/bin/python'), '-m', 'awslambdaric', 'workflow.handler'];
+  const env = { PYTHONPATH: path('.'), PYTHONDONTWRITEBYTECODE: '1', AWS_EC2_METADATA_DISABLED: 'true' };
+  return { functionId, type: 'process', durable: true, provider: { command, env, contract: 'lambda' } };
+}
+
 /** Waits until all nodes know each other, and the records that the first one knows. */
 export async function settle() {
   const { revision } = await api('GET', '/v1/cluster');

@@ -5,17 +5,17 @@ import { html } from '../../lib/html.js';
 import { pageUrl, spacePath } from '../../lib/paths.js';
 
 /**
- * Cancels an execution that has not ended, or retries one that has failed.
+ * Cancels an execution that has not ended, or retries one that has failed. A workflow can only be stopped.
  * @param {{ execution: Api['ExecutionDetail'], onChanged: () => void }} props
  */
 export function ExecutionActions({ execution, onChanged }) {
-  const { space, id } = execution;
+  const { space, id, workflow } = execution;
   const path = spacePath(space, 'executions', id);
 
   async function cancel() {
     await request('DELETE', path);
     onChanged();
-    return 'The execution is cancelled.';
+    return workflow ? 'The workflow is stopped.' : 'The execution is cancelled.';
   }
 
   async function retry() {
@@ -25,6 +25,14 @@ export function ExecutionActions({ execution, onChanged }) {
     return 'Queued again, as a new execution.';
   }
 
+  if (workflow) {
+    if (hasEnded(execution)) return null;
+    return html`
+      <${DialogButton} label="Stop workflow" tone="danger" onSubmit=${cancel}>
+        <p>It ends now, whether it waits or runs, and cannot be continued. What its steps have done is not undone.</p>
+      <//>
+    `;
+  }
   // The keys keep an open dialog from turning into the other one when the execution fails meanwhile.
   if (!hasEnded(execution)) {
     return html`

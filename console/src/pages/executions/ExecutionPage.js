@@ -6,7 +6,7 @@ import { Page } from '../../components/Page.js';
 import { Payload } from '../../components/Payload.js';
 import { Pending } from '../../components/Pending.js';
 import { Time } from '../../components/Time.js';
-import { hasEnded, hasFailed } from '../../lib/executions.js';
+import { executionState, hasEnded, hasFailed } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -16,11 +16,12 @@ import { AttemptTable } from './AttemptTable.js';
 import { ContentCard } from './ContentCard.js';
 import { ExecutionActions } from './ExecutionActions.js';
 import { ExecutionLink } from './ExecutionLink.js';
+import { Timeline } from './Timeline.js';
 
 const INTERVAL_MS = 2000;
 
 /** @param {Route} route */
-export function ExecutionPage({ space, id }) {
+export function ExecutionPage({ space, id, query }) {
   /** @type {Resource<Api['ExecutionDetail']>} */
   const resource = useResource(spacePath(space, 'executions', id), INTERVAL_MS, hasEnded);
   const { data: execution, reload } = resource;
@@ -28,27 +29,29 @@ export function ExecutionPage({ space, id }) {
   return html`
     <${Page} title="Execution" about=${id} actions=${actions}>
       <${Pending} resource=${resource} />
-      ${execution && html`<${Details} execution=${execution} />`}
+      ${execution && html`<${Details} execution=${execution} after=${query.after} />`}
     <//>
   `;
 }
 
-/** @param {{ execution: Api['ExecutionDetail'] }} props */
-function Details({ execution }) {
-  const { space, id, functionId, error, payload, result, retryOf, retriedAs } = execution;
+/** @param {{ execution: Api['ExecutionDetail'], after?: string }} props */
+function Details({ execution, after }) {
+  const { space, id, functionId, error, payload, result, retryOf, retriedAs, workflow } = execution;
   const facts = {
-    Status: html`<span aria-live="polite"><${Badge} state=${execution.status} /></span>`,
+    Status: html`<span aria-live="polite"><${Badge} state=${executionState(execution)} /></span>`,
     Function: html`<${FunctionLink} space=${space} functionId=${functionId} />`,
+    Workflow: workflow?.name,
+    Version: workflow && (workflow.version ?? '$LATEST'),
     Reason: error?.code,
     Message: error?.message,
-    Attempts: execution.attemptsMade,
+    [workflow ? 'Invocations' : 'Attempts']: execution.attemptsMade,
     Accepted: html`<${Time} at=${execution.acceptedAtMs} />`,
     'Earliest start': execution.notBeforeMs && html`<${Time} at=${execution.notBeforeMs} />`,
     Ended: execution.endedAtMs && html`<${Time} at=${execution.endedAtMs} />`,
     'Retry of': retryOf && html`<${ExecutionLink} space=${space} id=${retryOf} />`,
     'Retried as': retriedAs && html`<${ExecutionLink} space=${space} id=${retriedAs} />`,
   };
-  const isPayloadMissing = hasFailed(execution) && !payload && !retriedAs;
+  const isPayloadMissing = !workflow && hasFailed(execution) && !payload && !retriedAs;
   const logs = hasEnded(execution)
     ? html`<${InvocationLogs} space=${space} functionId=${functionId} invocation=${id} />`
     : html`<${Logs} path=${spacePath(space, 'functions', functionId)} invocation=${id} />`;
@@ -58,7 +61,6 @@ function Details({ execution }) {
     ${payload && html`<${ContentCard} title="Payload" content=${payload} />`}
     ${result && html`<${ContentCard} title="Result" content=${result} />`}
     ${!result && error?.answer && html`<${Card} title="Last answer"><${Payload} text=${error.answer} /><//>`}
-    <${AttemptTable} execution=${execution} />
-    ${logs}
+    ${workflow ? html`<${Timeline} execution=${execution} after=${after} />` : html`<${AttemptTable} execution=${execution} />${logs}`}
   `;
 }

@@ -8,6 +8,7 @@ import { Pager } from '../../components/Pager.js';
 import { Pending } from '../../components/Pending.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
+import { executionState } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -24,8 +25,10 @@ const COLUMNS = [
   { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} />` },
   {
     title: 'Status',
-    cell: (row) =>
-      html`<span><${Badge} state=${row.status} /> ${row.retriedAs && html`<${Badge} state="retried" />`}</span>`,
+    cell: (row) => {
+      const mark = row.workflow ? 'workflow' : row.retriedAs && 'retried';
+      return html`<span><${Badge} state=${executionState(row)} /> ${mark && html`<${Badge} state=${mark} />`}</span>`;
+    },
   },
   { title: 'Error', cell: (row) => row.error?.code ?? '–' },
   { title: 'Attempts', kind: 'number', cell: (row) => row.attemptsMade },
@@ -46,7 +49,7 @@ export function ExecutionsPage({ space, query }) {
       ? html`<${Empty} title="No execution matches">Finished executions are kept for a limited time.<//>`
       : html`
           <${Empty} title="No executions yet" command="hearth invoke hello --async">
-            An asynchronous invocation appears here, with its status and result:
+            An asynchronous invocation or a workflow appears here, with its status and result:
           <//>
         `;
   return html`

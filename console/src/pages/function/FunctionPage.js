@@ -47,7 +47,7 @@ export function FunctionPage(route) {
   );
   const about =
     record &&
-    html`<${Badge} state=${functionState(live.activity?.functions[0])} /> ${record.type} · ${plain(describeSource(record), 100)}`;
+    html`<${Badge} state=${functionState(live.activity?.functions[0])} /> ${record.durable && 'durable '}${record.type} · ${plain(describeSource(record), 100)}`;
   return html`
     <${Page} title=${id} about=${about} live=${live}>
       <${Pending} resource=${resource} />

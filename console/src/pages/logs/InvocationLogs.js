@@ -4,14 +4,16 @@ import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 import { LINES_MAX, StoredLines, truncatedAt } from './StoredLines.js';
 
+const INTERVAL_MS = 2000;
+
 /**
- * What an invocation that has ended wrote. It is read from the disks, since followed logs have only the last lines.
- * @param {{ space: string, functionId: string, invocation: string }} props
+ * What an invocation wrote. It is read from the disks, since followed logs have only the last lines.
+ * @param {{ space: string, functionId: string, invocation: string, isRunning?: boolean }} props
  */
-export function InvocationLogs({ space, functionId, invocation }) {
+export function InvocationLogs({ space, functionId, invocation, isRunning }) {
   const path = spacePath(space, 'functions', functionId, 'logs');
   /** @type {Resource<LogLine[]>} */
-  const found = useResource(withQuery(path, { invocation, limit: LINES_MAX }));
+  const found = useResource(withQuery(path, { invocation, limit: LINES_MAX }), isRunning ? INTERVAL_MS : undefined);
   const all = pageUrl(space, ['logs'], { function: functionId, invocation });
   return html`
     <${Card} title="Logs" actions=${html`<button onClick=${found.reload}>Refresh</button>`}>

@@ -1,0 +1,38 @@
+import { DialogButton } from '../../components/DialogButton.js';
+import { Field } from '../../components/Field.js';
+import { request } from '../../lib/api.js';
+import { html } from '../../lib/html.js';
+import { spacePath } from '../../lib/paths.js';
+
+/**
+ * Ends a callback that a workflow waits for, with a result or an error.
+ * @param {{ space: string, id: string, name: string, onChanged: () => void }} props
+ */
+export function CallbackActions({ space, id, name, onChanged }) {
+  const path = spacePath(space, 'executions', 'callbacks', id);
+
+  /** @param {Fields} fields */
+  async function succeed({ result }) {
+    await request('POST', `${path}/succeed`, result);
+    onChanged();
+    return 'The callback is completed.';
+  }
+
+  /** @param {Fields} fields */
+  async function fail({ type, message }) {
+    await request('POST', `${path}/fail`, { ErrorType: type || undefined, ErrorMessage: message || undefined });
+    onChanged();
+    return 'The callback has failed.';
+  }
+
+  return html`
+    <${DialogButton} label="Complete callback" title="Complete ${name}" tone="primary" onSubmit=${succeed}>
+      <${Field} label="Result" name="result" rows="5" hint="It is sent as you type it. Most workflows expect JSON." />
+    <//>
+    <${DialogButton} label="Fail callback" title="Fail ${name}" tone="danger" onSubmit=${fail}>
+      <p>The workflow gets this error, and fails unless it handles it.</p>
+      <${Field} label="Error type" name="type" placeholder="Rejected" />
+      <${Field} label="Message" name="message" />
+    <//>
+  `;
+}

@@ -7,12 +7,20 @@ set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
 
+# install_packages FOLDER NAME: installs the locked npm packages of a folder of the benchmark into target/NAME.
+install_packages() {
+  mkdir -p "target/$2"
+  cp "cluster-tests/bench/$1"/{package.json,package-lock.json,.npmrc} "target/$2"
+  # No scripts: a dependency of Restate's server has one that reports each installation.
+  npm ci --prefix "target/$2" --prefer-offline --ignore-scripts --loglevel=error
+}
+
 scripts/deps.sh build test bench
 # Before the engine starts, since its network namespace has no way to a package registry.
 scripts/clients.sh
-mkdir -p target/bullmq
-cp cluster-tests/bench/jobs/{package.json,package-lock.json,.npmrc} target/bullmq
-npm ci --prefix target/bullmq --prefer-offline --ignore-scripts --loglevel=error
+scripts/workflow-clients.sh || echo 'bench: the rows steps_* will be missing' >&2
+install_packages jobs bullmq
+install_packages workflows restate
 cargo build --release --workspace --bins --examples
 # A package outside the workspace. The benchmark looks for it in this directory.
 cargo build --release --locked --manifest-path cluster-tests/bench/pingora/Cargo.toml --target-dir target/pingora

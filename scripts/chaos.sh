@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # Kills nodes under load and checks from outside what was promised; see cluster-tests.
 #
-# usage: scripts/chaos.sh [--release] [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--seed N] [--report FILE]
+# usage: scripts/chaos.sh [--release] [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N]
+#                         [--seed N] [--report FILE]
 #
-# Without --minutes and --scenarios: 5 minutes, and all scenarios. --release builds with optimisation. --help explains the others.
+# Without --minutes, --scenarios and --workflows: 5 minutes, all scenarios and 2,000 workflows.
+# --release builds with optimisation. --help explains the others.
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
@@ -17,5 +19,5 @@ for argument in "$@"; do
 done
 
 scripts/deps.sh build test
-cargo build --profile "$profile" --workspace --bin hearth --bin chaos
+cargo build --profile "$profile" --workspace --bin hearth --bin chaos --bin workflow
 scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/$directory/chaos" "${arguments[@]}"

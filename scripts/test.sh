@@ -50,9 +50,10 @@ scripts/plugins.sh
 scripts/clients.sh
 scripts/examples.sh
 [ "$profile" != all ] || target/clients/venv/bin/pip download --quiet --disable-pip-version-check \
-  --requirement examples/shop/web/requirements.txt --dest target/clients/shop-wheels
-# Without it only its own test fails, and says why.
+  --requirement examples/shop/web/requirements.txt --requirement examples/shop/checkout/requirements.txt --dest target/clients/shop-wheels
+# Without these only their own tests fail, and say why.
 [ "$profile" != all ] || scripts/opentofu.sh || true
+[ "$profile" != all ] || scripts/workflow-clients.sh || true
 wait "$build"
 trap - EXIT
 

@@ -28,6 +28,7 @@ pub mod scene;
 pub mod stored_data;
 pub mod tap;
 pub mod webhook;
+pub mod workflows;
 
 pub use api::{Answer, Lost, client};
 pub use clouds::{Moto, Platforms};

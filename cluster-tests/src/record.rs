@@ -67,6 +67,13 @@ impl Record {
         self.set("provider", "contract", json!("lambda"))
     }
 
+    /// Makes each call a workflow; needs the `lambda` contract.
+    #[must_use]
+    pub fn durable(mut self) -> Self {
+        self.0["durable"] = json!(true);
+        self
+    }
+
     /// Has no network access except to its node.
     #[must_use]
     pub fn no_network(self) -> Self {

@@ -9,8 +9,6 @@ use cluster_tests::node::{Node, NodeOptions};
 use cluster_tests::record::Record;
 use cluster_tests::sandbox::Sandbox;
 use cluster_tests::wait::outage;
-use nix::time::clock_getcpuclockid;
-use nix::unistd::Pid;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -18,7 +16,7 @@ use tokio::time::Instant;
 use super::jobs::data_directory;
 use super::report::{Report, Row, Target};
 use super::selection::Selection;
-use super::{median, progress};
+use super::{median, processor_time, progress};
 
 const FUNCTIONS_CPU: &str = "growth_functions_cpu";
 const FUNCTIONS_BYTES: &str = "growth_functions_bytes";
@@ -182,15 +180,13 @@ impl Usage {
         Self::of_process(node.process_id())
     }
 
-    /// Unlike [`super::processor_time::of_process`], this includes threads that have ended, as those for files do when idle.
     fn of_process(id: i32) -> anyhow::Result<Self> {
-        let time = clock_getcpuclockid(Pid::from_raw(id)).and_then(|clock| clock.now());
-        let time = time.with_context(|| format!("read the processor time of process {id}"))?;
+        let time = processor_time::with_ended_threads(id)?;
         let path = format!("/proc/{id}/io");
         let text = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
         let bytes = written_bytes(&text).with_context(|| format!("{path} has no write_bytes"))?;
         Ok(Self {
-            cpu_seconds: Duration::from(time).as_secs_f64(),
+            cpu_seconds: time.as_secs_f64(),
             written_mib: bytes as f64 / (1024.0 * 1024.0),
         })
     }

@@ -43,6 +43,7 @@ mod traces;
 mod variants;
 mod warm;
 mod webhook;
+mod workflows;
 mod zip;
 
 pub use function::{burn, serve};
@@ -122,6 +123,18 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&jobs::NAMES, async |report| {
         jobs::measure(selection, report).await
+    })
+    .await?;
+    run.part(&workflows::steps::NAMES, async |report| {
+        workflows::steps::measure(selection, report).await
+    })
+    .await?;
+    run.part(&workflows::checkpoints::NAMES, async |report| {
+        workflows::checkpoints::measure(selection, report).await
+    })
+    .await?;
+    run.part(&workflows::waiting::NAMES, async |report| {
+        workflows::waiting::measure(selection, report).await
     })
     .await?;
     run.part(&backlogs::NAMES, async |report| {

@@ -4,6 +4,10 @@ use std::collections::HashMap;
 use std::fs;
 use std::time::Duration;
 
+use anyhow::Context;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
+
 /// The processor time used so far by all descendants of this process.
 pub(super) fn of_servers() -> Duration {
     let parents = parents();
@@ -43,6 +47,13 @@ pub(super) fn of_process(id: u32) -> Duration {
         stat.split_whitespace().next()?.parse::<u64>().ok()
     });
     Duration::from_nanos(used.sum())
+}
+
+/// Unlike [`of_process`], this includes threads that have ended, as those for files do when idle.
+pub(super) fn with_ended_threads(id: i32) -> anyhow::Result<Duration> {
+    let time = clock_getcpuclockid(Pid::from_raw(id)).and_then(|clock| clock.now());
+    let time = time.with_context(|| format!("read the processor time of process {id}"))?;
+    Ok(Duration::from(time))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use anyhow::{bail, ensure};
 use super::cell::Comparison;
 use super::{
     alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen, growth,
-    jobs, lambda, loss, native, queues, registry, scale, tls, traces, variants, zip,
+    jobs, lambda, loss, native, queues, registry, scale, tls, traces, variants, workflows, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -96,6 +96,9 @@ pub fn names() -> Vec<String> {
         .chain(&tls::NAMES)
         .chain(&queues::NAMES)
         .chain(&jobs::NAMES)
+        .chain(&workflows::steps::NAMES)
+        .chain(&workflows::checkpoints::NAMES)
+        .chain(&workflows::waiting::NAMES)
         .chain(&backlogs::NAMES)
         .chain(&registry::NAMES)
         .chain(&alias::NAMES)

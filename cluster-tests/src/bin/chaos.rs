@@ -1,5 +1,5 @@
 //! Kills nodes for some minutes while clients call, and checks guarantees 1, 2, 4 and 6 from the clients' results. Then runs the
-//! scenarios of `cluster_tests::history`, which check guarantee 3.
+//! scenarios of `cluster_tests::history`, which check guarantee 3, and that of `cluster_tests::workflows`.
 //!
 //! The seed determines the faults, their nodes and their times, but not how the machine schedules processes.
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use cluster_tests::chaos::{Outage, Report, Rng, WarmWindow};
 use cluster_tests::history::{self, Ledger, Scenario, Size, scenario};
+use cluster_tests::workflows;
 use cluster_tests::{Load, Node, NodeOptions, Record, Sandbox, Targets, example, outage};
 use futures_util::future::join_all;
 use serde_json::json;
@@ -19,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--seed N] [--report FILE]
+const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N] [--seed N] [--report FILE]
 chaos --judge FILE
 
 --minutes N    starts four nodes on one etcd, kills them for N minutes under load, and reports.
@@ -32,10 +33,14 @@ chaos --judge FILE
 --parallel N   runs N scenarios at a time.
 --report FILE  writes the report of the scenarios to this Markdown file, and its plot beside it.
                The default is target/chaos/chaos.md.
+--workflows N  runs N workflows while nodes and etcd's leader are killed,
+               paused and cut off, and reports whether each has the right
+               result and repeated no acknowledged step. Needs root.
 --seed N       repeats the decisions of an earlier run.
 --judge FILE   evaluates the record of an earlier run, and starts nothing.
 
-Without options it runs 5 minutes and all scenarios. Exits with 1 if a guarantee was broken.
+Without options it runs 5 minutes, all scenarios and 2,000 workflows.
+Exits with 1 if a guarantee was broken.
 ";
 
 /// How long after a restart until only instances are left, and until every node knows the warm ones.
@@ -43,6 +48,9 @@ const CLEANED: Duration = Duration::from_secs(30);
 
 /// The most events of a run. The checker needs about 1 kB of memory for each event of a scenario.
 const EVENTS_MAX: usize = 10_000_000;
+
+/// The most workflows of a run, all of which the store keeps.
+const WORKFLOWS_MAX: usize = 10_000;
 
 /// The most scenarios at a time. Each has three nodes and a store.
 const PARALLEL_MAX: usize = 16;
@@ -74,6 +82,7 @@ struct Options {
     scenarios: Vec<Scenario>,
     events: Option<usize>,
     parallel: usize,
+    workflows: Option<usize>,
     report: PathBuf,
     record: Option<PathBuf>,
     seed: u64,
@@ -118,6 +127,14 @@ async fn main() -> anyhow::Result<ExitCode> {
         report.save(&options.report, &origin(&options, begun.elapsed()))?;
         print(&format!("the report is in {}\n", options.report.display()));
         all_promises_held &= report.all_promises_held();
+    }
+    if let Some(count) = options.workflows {
+        print(&format!("{count} workflows, seed {seed}\n"));
+        let program = std::env::current_exe()?.with_file_name("workflow");
+        let program = program.to_str().context("the path is not UTF-8")?;
+        let outcome = Box::pin(workflows::scenario::run(program, count, seed)).await;
+        print(&outcome.to_string());
+        all_promises_held &= outcome.findings.broken.is_empty();
     }
     Ok(if all_promises_held {
         ExitCode::SUCCESS
@@ -498,6 +515,7 @@ fn arguments() -> anyhow::Result<Option<Options>> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
     let (mut minutes, mut scenarios, mut seed) = (None, None, now.as_secs());
     let (mut record, mut events, mut parallel) = (None, None, 1);
+    let mut workflows = None;
     let mut report = PathBuf::from("target/chaos/chaos.md");
     let mut arguments = std::env::args().skip(1);
     while let Some(flag) = arguments.next() {
@@ -516,6 +534,7 @@ fn arguments() -> anyhow::Result<Option<Options>> {
             "--seed" => seed = number()?,
             "--events" => events = Some(count(&flag, &value, EVENTS_MAX)?),
             "--parallel" => parallel = count(&flag, &value, PARALLEL_MAX)?,
+            "--workflows" => workflows = Some(count(&flag, &value, WORKFLOWS_MAX)?),
             "--report" => {
                 report = PathBuf::from(&value);
                 let is_markdown = report.extension().is_some_and(|it| it == "md");
@@ -529,7 +548,8 @@ fn arguments() -> anyhow::Result<Option<Options>> {
             _ => bail!("unknown flag {flag}\n{USAGE}"),
         }
     }
-    if minutes.is_none() && scenarios.is_none() && record.is_none() {
+    if minutes.is_none() && scenarios.is_none() && record.is_none() && workflows.is_none() {
+        workflows = Some(workflows::scenario::WORKFLOWS);
         (minutes, scenarios) = (Some(5), Some(scenario::ALL.to_vec()));
     }
     let needs_scenarios = events.is_some() && scenarios.is_none();
@@ -539,6 +559,7 @@ fn arguments() -> anyhow::Result<Option<Options>> {
         scenarios: scenarios.unwrap_or_default(),
         events,
         parallel,
+        workflows,
         report,
         record,
         seed,

@@ -46,3 +46,4 @@ mod traces;
 mod users;
 mod versions;
 mod websockets;
+mod workflows;

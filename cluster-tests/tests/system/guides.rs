@@ -1,4 +1,4 @@
-//! The commands of README.md, the tour and the pages on background work and clusters run as they stand, one after the other, as a new user types them.
+//! The commands of README.md, the tour and the pages on background work, workflows and clusters run as they stand, one after the other, as a new user types them.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -36,9 +36,26 @@ start() {
 const CLONE: &str = r#"mkdir -p ~/src/hearth/examples
 ln -s ~/src/hearth/examples examples
 tar --create --directory "$repository/examples" --exclude .packages --exclude .hearth shop | tar --extract --directory examples/
-mkdir examples/shop/web/.packages
-ln -s "$libraries"/python3*/site-packages/* examples/shop/web/.packages
-cp examples/shop/web/requirements.txt examples/shop/web/.packages
+for dir in examples/shop/{web,checkout}; do
+  mkdir "$dir/.packages"
+  ln -s "$libraries"/python3*/site-packages/* "$dir/.packages"
+  cp "$dir/requirements.txt" "$dir/.packages"
+done
+"#;
+
+/// Stands in for pip with the same packages, if they are the versions of the list. Hides the engine, whose builds need a registry.
+const OFFLINE: &str = r#"mkdir ~/offline
+cat > ~/offline/pip.py <<'END'
+import glob, os, re, sys
+[packages] = glob.glob(os.environ["LIBRARIES"] + "/python3*/site-packages")
+for name, version in re.findall(r"(?m)^([\w-]+)==(.+)$", open("requirements.txt").read()):
+    os.stat(f"{packages}/{name.replace('-', '_')}-{version}.dist-info")
+target = sys.argv[sys.argv.index("--target") + 1]
+os.mkdir(target)
+for name in os.listdir(packages):
+    os.symlink(f"{packages}/{name}", f"{target}/{name}")
+END
+export PYTHONPATH=~/offline LIBRARIES=$libraries HEARTH_DOCKER__HOST=unix:///nonexistent/docker.sock
 "#;
 
 /// Stands in for `sudo` and systemd, which `make test-vm` has: each address is a machine with a directory, whose node starts at once.
@@ -65,17 +82,22 @@ struct Block {
 
 #[test]
 fn commands_of_readme_run_as_they_stand() {
-    check("README.md", 3);
+    check("README.md", 3, "");
 }
 
 #[test]
 fn commands_of_the_tour_run_as_they_stand() {
-    check("docs/get-started/tour.md", 12);
+    check("docs/get-started/tour.md", 12, "");
 }
 
 #[test]
 fn commands_of_the_page_on_background_work_run_as_they_stand() {
-    check("docs/guides/background-work.md", 4);
+    check("docs/guides/background-work.md", 4, "");
+}
+
+#[test]
+fn workflow_of_the_guide_survives_kill_of_hearth_dev() {
+    check("docs/guides/workflows.md", 5, OFFLINE);
 }
 
 #[test]
@@ -97,14 +119,14 @@ fn commands_that_set_up_a_cluster_run_as_they_stand() {
     assert!(output.contains("Two machines survive no loss"), "{output}");
 }
 
-/// Runs the shell blocks of a page, and looks for its `text` blocks in the output of their sections.
-fn check(page: &str, blocks_min: usize) {
+/// Runs `setup` and the shell blocks of a page, and looks for its `text` blocks in the output of their sections.
+fn check(page: &str, blocks_min: usize, setup: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
     let blocks = blocks(&std::fs::read_to_string(path).expect("read the page"));
     let is_run = |block: &&Block| NOT_RUN.iter().all(|(name, _)| *name != block.section);
     let blocks: Vec<_> = blocks.iter().filter(is_run).collect();
     let mut script = format!(
-        "{BEGIN}repository='{}/..'\nlibraries='{}'\n{CLONE}",
+        "{BEGIN}repository='{}/..'\nlibraries='{}'\n{CLONE}{setup}",
         env!("CARGO_MANIFEST_DIR"),
         library("venv/lib").display()
     );

@@ -9,6 +9,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cluster_tests::history::{Report, Size, run, scenario};
+use cluster_tests::workflows;
 use futures_util::future::join_all;
 
 /// Runs scenarios concurrently: they need no idle machine, and a busy one finds more errors.
@@ -85,4 +86,16 @@ async fn long_calls_avoid_unreachable_and_lost_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_calls_avoid_slow_nodes_and_full_disks() {
     check(["etcd-slow", "etcd-full-disk"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_workflows_survive_faults_of_nodes_and_etcd() {
+    let (seed, count) = (seed(), workflows::scenario::WORKFLOWS);
+    println!("repeat with HEARTH_TEST_SEED={seed}");
+    let program = env!("CARGO_BIN_EXE_workflow");
+    let outcome = Box::pin(workflows::scenario::run(program, count, seed)).await;
+    println!("{outcome}");
+    assert!(outcome.findings.broken.is_empty(), "{outcome}");
+    assert_eq!(outcome.findings.workflows, count);
+    assert_eq!(outcome.faults.len(), 6, "each kind of fault was injected");
 }

@@ -38,3 +38,4 @@ mod stored_data;
 mod up;
 mod updates;
 mod web_servers;
+mod workflows;

@@ -1,5 +1,6 @@
 //! The members of an etcd cluster: usually a single one.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -23,6 +24,8 @@ pub struct Etcd {
     /// All members as `NAME=URL`, separated by commas; `None` if it is the only one.
     members: Option<String>,
     flags: Vec<String>,
+    /// The network namespace that it runs in.
+    namespace: Option<String>,
     /// Dropped after the process.
     _scratch: Option<Scratch>,
 }
@@ -67,7 +70,20 @@ impl Etcd {
 
     /// Starts a cluster of three members, and waits until all are healthy.
     pub async fn temporary_trio() -> [Self; 3] {
-        let mut trio = [(); 3].map(|()| Self::unstarted());
+        Self::start_trio([(); 3].map(|()| Self::unstarted())).await
+    }
+
+    /// Like [`Etcd::temporary_trio`], with each member in a network namespace, at its address there. Needs root.
+    pub async fn trio_in(places: [(String, IpAddr); 3]) -> [Self; 3] {
+        let trio = places.map(|(namespace, address)| Self {
+            host: address.to_string(),
+            namespace: Some(namespace),
+            ..Self::unstarted()
+        });
+        Self::start_trio(trio).await
+    }
+
+    async fn start_trio(mut trio: [Self; 3]) -> [Self; 3] {
         let members = trio.each_ref().map(Self::member).join(",");
         for etcd in &mut trio {
             etcd.members = Some(members.clone());
@@ -100,6 +116,7 @@ impl Etcd {
             peer_port,
             members: None,
             flags: Vec::new(),
+            namespace: None,
             _scratch: None,
         }
     }
@@ -112,6 +129,12 @@ impl Etcd {
     /// Its client address.
     pub fn address(&self) -> String {
         format!("{}:{}", self.host, self.client_port)
+    }
+
+    /// Whether it responds, and takes itself for the leader.
+    pub async fn is_leader(&self) -> bool {
+        let metrics = http::get(&self.address(), "/metrics").await;
+        metrics.is_some_and(|text| text.contains("\netcd_server_is_leader 1\n"))
     }
 
     /// Kills it with SIGKILL.
@@ -239,7 +262,14 @@ impl Etcd {
 
     fn spawn(&mut self) {
         self.process = None;
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(if self.namespace.is_some() {
+            "ip"
+        } else {
+            "etcd"
+        });
+        if let Some(namespace) = &self.namespace {
+            command.args(["netns", "exec", namespace.as_str(), "etcd"]);
+        }
         command
             .args(self.member_flags())
             .arg(format!("--listen-client-urls={}", self.url()))

@@ -16,7 +16,10 @@ use crate::new::user::{User, printed};
 
 pub(super) const HOST: &str = "shop.example.com";
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 13] = [
+    "checkout/Dockerfile",
+    "checkout/main.py",
+    "checkout/requirements.txt",
     "hearth.toml",
     "report/Dockerfile",
     "report/main.py",
@@ -37,7 +40,7 @@ ENTRYPOINT []
 ";
 
 /// Replaces pip: checks that the image has the packages of the list.
-const PIP: &str = "#!/bin/sh\nexec cmp requirements.txt /packages/requirements.txt\n";
+const PIP: &str = "#!/bin/sh\n! grep -vxFf /packages/requirements.txt requirements.txt\n";
 
 /// A cluster, and a member of the spaces `default` and `staging` with a copy of the example in the directory `shop`.
 pub(super) struct Shop {
@@ -70,16 +73,16 @@ impl Shop {
     pub(super) fn check_out(&self, dir: &str) {
         for file in FILES {
             let text = example_file(file).replace("python:3-alpine", &self.base_image);
+            let text = text.replace("python:3.14-alpine", &self.base_image);
             self.user.create(&format!("{dir}/{file}"), &text);
         }
     }
 
     async fn build_base_image(&self) {
         let (user, dir) = (&self.user, self.user.dir.join("base"));
-        for file in ["install.sh", "requirements.txt"] {
-            let text = example_file(&format!("web/{file}"));
-            user.create(&format!("base/{file}"), &text);
-        }
+        user.create("base/install.sh", &example_file("web/install.sh"));
+        let lists = ["web/requirements.txt", "checkout/requirements.txt"].map(example_file);
+        user.create("base/requirements.txt", &lists.concat());
         // The packages must be for the Python of the image.
         let path = std::env::var("PATH").expect("PATH is set");
         let path = format!("{}:{path}", library("venv/bin").display());

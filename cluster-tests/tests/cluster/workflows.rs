@@ -1,0 +1,104 @@
+//! Workflows survive the loss of a node and an outage of the store, and a superseded invocation writes nothing.
+
+use std::path::Path;
+use std::time::Duration;
+
+use cluster_tests::workflows::scenario::with_quick_takeover;
+use cluster_tests::workflows::{Broken, Clients, Findings};
+use cluster_tests::{NodeOptions, Sandbox, until};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_workflow");
+
+const HELD: &str = Clients::HELD_STEP;
+
+/// How long a workflow may take on a busy machine, with its faults.
+const ENDED: Duration = Duration::from_secs(100);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workflows_of_a_killed_node_continue_on_others() {
+    let sandbox = with_quick_takeover().nodes(3).start().await;
+    let clients = Clients::register(&sandbox, PROGRAM).await.holding();
+    let fault = async {
+        clients.wait_runs(20, "started", HELD).await;
+        let mut loads = Vec::new();
+        for node in sandbox.nodes() {
+            loads.push((node.in_flight().await, node));
+        }
+        let (_, busiest) = loads.iter().max_by_key(|(load, _)| *load).unwrap();
+        busiest.kill9();
+        clients.release("all");
+    };
+    tokio::join!(clients.run(20, Duration::ZERO, ENDED), fault);
+
+    let findings = clients.evaluate();
+    assert!(findings.broken.is_empty(), "{findings}");
+    assert_eq!(findings.workflows, 20, "{findings}");
+    assert!(findings.repeated > 0, "the kill hit no step:\n{findings}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checkpoints_get_5xx_while_etcd_is_stopped() {
+    let sandbox = Sandbox::processes(1).await;
+    let clients = Clients::register(&sandbox, PROGRAM).await.holding();
+    let fault = async {
+        clients.wait_runs(1, "acknowledged", "poll").await;
+        sandbox.etcd().stop();
+        clients.release("all");
+        clients.wait_runs(1, "status", "").await;
+        let refusals = clients.runs("status", "4");
+        assert!(refusals.is_empty(), "{}", clients.evaluate());
+        assert!(clients.runs("acknowledged", HELD).is_empty());
+        sandbox.etcd().cont();
+    };
+    tokio::join!(clients.run(1, Duration::ZERO, ENDED), fault);
+
+    let findings = clients.evaluate();
+    assert!(findings.broken.is_empty(), "{findings}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_superseded_invocation_writes_nothing() {
+    let sandbox = with_quick_takeover().nodes(1).start().await;
+    let findings = Box::pin(supersede(&sandbox)).await;
+    assert!(findings.broken.is_empty(), "{findings}");
+}
+
+/// Only debug builds of the node read the variable.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_checker_fails_without_fencing() {
+    let builder = with_quick_takeover().env("WORKFLOW_FAULT_NO_FENCING", "1");
+    let sandbox = builder.nodes(1).start().await;
+    let findings = Box::pin(supersede(&sandbox)).await;
+    assert!(findings.count(Broken::SupersededWrite) > 0, "{findings}");
+}
+
+/// Pauses the only node during a step, until a new node runs the same step. The old invocation then sends its checkpoint first.
+async fn supersede(sandbox: &Sandbox) -> Findings {
+    let clients = Clients::register(sandbox, PROGRAM).await.holding();
+    let paused = sandbox.node(0);
+    let fault = async {
+        clients.wait_runs(1, "acknowledged", "poll").await;
+        sandbox.add_node(NodeOptions::default());
+        sandbox.add_node(NodeOptions::default());
+        sandbox.wait_settled().await;
+        let old = clients.runs("acknowledged", "poll");
+        paused.stop();
+        clients
+            .wait_runs(old.len() + 1, "acknowledged", "poll")
+            .await;
+
+        let old = &old[0];
+        clients.release(old);
+        clients.wait_runs(1, "sent", HELD).await;
+        paused.cont();
+        let (_, process) = old.rsplit_once('.').expect("a run ends with its process");
+        until("the old checkpoint has ended", ENDED, || async {
+            let has = |what: &str| clients.runs(what, HELD).contains(old);
+            has("acknowledged") || has("refused") || !Path::new("/proc").join(process).exists()
+        })
+        .await;
+        clients.release("all");
+    };
+    tokio::join!(clients.run(1, Duration::ZERO, ENDED), fault);
+    clients.evaluate()
+}

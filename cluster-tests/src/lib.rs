@@ -6,6 +6,7 @@
 pub mod account;
 pub mod api;
 pub mod archive;
+pub mod browser;
 pub mod chaos;
 pub mod clock;
 pub mod clouds;

@@ -110,7 +110,10 @@ const BESIDES: &[(&str, &str)] = &[
 /// Third-party crates, and our crates that may depend on them.
 const OWNERS: &[(&str, &[&str])] = &[
     ("oci-client", &["container-images"]),
-    ("seccompiler", &["container-runtime", "fuzz"]),
+    (
+        "seccompiler",
+        &["container-runtime", "fuzz", "cluster-tests"],
+    ),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
     ("etcd-client", &["config", "queue", "machines"]),

@@ -105,5 +105,5 @@ async fn cloud_events_library_parses_delivered_events() {
 #[tokio::test(flavor = "multi_thread")]
 async fn browser_enforces_cors_rules() {
     let sandbox = Sandbox::processes(3).await;
-    run("browser.js", &sandbox).await;
+    cluster_tests::browser::run("browser.js", &sandbox).await;
 }

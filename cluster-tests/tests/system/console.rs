@@ -1,14 +1,10 @@
 //! The console in a browser, and the dashboards in Prometheus: the programs of console/tests against three nodes with auth.
 
 use std::path::Path;
-use std::time::Duration;
 
-use cluster_tests::{Node, Sandbox, program};
+use cluster_tests::{Node, Sandbox, browser, program};
 use serde_json::json;
 use tokio::process::Command;
-
-/// How long a program may take on a busy machine.
-const TIME_MAX: Duration = Duration::from_secs(220);
 
 /// Runs a program on a cluster with this queue backend.
 async fn run(name: &str, queue: &str) -> String {
@@ -25,10 +21,7 @@ async fn run(name: &str, queue: &str) -> String {
     let mut command = Command::new("node");
     command.arg(programs.join(name));
     command.arg(json!({"nodes": nodes, "dir": sandbox.dir()}).to_string());
-    let output = program::output(name, command, TIME_MAX).await;
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{printed}");
-    printed
+    browser::printed_by(name, command).await
 }
 
 /// With `embedded`, each node has dead letters of its own.

@@ -197,5 +197,5 @@ async fn schemathesis_finds_no_undocumented_response() {
 #[tokio::test(flavor = "multi_thread")]
 async fn docs_page_logs_in_and_invokes_function() {
     let sandbox = Sandbox::processes(3).await;
-    program::run("docs_page.js", &sandbox).await;
+    cluster_tests::browser::run("docs_page.js", &sandbox).await;
 }

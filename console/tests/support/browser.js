@@ -7,7 +7,6 @@ import { PASSWORD } from './cluster.js';
 import { WAIT_MS_MAX } from './wait.js';
 
 const HOST = 'hearth.test';
-const LOADS_MAX = 5;
 
 const browser = await chromium.launch({
   executablePath: execFileSync('sh', ['-c', 'command -v chromium'], { encoding: 'utf8' }).trim(),
@@ -33,16 +32,8 @@ export async function openConsole(listener) {
   });
   page.on('console', (message) => /Content Security|Trusted/.test(message.text()) && problems.push(message.text()));
   page.on('request', (request) => new URL(request.url()).hostname !== HOST && problems.push(request.url()));
-  // Chromium aborts its requests when an interface gets or loses an address, and other tests create networks meanwhile.
-  let isAborted = true;
-  page.on('requestfailed', (request) => {
-    console.error(request.url(), request.failure().errorText);
-    isAborted ||= request.failure().errorText === 'net::ERR_NETWORK_CHANGED';
-  });
-  for (let loads = 0; isAborted && loads < LOADS_MAX; loads++) {
-    isAborted = false;
-    await page.goto(`http://${HOST}:${new URL(listener).port}/console`);
-  }
+  page.on('requestfailed', (request) => console.error(request.url(), request.failure().errorText));
+  await page.goto(`http://${HOST}:${new URL(listener).port}/console`);
   await page.getByRole('heading', { name: 'Sign in' }).waitFor();
   return page;
 }

@@ -91,7 +91,7 @@ async fn long_browser_uses_production_and_staging_over_https_through_each_node()
     let mut browser = program::node(&program::path("shop.js"));
     browser.arg(json!(listeners.collect::<Vec<_>>()).to_string());
     browser.arg(user.dir.join("chain.pem"));
-    program::stdout_of("shop.js", browser).await;
+    cluster_tests::browser::printed_by("shop.js", browser).await;
 
     for (space, host) in SPACES_AND_HOSTS {
         for node in &nodes {

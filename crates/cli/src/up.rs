@@ -26,6 +26,7 @@ use crate::{placement, program};
 mod application;
 mod candidate;
 mod output;
+mod pin;
 mod trial;
 mod workflow;
 
@@ -47,7 +48,7 @@ An application switches to a new release after all its new versions have passed 
 
 If a single function exists, the new version replaces it after it has answered an invocation. If it fails, the old one stays in service.
 
-A single durable function is tried until its workflow first waits. That execution goes on if the function is new, and is stopped otherwise.
+A single durable function is tried until its workflow first waits. That execution goes on if the function is new, and is stopped otherwise. Its image is published as a version, which running executions keep.
 
 The function's result goes to standard output. Details of the build and the invocation go to standard error.
 
@@ -159,6 +160,8 @@ pub(crate) async fn run(
         before: before.as_ref(),
         record: &record,
         trial: trial.as_ref(),
+        // A version of a local command would run the files that are on the disk now.
+        is_pinned: manifest.is_durable() && !args.process,
     };
     let outcome = Box::pin(deploy(options, deployment, console)).await;
     let lacks_image =
@@ -179,6 +182,8 @@ struct Deployment<'a> {
     before: Option<&'a Existing>,
     record: &'a [u8],
     trial: Option<&'a Trial>,
+    /// Whether it is published as a version too.
+    is_pinned: bool,
 }
 
 /// Sends an image to the space. Returns false if the cluster is of a version that takes none.
@@ -213,23 +218,28 @@ async fn deploy(
         before,
         record,
         trial,
+        is_pinned,
     } = deployment;
     let (id, space) = (manifest.id(), &options.space);
     let revision = before.map(|before| &before.revision);
     let is_update = before.is_some_and(|before| !before.is_same(space, record));
-    if let Some(trial) = trial.filter(|_| is_update) {
-        let invocation = candidate::invoke(options, id, record, trial, console).await?;
-        register(options, id, revision, record.to_vec()).await?;
-        writeln!(console.err, "updated {id} in space {space}")?;
-        return invocation.print(options, console);
-    }
-    register(options, id, revision, record.to_vec()).await?;
+    let tried = match trial.filter(|_| is_update) {
+        Some(trial) => Some(candidate::invoke(options, id, record, trial, console).await?),
+        None => None,
+    };
+    let revision = register(options, id, revision, record.to_vec()).await?;
     let verb = if before.is_none() {
         "registered"
     } else {
         "updated"
     };
     writeln!(console.err, "{verb} {id} in space {space}")?;
+    if is_pinned {
+        pin::publish(options, id, &revision, console).await?;
+    }
+    if let Some(invocation) = tried {
+        return invocation.print(options, console);
+    }
     let Some(trial) = trial else {
         return Ok(());
     };

@@ -139,3 +139,34 @@ fn workflow_of_an_interrupted_trial_is_stopped() {
     assert_eq!(requests[5].line, stop_line());
     assert_eq!(requests[6].line, requests[3].line);
 }
+
+#[test]
+fn image_is_published_and_unused_versions_of_earlier_deploys_are_deleted() {
+    let versions: Vec<_> = (1..=6)
+        .map(|version| {
+            let description = (version != 1).then_some("published by hearth up");
+            serde_json::json!({ "version": version, "description": description })
+        })
+        .collect();
+    let listed = serde_json::json!({ "versions": versions }).to_string();
+    let server = Server::new(&[
+        EXISTING,
+        REGISTERED,
+        ("201 Created", &[], r#"{"version":6}"#),
+        ok(&listed),
+        ("409 Conflict", &[], "{}"),
+        DONE,
+    ]);
+    let work = Work::new(&format!("durable = true\n{SHORT}"));
+    let outcome = work.with_engine(&server, "up", "--no-invoke");
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    assert!(outcome.err.contains("run greet:6 to"), "{outcome:?}");
+    let path = "/v1/spaces/default/functions/greet/versions";
+    let asked = [
+        format!("POST {path}"),
+        format!("GET {path}"),
+        format!("DELETE {path}/3"),
+        format!("DELETE {path}/2"),
+    ];
+    assert_eq!(lines(&server.requests())[2..], asked);
+}

@@ -233,8 +233,10 @@ def check_plain_call():
 def check_events():
     before = set(names(listed()))
     call("config", "POST", f"/v1/spaces/{TEAM}/subscriptions", {"event": "order.placed", "functionId": "flow"})
+    # Without an idempotency key, the queue delivers both copies.
     for key in ["twice", "twice", "last"]:
-        call("events", "POST", "/", {"order": key}, headers={"event": "order.placed", "space": TEAM, "idempotency-key": key})
+        event = {"specversion": "1.0", "type": "order.placed", "source": "/shop", "id": key, "data": {"order": key}}
+        call("events", "POST", "/", event, headers={"content-type": "application/cloudevents+json", "space": TEAM})
 
     def orders():
         arns = [one["DurableExecutionArn"] for one in listed() if one["DurableExecutionName"] not in before]

@@ -97,12 +97,23 @@ impl Clients {
         self
     }
 
-    /// Lets a held run continue; `all` releases all runs, also later ones.
+    /// Lets all held runs continue, also later ones.
     ///
     /// # Panics
     /// When the file cannot be written.
-    pub fn release(&self, run: &str) {
-        std::fs::write(self.dir.join(run), "").expect("write the file that releases a run");
+    pub fn release(&self) {
+        std::fs::write(self.dir.join("all"), "").expect("write the file that releases all runs");
+    }
+
+    /// Lets one held run continue, and send its checkpoints to this node.
+    ///
+    /// # Panics
+    /// When the file cannot be written.
+    pub fn release_to(&self, run: &str, node: &Node) {
+        let draft = self.dir.join("draft");
+        std::fs::write(&draft, node.functions_url("")).expect("write the node's address");
+        // The file appears with its content.
+        std::fs::hard_link(draft, self.dir.join(run)).expect("release the run");
     }
 
     /// Starts a workflow every `pace`, and follows each until it has ended, or for `bound`.

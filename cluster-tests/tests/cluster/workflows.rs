@@ -1,6 +1,5 @@
 //! Workflows survive the loss of a node and an outage of the store, and a superseded invocation writes nothing.
 
-use std::path::Path;
 use std::time::Duration;
 
 use cluster_tests::workflows::scenario::with_quick_takeover;
@@ -26,7 +25,7 @@ async fn workflows_of_a_killed_node_continue_on_others() {
         }
         let (_, busiest) = loads.iter().max_by_key(|(load, _)| *load).unwrap();
         busiest.kill9();
-        clients.release("all");
+        clients.release();
     };
     tokio::join!(clients.run(20, Duration::ZERO, ENDED), fault);
 
@@ -43,7 +42,7 @@ async fn checkpoints_get_5xx_while_etcd_is_stopped() {
     let fault = async {
         clients.wait_runs(1, "acknowledged", "poll").await;
         sandbox.etcd().stop();
-        clients.release("all");
+        clients.release();
         clients.wait_runs(1, "status", "").await;
         let refusals = clients.runs("status", "4");
         assert!(refusals.is_empty(), "{}", clients.evaluate());
@@ -72,7 +71,8 @@ async fn long_checker_fails_without_fencing() {
     assert!(findings.count(Broken::SupersededWrite) > 0, "{findings}");
 }
 
-/// Pauses the only node during a step, until a new node runs the same step. The old invocation then sends its checkpoint first.
+/// Pauses the only node during a step, until a new node runs the same step. The old invocation then sends its checkpoint first, to
+/// a new node: its own would end the instance as soon as it continues.
 async fn supersede(sandbox: &Sandbox) -> Findings {
     let clients = Clients::register(sandbox, PROGRAM).await.holding();
     let paused = sandbox.node(0);
@@ -88,16 +88,14 @@ async fn supersede(sandbox: &Sandbox) -> Findings {
             .await;
 
         let old = &old[0];
-        clients.release(old);
-        clients.wait_runs(1, "sent", HELD).await;
-        paused.cont();
-        let (_, process) = old.rsplit_once('.').expect("a run ends with its process");
+        clients.release_to(old, &sandbox.node(1));
         until("the old checkpoint has ended", ENDED, || async {
             let has = |what: &str| clients.runs(what, HELD).contains(old);
-            has("acknowledged") || has("refused") || !Path::new("/proc").join(process).exists()
+            has("acknowledged") || has("refused")
         })
         .await;
-        clients.release("all");
+        paused.cont();
+        clients.release();
     };
     tokio::join!(clients.run(1, Duration::ZERO, ENDED), fault);
     clients.evaluate()

@@ -44,7 +44,8 @@ pub(crate) struct Shape {
     hold: Option<Hold>,
 }
 
-/// The body of `step`, from 0, ends when `dir` has a file with the name of the run, or the file `all`.
+/// The body of `step`, from 0, ends when `dir` has a file with the name of the run, or the file `all`. If the former has a
+/// URL, further checkpoints go there.
 #[derive(Deserialize)]
 struct Hold {
     step: usize,
@@ -163,6 +164,10 @@ impl Run<'_> {
             self.checkpoint("poll", &[])?;
             while !dir.join(&self.name).exists() && !dir.join("all").exists() {
                 thread::sleep(LOOK_INTERVAL);
+            }
+            let url = std::fs::read_to_string(dir.join(&self.name)).unwrap_or_default();
+            if !url.is_empty() {
+                *self.service = Connection::new(&url);
             }
         }
         let updates = step_updates(&id, &json!(self.name));

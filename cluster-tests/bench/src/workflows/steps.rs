@@ -22,14 +22,13 @@ use crate::report::{Report, Row, Target};
 use crate::selection::Selection;
 use crate::{median, processor_time, progress};
 
-/// The rows of one store, and the target for the server's processor time.
+/// The rows of one store.
 struct Store {
     server_time: &'static str,
     total_time: &'static str,
     rate: &'static str,
     latency: &'static str,
     is_etcd: bool,
-    target: Option<Target>,
 }
 
 static STORES: [Store; 2] = [EMBEDDED, ETCD];
@@ -40,7 +39,6 @@ const EMBEDDED: Store = Store {
     rate: "steps_embedded_rps",
     latency: "steps_embedded_c1_p50",
     is_etcd: false,
-    target: Some(Target::RatioAtMost(1.0)),
 };
 
 const ETCD: Store = Store {
@@ -49,7 +47,6 @@ const ETCD: Store = Store {
     rate: "steps_etcd_rps",
     latency: "steps_etcd_c1_p50",
     is_etcd: true,
-    target: None,
 };
 
 /// The rows of this part.
@@ -145,7 +142,12 @@ impl Store {
                 Row::compared(name, figures[0], figures[1], unit, target, ours.len())
             };
         [
-            row(self.server_time, "us", self.target, |it| it.server_us),
+            row(
+                self.server_time,
+                "us",
+                Some(Target::RatioAtMost(1.0)),
+                |it| it.server_us,
+            ),
             row(self.total_time, "us", None, |it| it.total_us),
             row(self.rate, "steps/s", None, |it| it.steps_per_second),
             row(self.latency, "ms", None, |it| it.latency_ms),

@@ -1,19 +1,21 @@
 //! What a request to the management APIs concerns, by its method and path alone.
 
 use accounts::Caller;
+use gateway_lambda::DurableOperation;
 use http::{Method, Uri};
 use protocol::Space;
 
-use super::required_access::{QUERIES, is_progress};
+use super::required_access::QUERIES;
 use crate::listener::Listener;
 
-/// Whether a request may change something. All do, except reads, invocations, events, the progress of workflows, and the steps of a session.
+/// Whether a request may change something. All do, except reads, invocations, events, checkpoints and heartbeats of workflows, and the steps of a session.
 pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool {
     let is_managing = matches!(
         listener,
         Listener::Config | Listener::Functions | Listener::Inner
     );
-    if !is_managing || method.is_safe() || is_progress(method, path) {
+    let is_checkpoint = DurableOperation::of(method, path) == Some(DurableOperation::Checkpoint);
+    if !is_managing || method.is_safe() || is_checkpoint {
         return false;
     }
     let (is_post, is_lambda) = (*method == Method::POST, gateway_lambda::is_path(path));
@@ -23,12 +25,17 @@ pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool
             "functions",
             _,
             "invocations" | "response-streaming-invocations",
-        ] if is_lambda => !is_post,
+        ]
+        | [_, "durable-execution-callbacks", _, "heartbeat"]
+            if is_lambda =>
+        {
+            !is_post
+        }
         ["api", "v1", "functions", _, ..]
         | ["api", "v1", "users", "login" | "refresh" | "logout"] => !is_post,
         ["v1", "spaces", _, "functions", _, "check"]
         | ["v1", "spaces", _, "missing-blobs"]
-        | ["v1", "spaces", _, "executions", "callbacks", _, _] => !is_post,
+        | ["v1", "spaces", _, "executions", "callbacks", _, "heartbeat"] => !is_post,
         ["v1", "spaces", _, ref below @ ..] => {
             !(is_post && QUERIES.contains(&below.join("/").as_str()))
         }
@@ -101,6 +108,31 @@ mod tests {
             (Config, "POST /v1/spaces/team/functions/f/check", false),
             (Config, "POST /v1/spaces/team/missing-blobs", false),
             (Config, "POST /debug/actors/router/kill", true),
+            (
+                Config,
+                "POST /v1/spaces/t/executions/callbacks/7/succeed",
+                true,
+            ),
+            (
+                Config,
+                "POST /v1/spaces/t/executions/callbacks/7/heartbeat",
+                false,
+            ),
+            (
+                Functions,
+                "POST /2025-12-01/durable-execution-callbacks/7/fail",
+                true,
+            ),
+            (
+                Functions,
+                "POST /2025-12-01/durable-execution-callbacks/7/heartbeat",
+                false,
+            ),
+            (
+                Functions,
+                "POST /2025-12-01/durable-executions/7/checkpoint",
+                false,
+            ),
             (Events, "POST /v1/spaces/team/functions", false),
             (Functions, "POST /", false),
             (Functions, "POST /api/v1/functions", true),

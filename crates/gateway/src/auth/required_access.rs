@@ -81,7 +81,7 @@ fn aws_access(method: &Method, path: &str) -> RequiredAccess {
 }
 
 /// Whether a request of AWS's API continues a workflow, which is like an invocation.
-pub(super) fn is_progress(method: &Method, path: &str) -> bool {
+fn is_progress(method: &Method, path: &str) -> bool {
     let operation = DurableOperation::of(method, path);
     matches!(
         operation,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use protocol::function::{DeliverySpec, Provider};
-use protocol::workflow::running_prefix;
+use protocol::workflow::{running_prefix, version_prefix};
 use protocol::{
     Destination, Function, FunctionUrl, Record, SecretName, SecretRecord, Subscription,
 };
@@ -88,6 +88,18 @@ impl Rules for Function {
             return Err(Error::ProcessesOff);
         }
         let (space, id) = (self.space.as_str(), self.function_id.as_str());
+        // Their next invocation would send its checkpoints to AWS.
+        let before = previous.and_then(Previous::record);
+        if before.is_some_and(Self::is_durable)
+            && !self.is_durable()
+            && catalog
+                .has_workflows(&version_prefix(space, id, None))
+                .await?
+        {
+            return Err(Error::in_use::<Self>(format!(
+                "Function {id} must stay durable because it has running workflows: wait for them, or stop them."
+            )));
+        }
         for (field, named) in destinations(self).filter(|(_, named)| *named != id) {
             let unknown = Error::UnknownDestination {
                 field,
@@ -109,9 +121,7 @@ impl Rules for Function {
             };
             change.require(SecretRecord::key_of(space, name.as_str()), unknown);
         }
-        catalog
-            .require_package(self, previous.and_then(Previous::record), change)
-            .await?;
+        catalog.require_package(self, before, change).await?;
         if previous.is_none() {
             catalog.require_no_versions(space, id, change).await?;
             if let Some(quotas) = &catalog.quotas

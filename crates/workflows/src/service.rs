@@ -6,12 +6,13 @@ use std::time::Duration;
 use catalog::{Reader, Registry};
 use config::Store;
 use config::settings::{LambdaSettings, WorkflowsSettings};
-use config::store::GroupCommit;
+use config::store::{Error as StoreError, GroupCommit};
 use metrics::Counter;
 use packages::Packages;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
 use queue::Queue;
 use serde_json::Value;
+use support::clock::now_ms;
 use tokio::time::Instant;
 
 use self::cache::Cache;
@@ -162,7 +163,7 @@ impl Workflows {
         })
     }
 
-    /// Stops an execution, and returns it; also if it was stopped before.
+    /// Stops an execution, and returns it; also if it was stopped before, or a part of its history is lost.
     ///
     /// # Errors
     /// [`Error::NotFound`], [`Refusal::Ended`], or the store's.
@@ -176,7 +177,16 @@ impl Workflows {
             state.stop(error.clone(), now_ms)?;
             Ok(state.head.clone())
         });
-        changed.await
+        match changed.await {
+            Err(Error::Failed(_) | Error::Store(StoreError::Damaged { .. })) => {}
+            stopped => return stopped,
+        }
+        let (before, revision) = self.versioned_head(space, id).await?;
+        let (mut state, now_ms) = (State::without_history(before.clone()), now_ms());
+        state.stop(error.clone(), now_ms)?;
+        state.schedule(now_ms);
+        self.write(&mut state, Some((&before, revision)), 1).await?;
+        Ok(state.head)
     }
 
     /// Reads an execution with its history, and passes it to `view`.

@@ -197,7 +197,7 @@ impl Workflows {
     }
 
     /// Commits the head, the events after the first `stored`, and the indexes. Without `before`, the execution must be new.
-    async fn write(
+    pub(super) async fn write(
         &self,
         state: &mut State,
         before: Option<(&Head, Revision)>,

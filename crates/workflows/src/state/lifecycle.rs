@@ -69,6 +69,14 @@ impl State {
         state
     }
 
+    /// Stands in for an execution whose history cannot be read. Only its end may be stored, which is all after its first event.
+    pub(crate) fn without_history(head: Head) -> Self {
+        let mut state = Self::empty(head);
+        let (input, trace) = ("".into(), TraceContext::default());
+        state.record(0, 0, EventKind::ExecutionStarted { input, trace });
+        state
+    }
+
     /// Records all that the passing of time has changed. Precedes every other change.
     pub(crate) fn advance(&mut self, rules: Rules, now_ms: u64) {
         if self.head.status != Status::Running {

@@ -328,7 +328,7 @@ pub struct ExecutionDetail {
     /// The function's answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<ExecutionResult>,
-    /// The whole payload of an execution that failed or expired, while it is kept.
+    /// The whole payload of an execution that failed or expired, while it is kept. A workflow always has it, unless it is large.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<crate::destination::Content>,
     /// The path of the config API that returns its logs.

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::ExecutionId;
 use crate::id::InvocationId;
 use crate::version::Version;
 
@@ -74,6 +75,9 @@ pub struct TimelineOperation {
     /// The function of a call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub function: Option<String>,
+    /// The execution of a call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub execution: Option<ExecutionId>,
     /// The first 4096 bytes of its result, as the SDK serialized it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,

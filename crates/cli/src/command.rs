@@ -137,7 +137,7 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     EventType(EventTypeCommand),
 
-    /// Manage executions, which are asynchronous invocations and workflows; any node knows all of them
+    /// Manage asynchronous invocations and workflows; any node knows all of them
     #[command(subcommand, after_help = EXIT_CODES)]
     Execution(ExecutionCommand),
 

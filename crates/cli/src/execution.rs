@@ -7,6 +7,7 @@ use protocol::execution::{Status, Trouble};
 use protocol::{Execution, ExecutionId, FunctionId, api};
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use support::Backoff;
 use tokio::time::Instant;
 
@@ -29,6 +30,9 @@ const WAIT_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duratio
 
 /// Executions per request.
 const PAGE_LEN: usize = 500;
+
+/// The status that is shown for a workflow that holds no instance.
+const WAITING: &str = "waiting";
 
 /// Subcommands of `hearth execution`.
 #[derive(Debug, Clone, Subcommand)]
@@ -94,9 +98,9 @@ pub struct ListArgs {
     #[arg(long, value_name = "ID")]
     function: Option<FunctionId>,
 
-    /// List only executions with this status: accepted, queued, running, succeeded, failed, cancelled or expired; a waiting workflow counts as running
+    /// List only executions with this status: accepted, queued, running, waiting, succeeded, failed, cancelled or expired; running includes workflows that are waiting
     #[arg(long, value_name = "STATUS", value_parser = status)]
-    status: Option<Status>,
+    status: Option<WantedStatus>,
 
     /// List only executions that were accepted within this time, such as `1h`
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
@@ -107,11 +111,33 @@ pub struct ListArgs {
     limit: usize,
 }
 
-/// The result of an execution, if it has one.
+/// What `--status` selects.
+#[derive(Debug, Clone, Copy)]
+struct WantedStatus {
+    status: Status,
+    /// Only workflows that hold no instance. The API counts them as running.
+    is_waiting: bool,
+}
+
+impl From<Status> for WantedStatus {
+    fn from(status: Status) -> Self {
+        let is_waiting = false;
+        Self { status, is_waiting }
+    }
+}
+
+/// The result and the payload of an execution, if it has them.
 #[derive(Deserialize)]
 struct Answered {
     #[serde(default)]
     result: Option<api::ExecutionResult>,
+    #[serde(default)]
+    payload: Option<Payload>,
+}
+
+#[derive(Deserialize)]
+struct Payload {
+    value: Box<RawValue>,
 }
 
 /// Runs one of the subcommands.
@@ -163,7 +189,25 @@ pub(crate) async fn stop(api: &Api, options: &Options, id: ExecutionId) -> Resul
     answer.accept().map(drop)
 }
 
-/// Stops the running executions of a function, at most a page of them.
+/// The running executions of a function, at most a page of them.
+///
+/// # Errors
+/// Like [`stop`].
+pub(crate) async fn running(
+    api: &Api,
+    options: &Options,
+    function: &FunctionId,
+) -> Result<Vec<Execution>, Failure> {
+    let running = ListArgs {
+        function: Some(function.clone()),
+        status: Some(Status::Running.into()),
+        since: None,
+        limit: PAGE_LEN,
+    };
+    all(api, options, &running).await
+}
+
+/// Stops what [`running`] finds.
 ///
 /// # Errors
 /// Like [`stop`].
@@ -172,13 +216,7 @@ pub(crate) async fn stop_running(
     options: &Options,
     function: &FunctionId,
 ) -> Result<(), Failure> {
-    let running = ListArgs {
-        function: Some(function.clone()),
-        status: Some(Status::Running),
-        since: None,
-        limit: PAGE_LEN,
-    };
-    for execution in all(api, options, &running).await? {
+    for execution in running(api, options, function).await? {
         stop(api, options, execution.id).await?;
     }
     Ok(())
@@ -207,7 +245,7 @@ pub(crate) fn print_result(answer: &Answer, console: &mut Console<'_>) -> Result
 pub(crate) fn shown_status(execution: &Execution) -> &'static str {
     let is_waiting = execution.workflow.as_ref().is_some_and(|it| it.is_waiting);
     if is_waiting {
-        "waiting"
+        WAITING
     } else {
         execution.status.as_str()
     }
@@ -296,17 +334,23 @@ async fn list(
     let rows = found.into_iter().map(|execution| {
         let node = execution.attempts.last().map(|last| last.node.clone());
         let status = shown_status(&execution);
-        let kind = execution.workflow.as_ref().map_or("", |_| "workflow");
+        let (id, workflow) = (execution.id.to_string(), execution.workflow);
+        // A workflow is invoked again after each wait, which is no further attempt.
+        let attempts = workflow.is_none().then_some(execution.attempts_made);
+        let kind = workflow.map(|it| match it.name == id {
+            true => "workflow".to_owned(),
+            false => format!("workflow {}", it.name),
+        });
         let error = execution.error.map(|error| error.code);
         [
-            execution.id.to_string(),
+            id,
             execution.function_id.to_string(),
             status.to_owned(),
             format_time(execution.accepted_at_ms),
-            execution.attempts_made.to_string(),
+            attempts.map(|it| it.to_string()).unwrap_or_default(),
             node.unwrap_or_default(),
             error.unwrap_or_default(),
-            kind.to_owned(),
+            kind.unwrap_or_default(),
         ]
     });
     let heading = [
@@ -321,7 +365,7 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
     if let Some(function) = &args.function {
         wanted.push_str(&format!("&function={function}"));
     }
-    if let Some(status) = args.status {
+    if let Some(WantedStatus { status, .. }) = args.status {
         wanted.push_str(&format!("&status={status}"));
     }
     if let Some(since) = args.since {
@@ -336,7 +380,9 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let query = format!("limit={limit}{wanted}{from}");
         let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
         let page: api::Executions = answer.json()?;
-        found.extend(page.executions);
+        let only_waiting = args.status.is_some_and(|it| it.is_waiting);
+        let listed = page.executions.into_iter();
+        found.extend(listed.filter(|it| !only_waiting || shown_status(it) == WAITING));
         match page.next {
             Some(next) => after = Some(next),
             None => break,
@@ -345,13 +391,14 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
     Ok(found)
 }
 
-fn status(text: &str) -> Result<Status, String> {
-    let found = Status::ALL
-        .into_iter()
-        .find(|status| status.as_str() == text);
-    found.ok_or_else(|| {
+fn status(text: &str) -> Result<WantedStatus, String> {
+    let is_waiting = text == WAITING;
+    let found = Status::ALL.into_iter().find(|it| it.as_str() == text);
+    let status = found.or_else(|| is_waiting.then_some(Status::Running));
+    let wanted = status.map(|status| WantedStatus { status, is_waiting });
+    wanted.ok_or_else(|| {
         let all = Status::ALL.map(Status::as_str).join(", ");
-        format!("expected one of: {all}")
+        format!("expected one of: {all}, {WAITING}")
     })
 }
 

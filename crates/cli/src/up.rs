@@ -160,8 +160,7 @@ pub(crate) async fn run(
         before: before.as_ref(),
         record: &record,
         trial: trial.as_ref(),
-        // A version of a local command would run the files that are on the disk now.
-        is_pinned: manifest.is_durable() && !args.process,
+        is_process: args.process,
     };
     let outcome = Box::pin(deploy(options, deployment, console)).await;
     let lacks_image =
@@ -182,8 +181,7 @@ struct Deployment<'a> {
     before: Option<&'a Existing>,
     record: &'a [u8],
     trial: Option<&'a Trial>,
-    /// Whether it is published as a version too.
-    is_pinned: bool,
+    is_process: bool,
 }
 
 /// Sends an image to the space. Returns false if the cluster is of a version that takes none.
@@ -218,7 +216,7 @@ async fn deploy(
         before,
         record,
         trial,
-        is_pinned,
+        is_process,
     } = deployment;
     let (id, space) = (manifest.id(), &options.space);
     let revision = before.map(|before| &before.revision);
@@ -234,8 +232,10 @@ async fn deploy(
         "updated"
     };
     writeln!(console.err, "{verb} {id} in space {space}")?;
-    if is_pinned {
+    if manifest.is_durable() && !is_process {
         pin::publish(options, id, &revision, console).await?;
+    } else if manifest.is_durable() && is_update {
+        pin::warn_of_running(options, id, console).await?;
     }
     if let Some(invocation) = tried {
         return invocation.print(options, console);

@@ -138,9 +138,9 @@ impl State {
 
     fn timeline_operation(&self, operation: &Operation) -> TimelineOperation {
         let (identity, result) = (&operation.identity, operation.outcome.result.as_deref());
-        let (callback_id, function) = match &operation.options {
+        let (callback_id, call) = match &operation.options {
             Options::Callback { id, .. } => (Some(id.to_string()), None),
-            Options::Call(call) => (None, Some(call.function_name.clone())),
+            Options::Call(call) => (None, Some(call)),
             Options::None | Options::Wait { .. } => (None, None),
         };
         TimelineOperation {
@@ -156,7 +156,8 @@ impl State {
                 .due_ms
                 .filter(|_| self.head.status == Status::Running),
             callback_id,
-            function,
+            function: call.map(|call| call.function_name.clone()),
+            execution: call.and_then(|call| Some(call.target.as_ref()?.id)),
             result: result.map(|text| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()),
             truncated: result.is_some_and(|text| text.len() > TEXT_BYTES_MAX),
             error: error_text(&operation.outcome),

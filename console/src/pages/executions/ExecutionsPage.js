@@ -22,6 +22,7 @@ const STATUSES = ['accepted', 'queued', 'running', 'succeeded', 'failed', 'cance
 /** @type {Column<Api['Execution']>[]} */
 const COLUMNS = [
   { title: 'Execution', kind: 'wide', cell: (row) => html`<${ExecutionLink} space=${row.space} id=${row.id} />` },
+  { title: 'Name', cell: ({ id, workflow }) => (workflow && workflow.name !== id ? workflow.name : '–') },
   { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} />` },
   {
     title: 'Status',
@@ -31,7 +32,7 @@ const COLUMNS = [
     },
   },
   { title: 'Error', cell: (row) => row.error?.code ?? '–' },
-  { title: 'Attempts', kind: 'number', cell: (row) => row.attemptsMade },
+  { title: 'Attempts', kind: 'number', cell: (row) => (row.workflow ? '–' : row.attemptsMade) },
   { title: 'Accepted', kind: 'number', cell: (row) => html`<${Time} at=${row.acceptedAtMs} />` },
 ];
 

@@ -8,6 +8,7 @@ import { formatDuration, indentJson, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { useState } from '../../vendor/hooks.js';
 import { CallbackActions } from './CallbackActions.js';
+import { ExecutionLink } from './ExecutionLink.js';
 import { InvocationTable } from './InvocationTable.js';
 
 /** @typedef {Api['TimelineOperation'] & { children: Branch[], depth: number }} Branch */
@@ -93,13 +94,13 @@ function Details({ execution, operation }) {
     Started: html`<${Time} at=${operation.startedAtMs} />`,
     Ended: endedAtMs && html`<${Time} at=${endedAtMs} />`,
     Function: operation.function,
+    Execution: operation.execution && html`<${ExecutionLink} space=${execution.space} id=${operation.execution} />`,
     'Callback ID': operation.callbackId,
     Error: operation.error,
-    Result: result ? html`<${Payload} text=${indentJson(result)} />` : null,
+    Result: result ? shownResult(result, truncated) : null,
   };
   return html`
     <${Facts} facts=${facts} />
-    ${truncated && html`<small>This is only the beginning of the result.</small>`}
     ${
       attempts.length > 0 &&
       html`
@@ -109,6 +110,15 @@ function Details({ execution, operation }) {
     }
   `;
 }
+
+/**
+ * @param {string} result
+ * @param {boolean} [isCut] whether the API has sent only its beginning
+ */
+const shownResult = (result, isCut) =>
+  isCut
+    ? html`<pre>${plain(result, result.length)}</pre><small>Lambda's GetDurableExecutionHistory returns the rest.</small>`
+    : html`<${Payload} text=${indentJson(result)} />`;
 
 /**
  * Puts each operation into its context. One whose context is on an earlier page stays at the top.
@@ -129,7 +139,8 @@ function nest(operations) {
 }
 
 /** @param {Branch} operation */
-const isWaiting = ({ type, status }) => status === 'PENDING' || type === 'WAIT' || type === 'CALLBACK';
+const isWaiting = ({ type, subType, status }) =>
+  status === 'PENDING' || type === 'WAIT' || type === 'CALLBACK' || subType === 'WaitForCallback';
 
 /** @param {string} constant such as `TIMED_OUT` */
 const inWords = (constant) => constant.toLowerCase().replaceAll('_', ' ');

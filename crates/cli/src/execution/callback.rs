@@ -150,7 +150,10 @@ async fn only_open(api: &Api, options: &Options, id: ExecutionId) -> Result<Stri
     let mut callbacks: Vec<_> = open.filter_map(|it| it.callback_id).collect();
     let count = callbacks.len();
     callbacks.pop().filter(|_| count == 1).ok_or_else(|| {
-        let message = format!("execution {id} waits for {count} callbacks, expected one");
+        let message = match count {
+            0 => format!("execution {id} has ended, or waits for no callback now"),
+            _ => format!("execution {id} waits for {count} callbacks, expected one"),
+        };
         Failure::new(Exit::Failed, message).hint(format!(
             "print its callbacks and their IDs with `hearth execution show {id}`"
         ))

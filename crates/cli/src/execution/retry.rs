@@ -130,7 +130,7 @@ async fn find_matching(
         }
         let filter = ListArgs {
             function: args.function.clone(),
-            status: Some(status),
+            status: Some(status.into()),
             since: args.since,
             limit: usize::MAX,
         };

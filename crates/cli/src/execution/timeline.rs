@@ -17,8 +17,9 @@ use crate::table::table;
 /// Operations per request, which is the most that the API allows.
 const PAGE_LEN: usize = 1000;
 
-/// How much of a result or an error is printed. `--json` has all that the API sends.
+/// How much of a result, and of an error, is printed. `--json` has all that the API sends.
 const TEXT_CHARS_MAX: usize = 120;
+const ERROR_CHARS_MAX: usize = 1000;
 
 /// Reads all pages of a workflow's timeline.
 ///
@@ -110,6 +111,7 @@ fn summary(execution: &Execution, answered: &Answered) -> String {
     let workflow = execution.workflow.as_ref();
     let version = workflow.and_then(|it| it.version);
     let (result, error) = (answered.result.as_ref(), execution.error.as_ref());
+    let input = answered.payload.as_ref();
     let fields = [
         ("function", Some(execution.function_id.to_string())),
         ("version", version.map(|it| it.to_string())),
@@ -117,8 +119,9 @@ fn summary(execution: &Execution, answered: &Answered) -> String {
         ("status", Some(shown_status(execution).to_owned())),
         ("accepted", Some(format_time(execution.accepted_at_ms))),
         ("ended", execution.ended_at_ms.map(format_time)),
+        ("input", input.map(|it| one_line(it.value.get()))),
         ("result", result.map(|it| one_line(it.value.get()))),
-        ("error", error.map(|it| one_line(&it.message))),
+        ("error", error.map(|it| cut(&it.message, ERROR_CHARS_MAX))),
     ];
     let lines = fields
         .into_iter()
@@ -172,6 +175,7 @@ fn details(operation: &TimelineOperation) -> String {
     let is_open = !operation.status.is_end();
     let parts = [
         ("function", operation.function.as_deref().map(one_line)),
+        ("execution", operation.execution.map(|id| id.to_string())),
         (
             "callback",
             operation.callback_id.clone().filter(|_| is_open),
@@ -201,12 +205,16 @@ fn invocations(timeline: &Timeline) -> String {
     table(["INVOCATION", "STARTED", "ENDED", "ERROR"], rows)
 }
 
-/// The beginning of a function's text, without line breaks or escape sequences.
 fn one_line(text: &str) -> String {
+    cut(text, TEXT_CHARS_MAX)
+}
+
+/// The beginning of a function's text, without line breaks or escape sequences.
+fn cut(text: &str, chars_max: usize) -> String {
     let mut chars = text
         .chars()
         .map(|it| if it.is_control() { ' ' } else { it });
-    let mut line: String = chars.by_ref().take(TEXT_CHARS_MAX).collect();
+    let mut line: String = chars.by_ref().take(chars_max).collect();
     if chars.next().is_some() {
         line.push_str("...");
     }

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::api::{Api, Call};
 use crate::console::Console;
+use crate::execution;
 use crate::failure::Failure;
 use crate::options::Options;
 
@@ -59,6 +60,25 @@ pub(super) async fn publish(
         if ![StatusCode::CONFLICT, StatusCode::NOT_FOUND].contains(&answer.status) {
             answer.accept()?;
         }
+    }
+    Ok(())
+}
+
+/// A local command cannot keep its code: a version of it would run the files that are on the disk now.
+///
+/// # Errors
+/// When the API refuses the request, or does not respond.
+pub(super) async fn warn_of_running(
+    options: &Options,
+    id: &FunctionId,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let running = execution::running(&Api::config(options)?, options, id).await?;
+    if !running.is_empty() {
+        writeln!(
+            console.err,
+            "warning: running executions of {id} continue with this code, and fail unless it begins with the steps that they have run"
+        )?;
     }
     Ok(())
 }

@@ -172,11 +172,12 @@ pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::Executi
             encoding: shown.encoding,
         }
     });
+    // Clients poll a running workflow, so they get a large input only after a failure.
     let has_failed = matches!(head.status, Status::Failed | Status::TimedOut);
     api::ExecutionDetail {
         execution,
         result,
-        payload: has_failed
+        payload: (has_failed || state.input().len() <= bytes_max)
             .then(|| content::payload(state.input().as_bytes(), "application/json", usize::MAX)),
         logs: format!(
             "/v1/spaces/{}/functions/{}/logs",

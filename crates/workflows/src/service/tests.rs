@@ -186,6 +186,9 @@ async fn call_of_a_plain_function_ends_and_retention_leaves_no_key() {
         .await
         .unwrap();
     assert_eq!(page.heads.len(), 1, "the call is not listed");
+    let called = node.timeline(id).await[0].execution.unwrap();
+    let called = node.workflows.head(&node.space, called).await.unwrap();
+    assert_eq!(called.function_id.as_str(), "plain");
 
     node.workflows
         .queue_timers(now_ms() + 13 * DAY_MS)
@@ -334,4 +337,43 @@ async fn running_workflow_keeps_the_version_that_equals_its_function() {
         .delete::<Function>("default", "f", None)
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn execution_with_a_lost_part_of_its_history_can_be_stopped() {
+    let first = Node::start(WorkflowsSettings::default()).await;
+    let id = first.begin(None, &callback()).await.unwrap().id;
+    first.work().await;
+    let (store, space) = (first.store(), &first.space);
+    let key = keys::entry(&keys::log(space, id), 1);
+    let lost = store.get(&key).await.unwrap().unwrap();
+    store.delete(&key, None).await.unwrap();
+
+    let second = Node::join(Arc::clone(store), WorkflowsSettings::default());
+    let error = ErrorObject::new("Lost", "on purpose");
+    let head = second.workflows.stop(space, id, &error).await.unwrap();
+    assert_eq!(head.status, Status::Stopped);
+    let catalog = &first.catalog.catalog;
+    let deleted = catalog.delete::<Function>("default", "f", None).await;
+    deleted.unwrap();
+
+    store.put(&key, lost.value, None).await.unwrap();
+    let (_, outcome) = second.workflows.outcome(space, id).await.unwrap();
+    assert_eq!(outcome.error.as_deref(), Some(&error));
+}
+
+#[tokio::test]
+async fn function_stays_durable_while_workflows_run_its_current_record() {
+    let node = Node::start(WorkflowsSettings::default()).await;
+    let id = node.begin(None, &callback()).await.unwrap().id;
+    let plain = || Function {
+        durable: None,
+        ..function("f", "one")
+    };
+    let catalog = &node.catalog.catalog;
+    let refused = catalog.update(plain(), None).await.unwrap_err();
+    assert!(refused.to_string().contains("stay durable"), "{refused}");
+    let error = ErrorObject::default();
+    node.workflows.stop(&node.space, id, &error).await.unwrap();
+    catalog.update(plain(), None).await.unwrap();
 }

@@ -23,12 +23,16 @@ fn lines(server: &Server) -> Vec<String> {
 }
 
 #[test]
-fn list_marks_a_waiting_workflow() {
-    let page = format!(r#"{{"executions":[{}],"next":null}}"#, waiting());
-    let outcome = Server::new(&[("200 OK", &[], &page)]).run("execution list");
-    let row = outcome.out.lines().nth(1).unwrap();
-    let cells: Vec<_> = row.split_whitespace().collect();
-    assert_eq!((cells[2], cells[7]), ("waiting", "workflow"));
+fn list_selects_and_names_waiting_workflows() {
+    let (busy, waiting) = (execution("running", ""), waiting());
+    let page = format!(r#"{{"executions":[{busy},{waiting}],"next":null}}"#);
+    let server = Server::new(&[("200 OK", &[], &page)]);
+    let outcome = server.run("execution list --status waiting");
+    let rows: Vec<_> = outcome.out.lines().skip(1).collect();
+    let cells: Vec<_> = rows[0].split_whitespace().collect();
+    assert_eq!((rows.len(), cells[2]), (1, "waiting"));
+    assert_eq!(cells[7..], ["workflow", "a-17"]);
+    assert!(lines(&server)[0].ends_with("status=running"));
 }
 
 #[test]

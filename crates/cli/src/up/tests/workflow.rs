@@ -100,8 +100,21 @@ fn error_of_an_invocation_or_a_step_fails_the_trial_and_stops_the_execution() {
 #[test]
 fn execution_of_a_candidate_is_stopped_before_its_deletion() {
     let waiting = execution("running", "");
-    let server = Server::new(&[EXISTING, REGISTERED, ACCEPTED, INVOKED, ok(&waiting), DONE]);
+    let running = format!(r#"{{"executions":[{waiting}]}}"#);
+    let server = Server::new(&[
+        EXISTING,
+        REGISTERED,
+        ACCEPTED,
+        INVOKED,
+        ok(&waiting),
+        DONE,
+        DONE,
+        DONE,
+        ok(&running),
+    ]);
     let outcome = up(&server);
+    let warning = "running executions of greet continue with this code";
+    assert!(outcome.err.contains(warning), "{outcome:?}");
     assert!(outcome.err.contains("was only a trial"), "{outcome:?}");
     let stop = stop_line();
     let expected = [
@@ -109,7 +122,7 @@ fn execution_of_a_candidate_is_stopped_before_its_deletion() {
         "DELETE /v1/spaces/default/functions/greet.candidate",
         "PUT /v1/spaces/default/functions/greet",
     ];
-    assert_eq!(lines(&server.requests()[5..]), expected);
+    assert_eq!(lines(&server.requests()[5..8]), expected);
 }
 
 #[test]
@@ -129,7 +142,7 @@ fn workflow_of_an_interrupted_trial_is_stopped() {
         ACCEPTED,
         INVOKED,
         ok(&ended),
-        DONE,
+        ok(r#"{"executions":[]}"#),
     ]);
     let outcome = up(&server);
     assert_eq!(outcome.code, 0, "{}", outcome.err);

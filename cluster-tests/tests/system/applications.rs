@@ -3,6 +3,7 @@
 mod releases;
 mod shop;
 mod visitors;
+mod workflows;
 
 use std::time::Duration;
 

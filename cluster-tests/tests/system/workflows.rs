@@ -67,3 +67,10 @@ async fn boto3_starts_reads_and_stops_durable_executions() {
     let output = stdout_of("api.py", command).await;
     assert!(output.contains("ok: all"), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_zip_package_with_durable_config_runs_in_a_container() {
+    let sandbox = Sandbox::builder().nodes(1).containers().start().await;
+    let output = program::run("workflows/zip_package.py", &sandbox).await;
+    assert!(output.contains("ok: all"), "{output}");
+}

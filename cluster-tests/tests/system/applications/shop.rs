@@ -47,7 +47,7 @@ pub(super) struct Shop {
     pub(super) sandbox: Sandbox,
     /// Uses the first node.
     pub(super) user: User,
-    base_image: String,
+    pub(super) base_image: String,
 }
 
 impl Shop {

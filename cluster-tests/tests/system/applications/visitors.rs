@@ -20,7 +20,7 @@ const SPACES_AND_HOSTS: [(&str, &str); 2] = [("default", HOST), ("staging", STAG
 const DRAIN_MAX: Duration = Duration::from_secs(90);
 
 /// Waits until the output of a command has a text.
-async fn wait_printed(user: &User, line: &str, text: &str) {
+pub(super) async fn wait_printed(user: &User, line: &str, text: &str) {
     eventually(&format!("{line} prints {text:?}"), WAIT_MAX, || async {
         let output = user.stdout("", line).await;
         if output.contains(text) {
@@ -137,35 +137,4 @@ async fn long_traceback_of_a_scheduled_run_is_found_after_a_restart_of_all_nodes
     assert_eq!(call["functionId"], "report", "{listed}");
     assert_eq!(call["trigger"], "schedule", "{listed}");
     assert_eq!(call["release"], 1, "{listed}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn long_checkout_waits_through_a_release_and_ships_or_refunds() {
-    let shop = Box::pin(Shop::start(Sandbox::builder().nodes(3))).await;
-    let user = &shop.user;
-    user.stdout("shop", "up").await;
-    let mut orders = Vec::new();
-    for (answer, result) in [("complete", "shipped\n"), ("fail", "refunded\n")] {
-        let line = r#"invoke checkout --async --payload {"order":"A-17","cents":2900}"#;
-        let id = user.stdout("", line).await.trim_end().to_owned();
-        wait_printed(user, &format!("execution show {id}"), "CALLBACK").await;
-        orders.push((id, answer, result));
-    }
-
-    // The waiting executions keep the code that they began with.
-    user.edit(
-        "shop/checkout/main.py",
-        r#"return "shipped""#,
-        r#"return "sent""#,
-    );
-    user.stdout("shop", "up").await;
-    for (id, answer, result) in orders {
-        user.stdout("", &format!("execution {answer} {id}")).await;
-        assert_eq!(
-            user.stdout("", &format!("execution wait {id}")).await,
-            result
-        );
-        let logs = user.stdout("", &format!("execution logs {id}")).await;
-        assert_eq!(logs.matches("charged 2900 cents").count(), 1, "{logs}");
-    }
 }

@@ -37,6 +37,7 @@ services:
       - --listen-peer-urls=http://127.0.0.1:2380
       - --initial-advertise-peer-urls=http://127.0.0.1:2380
       - --initial-cluster=etcd=http://127.0.0.1:2380
+      - --snapshot-count=10000
     volumes:
       - etcd:/etcd-data
 

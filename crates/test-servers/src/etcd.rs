@@ -276,6 +276,8 @@ impl Etcd {
             .arg(format!("--advertise-client-urls={}", self.url()))
             .arg(format!("--listen-peer-urls={}", self.peer_url()))
             .args(["--logger=zap", "--log-level=warn", "--bcrypt-cost=4"])
+            // As in a managed cluster.
+            .arg("--snapshot-count=10000")
             .args(&self.flags);
         if self.members.is_none() {
             // A single member can elect itself faster than with the default timeouts.

@@ -106,6 +106,8 @@ pub(super) fn start_etcd(etcd: &Path, base: &Path) -> anyhow::Result<(String, Gu
         "--initial-cluster".into(),
         format!("default={peer}").into(),
         "--force-new-cluster".into(),
+        // etcd keeps the writes since its last snapshot in memory: by default 100,000.
+        "--snapshot-count=10000".into(),
         "--log-level".into(),
         "error".into(),
     ];

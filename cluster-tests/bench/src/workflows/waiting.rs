@@ -41,6 +41,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Long enough to include work that is due once a minute.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
+/// By default, nodes compact etcd's history when it is 60 to 90 s old.
+const COMPACTED_AFTER: Duration = Duration::from_secs(120);
+
 /// The timers that are measured, and their longest wait in seconds. The client gives up after 90 s.
 const TIMERS: usize = 300;
 const TIMER_SECONDS_MAX: u32 = 75;
@@ -93,7 +96,7 @@ pub(crate) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         report.row(Row::alone(MEMORY, highest, "MiB", Some(100.0), 1));
     }
     report.note(format!(
-        "{WAITING} executions reached their waits in {filled_seconds:.0} s; etcd then used {:.1} % of a core, and {:.0} MiB more",
+        "{WAITING} executions reached their waits in {filled_seconds:.0} s; in the next minute, etcd used {:.1} % of a core, and {:.0} MiB more",
         percent(before.etcd, after.etcd),
         added(empty.etcd, after.etcd),
     ));
@@ -107,7 +110,25 @@ pub(crate) async fn measure(selection: &Selection, report: &mut Report) -> anyho
             "the median of {TIMERS} timers fired {middle:.0} ms late"
         ));
     }
+    report.note(describe_compacted_etcd(&sandbox, &before).await?);
     Ok(())
+}
+
+/// What the executions cost etcd once it has compacted the history of their starts.
+async fn describe_compacted_etcd(sandbox: &Sandbox, filled: &Reading) -> anyhow::Result<String> {
+    let pause = COMPACTED_AFTER.saturating_sub(filled.time.elapsed());
+    let before = Reading::after(pause, sandbox).await?;
+    let after = Reading::after(IDLE_TIME, sandbox).await?;
+    let seconds = after.time.duration_since(before.time).as_secs_f64();
+    let percent = 100.0 * (after.etcd.processor_seconds - before.etcd.processor_seconds) / seconds;
+    let (etcd, node) = (sandbox.etcd(), sandbox.node(0));
+    let used = etcd_metric(etcd, "etcd_mvcc_db_total_size_in_use_in_bytes").await? / MIB;
+    let size = etcd_metric(etcd, "etcd_mvcc_db_total_size_in_bytes").await? / MIB;
+    let counted = node.metric("hearth_workflow_store_bytes", "").await / MIB;
+    let resident = after.etcd.resident_mib;
+    Ok(format!(
+        "after its compaction, etcd used {percent:.1} % of a core, {resident:.0} MiB of memory, and {used:.0} of {size:.0} MiB of its database; the quota of workflows counted {counted:.0} MiB"
+    ))
 }
 
 impl Reading {

@@ -20,7 +20,7 @@ test: ## Checks format and lints, and runs the whole suite on its own container 
 test-all: ## Runs the suite with its long tests, then test-new-etcd and test-vm
 	scripts/test.sh --all
 	scripts/test-new-etcd.sh
-	scripts/test-vm.sh
+	HEARTH_BIN=$${HEARTH_BIN:-$${CARGO_TARGET_DIR:-target}/debug/hearth} scripts/test-vm.sh
 
 test-vm: ## Installs the package in a virtual machine with systemd, cgroups v2 and firewalls: make test-vm HEARTH_BIN=FILE
 	scripts/test-vm.sh

@@ -21,7 +21,8 @@ scripts/clients.sh
 scripts/workflow-clients.sh || echo 'bench: the rows steps_* will be missing' >&2
 install_packages jobs bullmq
 install_packages workflows restate
-cargo build --release --workspace --bins --examples
+# Only the programs that the benchmark runs: each is optimised at link time with all its dependencies.
+cargo build --release --workspace --bin hearth --bin bench --bin workflow --examples
 # A package outside the workspace. The benchmark looks for it in this directory.
 cargo build --release --locked --manifest-path cluster-tests/bench/pingora/Cargo.toml --target-dir target/pingora
 scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/release/bench" "$@"

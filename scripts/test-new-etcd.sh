@@ -27,4 +27,6 @@ export PATH="$dir/usr/bin:$PWD/target/tools/bin:$PATH"
 etcd --version
 [ "${1:-}" != --fetch-only ] || exit 0
 scripts/deps.sh build test
-cargo nextest run --workspace --profile all -E 'binary_id(config::etcd) | (package(queue) & test(/^etcd::|a_queue_in_etcd/))'
+# With the compiler of scripts/test.sh, so that its build is used.
+CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} cargo nextest run --config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'" \
+  --workspace --profile all -E 'binary_id(config::etcd) | (package(queue) & test(/^etcd::|a_queue_in_etcd/))'

@@ -19,8 +19,6 @@ use crate::api::{Answer, send};
 use crate::wait::eventually;
 use crate::{Node, Record, Sandbox};
 
-const FUNCTION: &str = "workflow";
-
 const EXECUTIONS: &str = "/v1/spaces/default/executions";
 
 const STEPS: usize = 10;
@@ -60,6 +58,9 @@ struct Callbacks {
 }
 
 impl Clients {
+    /// The id of the durable function.
+    pub const FUNCTION: &str = "workflow";
+
     /// The step whose body lasts until [`Clients::release`], after [`Clients::holding`].
     pub const HELD_STEP: &'static str = "step-3";
 
@@ -68,7 +69,9 @@ impl Clients {
     /// # Panics
     /// When that fails, or the record cannot be created.
     pub async fn register(sandbox: &Sandbox, program: &str) -> Self {
-        let function = Record::command(FUNCTION, [program]).lambda().durable();
+        let function = Record::command(Self::FUNCTION, [program])
+            .lambda()
+            .durable();
         let function = function.concurrency(32).timeout_ms(60_000);
         sandbox.register(&function).await;
         let dir = sandbox.dir().join("workflows");
@@ -184,7 +187,7 @@ impl Clients {
             "id": name, "steps": STEPS, "stepMs": 10, "waitAfter": STEPS / 2, "waitSeconds": 1, "callback": true,
             "record": self.dir.join("record"), "hold": hold,
         });
-        let body = json!({ "function_name": FUNCTION, "payload": payload });
+        let body = json!({ "function_name": Self::FUNCTION, "payload": payload });
         loop {
             let node = self.next_node();
             let request = node

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster_tests::workflows::scenario::with_quick_takeover;
 use cluster_tests::workflows::{Broken, Clients, Findings};
 use cluster_tests::{NodeOptions, Sandbox, until};
+use serde_json::json;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_workflow");
 
@@ -53,6 +54,38 @@ async fn checkpoints_get_5xx_while_etcd_is_stopped() {
 
     let findings = clients.evaluate();
     assert!(findings.broken.is_empty(), "{findings}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workflow_of_a_full_space_ends_while_events_wait_for_room() {
+    let builder = Sandbox::builder()
+        .env("HEARTH_WORKFLOWS__BYTES_MAX", "60KiB")
+        .env("HEARTH_QUEUE__CLUSTER_BYTES_MAX", "8KiB");
+    let sandbox = builder.nodes(1).start().await;
+    let clients = Clients::register(&sandbox, PROGRAM).await.holding();
+    let node = sandbox.node(0);
+    sandbox
+        .subscribe(&json!({ "event": "placed", "functionId": Clients::FUNCTION }))
+        .await;
+    let fill = async {
+        clients.wait_runs(1, "started", HELD).await;
+        let large = node
+            .invoke(Clients::FUNCTION, json!({ "padding": "x".repeat(41_000) }))
+            .await;
+        assert!(large.is_ok(), "{large:?}");
+        let refused = node.invoke(Clients::FUNCTION, json!({})).await;
+        assert_eq!(refused.status, 429, "{refused:?}");
+        until("events fill the queue", ENDED, || async {
+            node.emit("placed", &json!({})).await.status == 503
+        })
+        .await;
+        clients.release();
+    };
+    tokio::join!(clients.run(1, Duration::ZERO, ENDED), fill);
+
+    let findings = clients.evaluate();
+    assert!(findings.broken.is_empty(), "{findings}");
+    assert!(node.dead_letters().await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -70,6 +70,7 @@ where
         leases::ready_wakes_when_a_delivery_arrives,
         backlogs::refused_deliveries_keep_their_order_and_attempts,
         backlogs::notices_pass_the_backlog_of_their_function,
+        backlogs::workflows_pass_the_events_that_fill_the_queue,
         backlogs::failing_subscriber_overflows_for_a_healthy_one,
         backlogs::failing_functions_leave_room,
         spaces::space_that_hangs_leaves_permits,

@@ -207,10 +207,18 @@ impl Queue for EtcdQueue {
             });
         }
         let bytes: usize = deliveries.iter().map(room).sum();
+        // The events that fill the queue may wait for running workflows to end. The quota of workflows bounds their deliveries.
+        let is_workflow =
+            |delivery: &Delivery| matches!(delivery.origin, super::Origin::Workflow(_));
+        let bytes_max = if deliveries.iter().all(is_workflow) {
+            u64::MAX
+        } else {
+            shared.options.cluster_bytes_max
+        };
         let written = {
             let mut state = shared.state.lock();
             let session = state.accepting()?;
-            state.room_for(bytes as u64, shared.options.cluster_bytes_max)?;
+            state.room_for(bytes as u64, bytes_max)?;
             let lanes = state.held.lease_table.admit(&deliveries)?;
             let number = state.held.number();
             let batch = Batch::accepted(number, deliveries, lanes, record::since(now));

@@ -37,6 +37,8 @@ pub(super) enum LaneKind {
     Calls,
     /// Completion notices, which must not wait behind the backlog of the function that they are about.
     Notices,
+    /// The work of running workflows. Events that would start more may be waiting for these to end.
+    Workflows,
     /// Deliveries that become dead letters without an attempt.
     Overflow,
 }
@@ -81,7 +83,7 @@ impl LaneKey {
         Self {
             space: delivery.space.clone(),
             function_id: delivery.function_id.clone(),
-            kind: LaneKind::new(matches!(delivery.origin, Origin::End(_))),
+            kind: LaneKind::of(&delivery.origin),
         }
     }
 
@@ -95,11 +97,11 @@ impl LaneKey {
 }
 
 impl LaneKind {
-    pub(super) fn new(is_notice: bool) -> Self {
-        if is_notice {
-            Self::Notices
-        } else {
-            Self::Calls
+    pub(super) fn of(origin: &Origin) -> Self {
+        match origin {
+            Origin::Subscription(_) | Origin::Execution(_) => Self::Calls,
+            Origin::End(_) => Self::Notices,
+            Origin::Workflow(_) => Self::Workflows,
         }
     }
 }

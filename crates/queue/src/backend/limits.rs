@@ -9,6 +9,9 @@ use super::{Bound, Delivery, Error};
 /// The part of the queue, and of each space's share, that failing functions may take together.
 const FAILING_SHARE: f64 = 0.75;
 
+/// The deliveries of a function's running workflows that a full queue still holds. The events that fill it may wait for their ends.
+const WORKFLOW_RESERVE_LEN: usize = 100;
+
 /// The overhead that a delivery counts for besides its event, in bytes, approximately.
 const DELIVERY_BYTES: usize = 256;
 
@@ -71,8 +74,13 @@ impl Limits {
                 exceeded = self.reserve(held, lanes, &key, bytes);
             }
             let kind = key.kind;
+            let is_exempt = match kind {
+                LaneKind::Notices => true,
+                LaneKind::Workflows => lanes.usage(&key).len <= WORKFLOW_RESERVE_LEN,
+                LaneKind::Calls | LaneKind::Overflow => false,
+            };
             added.push((key, bytes));
-            if exceeded.is_some() && kind != LaneKind::Notices {
+            if exceeded.is_some() && !is_exempt {
                 return exceeded;
             }
             is_taken |= kind != LaneKind::Overflow;
@@ -129,7 +137,9 @@ impl Limits {
     fn inherited<T>(&self, lanes: &FairQueue<T>, key: &LaneKey) -> (Usage, Usage) {
         let share = self.part(self.function_share);
         lanes.sum(&key.space, |other, lane| {
-            let is_counted = other != key && other.kind == LaneKind::Calls && lane.held.len > 1;
+            let is_counted = other != key
+                && matches!(other.kind, LaneKind::Calls | LaneKind::Workflows)
+                && lane.held.len > 1;
             is_counted.then(|| lane.held.beyond(share))
         })
     }

@@ -125,7 +125,7 @@ impl<'de> Deserialize<'de> for Id {
 
 impl Row {
     /// What the delivery belongs to; `None` if the record does not say.
-    fn origin(&self) -> Option<Origin> {
+    pub(super) fn origin(&self) -> Option<Origin> {
         let subscription = self.subscription_id.clone().map(Origin::Subscription);
         let execution = || self.execution_id.map(Origin::Execution);
         let end = || self.end_of.map(|Id(id)| Origin::End(id));

@@ -1,6 +1,8 @@
 //! Functions that are busy or failing, and the deliveries that wait for them.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+
+use protocol::ExecutionId;
 
 use super::{MANY, deliveries, delivery, next};
 use crate::backend::{
@@ -64,6 +66,25 @@ pub(super) async fn notices_pass_the_backlog_of_their_function(queue: &dyn Queue
     queue.enqueue(vec![notice]).await.unwrap();
     let leased = next(queue).await;
     assert_eq!((leased.len(), &leased[0].delivery.origin), (1, &origin));
+}
+
+/// Running workflows have a bounded reserve in a full queue, and do not wait behind the events of their function.
+pub(super) async fn workflows_pass_the_events_that_fill_the_queue(queue: &dyn Queue) {
+    fill_failing(queue, "f", 500).await;
+    queue.enqueue(deliveries("other", 500)).await.unwrap();
+    let origin = Origin::Workflow(ExecutionId::at(SystemTime::now()));
+    let work = |count| {
+        let mut all = deliveries("f", count);
+        for delivery in &mut all {
+            delivery.origin = origin.clone();
+        }
+        all
+    };
+    queue.enqueue(work(100)).await.unwrap();
+    let refused = queue.enqueue(work(1)).await;
+    assert_eq!(refused, Err(Error::Full(Bound::Len(1_000))));
+    let leased = next(queue).await;
+    assert!(leased.iter().any(|it| it.delivery.origin == origin));
 }
 
 /// An event for a full function is accepted only if that is failing, may overflow, and is not its only subscriber.

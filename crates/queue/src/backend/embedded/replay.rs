@@ -91,7 +91,7 @@ impl Replay {
         let key = LaneKey {
             space: row.space.clone(),
             function_id: row.function_id.clone(),
-            kind: LaneKind::new(row.end_of.is_some()),
+            kind: row.origin().as_ref().map_or(LaneKind::Calls, LaneKind::of),
         };
         match self.lanes.get(&key) {
             Some(lane) => lane.clone(),

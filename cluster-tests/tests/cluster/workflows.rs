@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster_tests::workflows::scenario::with_quick_takeover;
 use cluster_tests::workflows::{Broken, Clients, Findings};
 use cluster_tests::{NodeOptions, Sandbox, until};
+use reqwest::Method;
 use serde_json::json;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_workflow");
@@ -86,6 +87,8 @@ async fn workflow_of_a_full_space_ends_while_events_wait_for_room() {
     let findings = clients.evaluate();
     assert!(findings.broken.is_empty(), "{findings}");
     assert!(node.dead_letters().await.is_empty());
+    let report = node.config(Method::GET, "/v1/cluster/findings", None).await;
+    assert!(report.body.contains("no workflow can start"), "{report:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -99,7 +99,8 @@ impl Monitor {
     /// Runs the checks of this node, and sets the gauge.
     pub(crate) async fn findings_here(&self) -> Findings {
         let readiness = self.control.view.readiness();
-        let facts = Box::pin(self.doctor.gather(&self.control.queries, readiness)).await;
+        let queries = &self.control.queries;
+        let facts = Box::pin(self.doctor.gather(queries, readiness, &self.emitter)).await;
         let report = rules::apply(&facts);
         export(&report.findings);
         report

@@ -91,6 +91,11 @@ impl Workflows {
         &self.arns
     }
 
+    /// The spaces whose workflows use more than this part of their share of `workflows.bytes_max`, in no order.
+    pub fn spaces_above(&self, percent: u64) -> Vec<Space> {
+        self.usage.spaces_above(percent)
+    }
+
     /// Stores a checkpoint, and returns the body of its answer. With `sender`, the execution must be of that function.
     ///
     /// # Errors

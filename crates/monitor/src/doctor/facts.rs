@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use config::Settings;
 use config::etcd::MemberHealth;
+use protocol::Space;
 use protocol::certificate::CertificateStatus;
 use serde::Deserialize;
 
@@ -36,6 +37,21 @@ pub(super) struct Facts<'a> {
     pub(super) lacks_domain_listener: bool,
     pub(super) etcd: Etcd,
     pub(super) backup: Backup,
+    pub(super) workflow_quota: WorkflowQuota,
+}
+
+/// The spaces whose workflows lack room in the store.
+#[derive(Debug, Default)]
+pub(super) struct WorkflowQuota {
+    /// No workflow can start in these.
+    pub(super) full: BTreeSet<Space>,
+    /// These use more than [`Self::WARNING_PERCENT`] of their share. The full ones are among them.
+    pub(super) nearly_full: BTreeSet<Space>,
+}
+
+impl WorkflowQuota {
+    /// Above the part from which ended executions are removed early.
+    pub(super) const WARNING_PERCENT: u64 = 90;
 }
 
 /// The result of opening a TCP connection.

@@ -10,6 +10,7 @@ use actors::queries::PeerQueries;
 use actors::view::Readiness;
 use cluster::{Member, Members};
 use config::etcd::MemberHealth;
+use events::Emitter;
 use futures_util::future::join_all;
 use protocol::NodeId;
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use support::clock::now_ms;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use super::facts::{Backup, DeadPeer, Etcd, Facts, LivePeer, Reach, manages_etcd};
+use super::facts::{Backup, DeadPeer, Etcd, Facts, LivePeer, Reach, WorkflowQuota, manages_etcd};
 use super::{Doctor, PROBE_TIMEOUT, machine};
 use crate::query::{Query, encode};
 
@@ -60,7 +61,12 @@ impl Doctor {
         listen.http.is_none() && listen.https.is_none()
     }
 
-    pub(super) async fn gather(&self, queries: &PeerQueries, readiness: Readiness) -> Facts<'_> {
+    pub(super) async fn gather(
+        &self,
+        queries: &PeerQueries,
+        readiness: Readiness,
+        emitter: &Emitter,
+    ) -> Facts<'_> {
         let args = &self.args;
         let members: Arc<Members> = Arc::clone(&args.members.borrow());
         let (later, earlier) = split_live(&members, &args.node_id);
@@ -132,6 +138,7 @@ impl Doctor {
             lacks_domain_listener,
             etcd,
             backup,
+            workflow_quota: workflow_quota(emitter),
         }
     }
 
@@ -243,6 +250,17 @@ impl Doctor {
             Ok(Ok(None)) => Backup::Unscheduled,
             Ok(Err(_)) | Err(_) => Backup::Unknown,
         }
+    }
+}
+
+fn workflow_quota(emitter: &Emitter) -> WorkflowQuota {
+    let Ok(workflows) = emitter.workflows() else {
+        return WorkflowQuota::default();
+    };
+    let above = |percent| workflows.spaces_above(percent).into_iter().collect();
+    WorkflowQuota {
+        full: above(100),
+        nearly_full: above(WorkflowQuota::WARNING_PERCENT),
     }
 }
 

@@ -13,6 +13,7 @@ mod peers;
 mod store;
 #[cfg(test)]
 mod tests;
+mod workflows;
 
 /// The names of all checks.
 pub const CHECKS: &[&str] = &[
@@ -32,6 +33,7 @@ pub const CHECKS: &[&str] = &[
     "ports",
     "sign_up",
     "versions",
+    "workflow_quota",
 ];
 
 /// The problems that a rule found; `None` if the check does not apply, or lacks its facts.
@@ -56,6 +58,7 @@ const RULES: [Rule; CHECKS.len()] = [
     peers::ports,
     machine::sign_up,
     peers::versions,
+    workflows::quota,
 ];
 
 /// The end of the year 9999, the latest time that can be formatted.

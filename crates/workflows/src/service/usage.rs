@@ -63,6 +63,15 @@ impl Usage {
         self.excess(largest, known.total, EVICTION_PERCENT.0) > 0
     }
 
+    pub(super) fn spaces_above(&self, percent: u64) -> Vec<Space> {
+        let known = self.known.lock();
+        let above = known
+            .bytes
+            .iter()
+            .filter(|(_, own)| self.excess(**own, known.total, percent) > 0);
+        above.map(|(space, _)| space.clone()).collect()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.known.lock().total == 0
     }
@@ -129,7 +138,7 @@ impl Usage {
             return Ok(());
         }
         Err(Error::Full(format!(
-            "{consequence} in space {space}: its workflows have {own} bytes in the store, and it gets two thirds of what other spaces leave of {max} (workflows.bytes_max)"
+            "{consequence} in space {space}: its workflows have {own} bytes in the store, and it gets two thirds of what other spaces leave of {max} (workflows.bytes_max); an execution frees its room about 10 minutes after its end"
         )))
     }
 }

@@ -9,7 +9,7 @@ use protocol::certificate::{CertificateSource, CertificateState, CertificateStat
 
 use super::*;
 use crate::doctor::facts::Reach::{Open, Refused, Silent};
-use crate::doctor::facts::{Backup, Certificate, DeadPeer, Disk, Etcd, LivePeer};
+use crate::doctor::facts::{Backup, Certificate, DeadPeer, Disk, Etcd, LivePeer, WorkflowQuota};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const NOW_MS: u64 = 20_000 * DAY_MS;
@@ -104,6 +104,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         lacks_domain_listener: false,
         etcd: Etcd::Members(vec![member(1, "a"), member(2, "b"), member(3, "c")]),
         backup: backup_status(&NOW_MS.to_string(), "null"),
+        workflow_quota: WorkflowQuota::default(),
     }
 }
 
@@ -145,6 +146,19 @@ fn healthy_cluster_passes_all_checks() {
 }
 
 #[test]
+fn spaces_without_room_for_workflows_are_reported_once() {
+    let fill = |facts: &mut Facts<'_>| {
+        facts.workflow_quota = WorkflowQuota {
+            full: ["team".parse().unwrap()].into(),
+            nearly_full: ["other", "team"].map(|name| name.parse().unwrap()).into(),
+        };
+    };
+    let expected = "error workflow_quota -, warning workflow_quota -";
+    check(&by_hand(), fill, expected, "can start in space team");
+    check(&by_hand(), fill, expected, "space other use over 90%");
+}
+
+#[test]
 fn checks_without_facts_do_not_count_as_passed() {
     let settings = Settings::default();
     let facts = Facts {
@@ -155,7 +169,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         backup: Backup::Unscheduled,
         ..healthy(&settings)
     };
-    let expected = "client_tls disk drains firewall nodes sign_up versions";
+    let expected = "client_tls disk drains firewall nodes sign_up versions workflow_quota";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 

@@ -1,0 +1,28 @@
+//! The rule about the room that workflows have in the store.
+
+use protocol::api::Severity::{Error, Warning};
+
+use super::{Outcome, Problem};
+use crate::doctor::facts::{Facts, WorkflowQuota};
+
+/// The most spaces that are listed.
+const LISTED_MAX: usize = 20;
+
+#[expect(clippy::unnecessary_wraps, reason = "all rules have one signature")]
+pub(super) fn quota(facts: &Facts<'_>) -> Outcome {
+    let WorkflowQuota { full, nearly_full } = &facts.workflow_quota;
+    let spaces = full.iter().chain(nearly_full.difference(full));
+    let problems = spaces.take(LISTED_MAX).map(|space| {
+        let remedy = format!(
+            "raise workflows.bytes_max, or stop executions of `hearth execution list --space {space} --status running`; each frees its room about 10 minutes after its end"
+        );
+        if full.contains(space) {
+            let text = format!("no workflow can start in space {space}, which has used its share of the store");
+            return Problem::new(Error, text, remedy);
+        }
+        let percent = WorkflowQuota::WARNING_PERCENT;
+        let text = format!("the workflows of space {space} use over {percent}% of its share of the store");
+        Problem::new(Warning, text, remedy)
+    });
+    Some(problems.collect())
+}

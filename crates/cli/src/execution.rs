@@ -3,17 +3,15 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
-use protocol::execution::{Status, Trouble};
+use protocol::execution::Status;
 use protocol::{Execution, ExecutionId, FunctionId, api};
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use support::Backoff;
-use tokio::time::Instant;
 
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::function::invoke;
 use crate::options::{self, Options};
 use crate::table::table;
@@ -21,12 +19,11 @@ use crate::table::table;
 mod callback;
 mod retry;
 pub(crate) mod timeline;
+mod wait;
 
 use callback::{CallbackArgs, CompleteArgs, FailArgs};
 use retry::RetryArgs;
-
-/// The pauses between the requests of `wait`.
-const WAIT_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
+use wait::WaitArgs;
 
 /// Executions per request.
 const PAGE_LEN: usize = 500;
@@ -77,18 +74,6 @@ pub struct ExecutionArgs {
     /// ID of the execution, as `function invoke --async` and `list` print it
     #[arg(value_name = "ID")]
     id: ExecutionId,
-}
-
-/// Arguments of `hearth execution wait`.
-#[derive(Debug, Clone, Args)]
-pub struct WaitArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it
-    #[arg(value_name = "ID")]
-    id: ExecutionId,
-
-    /// Time limit for the wait, such as `30s` [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = options::duration)]
-    within: Option<Duration>,
 }
 
 /// Arguments of `hearth execution list`.
@@ -163,7 +148,7 @@ pub(crate) async fn run(
         ExecutionCommand::Heartbeat(args) => {
             callback::heartbeat(&api, options, args, console).await
         }
-        ExecutionCommand::Wait(args) => wait(&api, options, args, console).await,
+        ExecutionCommand::Wait(args) => wait::run(&api, options, args, console).await,
         ExecutionCommand::Retry(args) => retry::run(&api, options, args, console).await,
         ExecutionCommand::Cancel(args) => {
             let answer = one(&api, options, Method::DELETE, args.id).await?;
@@ -264,56 +249,6 @@ pub(crate) async fn one(
     let id = id.to_string();
     let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
     api.call(Call::new(method, &path, None)).await?.accept()
-}
-
-async fn wait(
-    api: &Api,
-    options: &Options,
-    args: &WaitArgs,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    let give_up = args.within.map(|within| Instant::now() + within);
-    let mut backoff = WAIT_BACKOFF;
-    loop {
-        let answer = one(api, options, Method::GET, args.id).await?;
-        let execution: Execution = answer.json()?;
-        if execution.status.is_end() {
-            return ended(&execution, &answer, options, console);
-        }
-        let pause = backoff.next_pause();
-        if give_up.is_some_and(|moment| Instant::now() + pause > moment) {
-            let message = format!(
-                "execution {} is still {}",
-                args.id,
-                shown_status(&execution)
-            );
-            return Err(Failure::new(Exit::Failed, message));
-        }
-        tokio::time::sleep(pause).await;
-    }
-}
-
-fn ended(
-    execution: &Execution,
-    answer: &Answer,
-    options: &Options,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    if options.json {
-        console.json(&answer.text())?;
-    } else {
-        print_result(answer, console)?;
-    }
-    if execution.status == Status::Succeeded {
-        return Ok(());
-    }
-    let Execution { id, status, .. } = execution;
-    let why = match &execution.error {
-        Some(Trouble { code, message, .. }) => format!(": {message} ({code})"),
-        None => String::new(),
-    };
-    let message = format!("execution {id} is {status}{why}");
-    Err(Failure::new(Exit::Failed, message))
 }
 
 async fn list(

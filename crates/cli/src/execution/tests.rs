@@ -56,6 +56,20 @@ fn wait_polls_until_the_end_and_prints_the_result() {
 }
 
 #[test]
+fn wait_outlasts_an_outage_but_not_a_refusal() {
+    let (running, succeeded) = (execution("running", ""), succeeded());
+    for (status, code) in [("503 Service Unavailable", 0), ("404 Not Found", 1)] {
+        let server = Server::new(&[
+            ("200 OK", &[], &running),
+            (status, &[], "{}"),
+            ("200 OK", &[], &succeeded),
+        ]);
+        let outcome = server.run(&format!("execution wait {ID}"));
+        assert_eq!(outcome.code, code, "{outcome:?}");
+    }
+}
+
+#[test]
 fn executions_are_listed_page_by_page_up_to_the_limit() {
     let page = |status: &str, next: &str| {
         let one = execution(status, "");

@@ -1,0 +1,102 @@
+//! `hearth execution wait`: polls an execution until it ends, also through a restart of the node or an outage of the store.
+
+use std::time::Duration;
+
+use clap::Args;
+use protocol::execution::{Status, Trouble};
+use protocol::{Execution, ExecutionId};
+use reqwest::StatusCode;
+use support::Backoff;
+use tokio::time::Instant;
+
+use super::{print_result, shown_status};
+use crate::api::{Answer, Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::{self, Options};
+
+/// The pauses between the requests of `wait`.
+const WAIT_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
+
+/// How long requests may fail in a row. The first is not repeated, since the address may be wrong.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+
+/// Arguments of `hearth execution wait`.
+#[derive(Debug, Clone, Args)]
+pub struct WaitArgs {
+    /// ID of the execution, as `function invoke --async` and `list` print it
+    #[arg(value_name = "ID")]
+    id: ExecutionId,
+
+    /// Time limit for the wait, such as `30s` [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = options::duration)]
+    within: Option<Duration>,
+}
+
+pub(super) async fn run(
+    api: &Api,
+    options: &Options,
+    args: &WaitArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let give_up = args.within.map(|within| Instant::now() + within);
+    let (mut backoff, mut read_at) = (WAIT_BACKOFF, None::<Instant>);
+    let id = args.id.to_string();
+    let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
+    loop {
+        let answer = api.call(Call::get(&path)).await;
+        let may_retry = is_outage(&answer) && read_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
+        let unfinished = match answer.and_then(Answer::accept) {
+            Ok(answer) => {
+                let execution: Execution = answer.json()?;
+                if execution.status.is_end() {
+                    return ended(&execution, &answer, options, console);
+                }
+                read_at = Some(Instant::now());
+                let status = shown_status(&execution);
+                Failure::new(Exit::Failed, format!("execution {id} is still {status}"))
+            }
+            Err(failure) if may_retry => failure,
+            Err(failure) => return Err(failure),
+        };
+        let pause = backoff.next_pause();
+        if give_up.is_some_and(|moment| Instant::now() + pause > moment) {
+            return Err(unfinished);
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Whether the node or its store is away. A proxy before the node says so with 502 or 504.
+fn is_outage(answer: &Result<Answer, Failure>) -> bool {
+    match answer {
+        Ok(answer) => matches!(
+            answer.status,
+            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
+        ),
+        Err(failure) => failure.exit == Exit::Unreachable,
+    }
+}
+
+fn ended(
+    execution: &Execution,
+    answer: &Answer,
+    options: &Options,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if options.json {
+        console.json(&answer.text())?;
+    } else {
+        print_result(answer, console)?;
+    }
+    if execution.status == Status::Succeeded {
+        return Ok(());
+    }
+    let Execution { id, status, .. } = execution;
+    let why = match &execution.error {
+        Some(Trouble { code, message, .. }) => format!(": {message} ({code})"),
+        None => String::new(),
+    };
+    let message = format!("execution {id} is {status}{why}");
+    Err(Failure::new(Exit::Failed, message))
+}

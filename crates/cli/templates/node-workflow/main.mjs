@@ -6,10 +6,12 @@ import { withDurableExecution } from "@aws/durable-execution-sdk-js";
 /**
  * Runs from here after each wait or crash. A step that has a stored result returns it, and does not run again.
  *
- * @param {{ order: string }} event
+ * @param {{ order?: string, data?: { order: string } }} event
  * @param {any} context the SDK's DurableContext
  */
-async function workflow({ order }, context) {
+async function workflow(event, context) {
+  // An invocation sends its payload alone; an event or a schedule has it in "data".
+  const { order } = event.data ?? event;
   const receipt = await context.step("charge", async () => {
     console.log(`charging ${order}`);
     return `receipt-${randomUUID().slice(0, 8)}`;

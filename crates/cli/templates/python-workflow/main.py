@@ -1,14 +1,16 @@
 """A workflow: charges an order, waits for an approval, and ships it."""
 
 import uuid
+from typing import Any
 
 from aws_durable_execution_sdk_python import DurableContext, durable_execution
 from aws_durable_execution_sdk_python.config import CallbackConfig, Duration
 
 
-def workflow(event: dict[str, str], context: DurableContext) -> dict[str, str]:
+def workflow(event: dict[str, Any], context: DurableContext) -> dict[str, str]:
     """Runs from here after each wait or crash. A step that has a stored result returns it, and does not run again."""
-    order = event["order"]
+    # An invocation sends its payload alone; an event or a schedule has it in "data".
+    order = event.get("data", event)["order"]
     receipt = context.step(lambda _: charge(order), name="charge")
 
     approval = context.create_callback("approval", CallbackConfig(timeout=Duration.from_days(7)))

@@ -263,7 +263,14 @@ async fn list(
         return Ok(console.json(&text)?);
     }
     if found.is_empty() {
-        writeln!(console.err, "no executions in space {}", options.space)?;
+        let is_filtered = args.function.is_some() || args.status.is_some() || args.since.is_some();
+        let suffix = if is_filtered {
+            " match the filters"
+        } else {
+            ""
+        };
+        let space = &options.space;
+        writeln!(console.err, "no executions in space {space}{suffix}")?;
         return Ok(());
     }
     let rows = found.into_iter().map(|execution| {

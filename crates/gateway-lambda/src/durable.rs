@@ -297,7 +297,7 @@ async fn send(
     );
     match workflows.callback(&context.space, id, &action).await {
         Ok(()) => Ok(Json(json!({}))),
-        Err(error @ workflows::Error::Refused(Refusal::CallbackEnded)) => {
+        Err(error @ workflows::Error::Refused(Refusal::CallbackEnded(_))) => {
             Err(Error::aws(AwsKind::CallbackTimeout, error.to_string()))
         }
         Err(error) => Err(error.into()),

@@ -18,8 +18,8 @@ pub enum Refusal {
     #[error("the callback is not known in this space")]
     UnknownCallback,
     /// The callback, or its execution, has ended.
-    #[error("the callback has timed out or was completed, or its execution has ended")]
-    CallbackEnded,
+    #[error("the callback is closed: {0}")]
+    CallbackEnded(&'static str),
     /// The execution has ended in another way.
     #[error("the execution has ended as {0} already")]
     Ended(Status),
@@ -63,9 +63,8 @@ impl Error {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::NotFound(_) | Self::Refused(Refusal::UnknownCallback) => ErrorCode::NotFound,
-            Self::NameTaken { .. } | Self::Refused(Refusal::CallbackEnded | Refusal::Ended(_)) => {
-                ErrorCode::Conflict
-            }
+            Self::NameTaken { .. }
+            | Self::Refused(Refusal::CallbackEnded(_) | Refusal::Ended(_)) => ErrorCode::Conflict,
             Self::Refused(Refusal::Invalid(_) | Refusal::StaleToken) => ErrorCode::InvalidRequest,
             Self::Full(_) => ErrorCode::RateLimited,
             Self::Contended => ErrorCode::Overloaded,

@@ -70,6 +70,13 @@ fn wait_outlasts_an_outage_but_not_a_refusal() {
 }
 
 #[test]
+fn empty_list_says_that_it_is_filtered() {
+    let server = Server::new(&[("200 OK", &[], r#"{"executions":[],"next":null}"#)]);
+    let outcome = server.run("execution list --function ordr");
+    assert!(outcome.err.contains("match the filters"), "{outcome:?}");
+}
+
+#[test]
 fn executions_are_listed_page_by_page_up_to_the_limit() {
     let page = |status: &str, next: &str| {
         let one = execution(status, "");

@@ -55,10 +55,16 @@ impl State {
         let position = self.find_callback(id).ok_or(Refusal::UnknownCallback)?;
         let operation = &self.operations[position];
         let is_open = !operation.status.is_end() && self.head.status == Status::Running;
+        let closed = Refusal::CallbackEnded(match operation.status {
+            OperationStatus::Succeeded => "it has a result already",
+            OperationStatus::Failed => "it has an error already",
+            OperationStatus::TimedOut => "it has timed out",
+            _ => "its execution has ended",
+        });
         let (status, outcome) = match action {
             CallbackAction::Succeed(outcome) => (OperationStatus::Succeeded, outcome),
             CallbackAction::Fail(outcome) => (OperationStatus::Failed, outcome),
-            CallbackAction::Heartbeat if !is_open => return Err(Refusal::CallbackEnded),
+            CallbackAction::Heartbeat if !is_open => return Err(closed),
             CallbackAction::Heartbeat => {
                 if self.limits_ms(position).1.is_some() {
                     self.head.heartbeats.insert(position, now_ms);
@@ -71,7 +77,7 @@ impl State {
         if is_open {
             self.complete(position, status, outcome.clone(), now_ms);
         } else if (operation.status, &operation.outcome) != (status, outcome) {
-            return Err(Refusal::CallbackEnded);
+            return Err(closed);
         }
         Ok(())
     }

@@ -236,7 +236,10 @@ fn heartbeats_extend_a_callback_up_to_its_timeout() {
         let error = machine.state.operations[1].outcome.error.clone().unwrap();
         assert_eq!(error.error_type.as_deref(), Some(expected));
         let late = CallbackAction::succeed(b"1").unwrap();
-        assert_eq!(machine.callback(1, &late), Err(Refusal::CallbackEnded));
+        assert_eq!(
+            machine.callback(1, &late),
+            Err(Refusal::CallbackEnded("it has timed out"))
+        );
     }
 }
 

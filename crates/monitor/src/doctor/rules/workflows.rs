@@ -8,7 +8,6 @@ use crate::doctor::facts::{Facts, WorkflowQuota};
 /// The most spaces that are listed.
 const LISTED_MAX: usize = 20;
 
-#[expect(clippy::unnecessary_wraps, reason = "all rules have one signature")]
 pub(super) fn quota(facts: &Facts<'_>) -> Outcome {
     let WorkflowQuota { full, nearly_full } = &facts.workflow_quota;
     let spaces = full.iter().chain(nearly_full.difference(full));

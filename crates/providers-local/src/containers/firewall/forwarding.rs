@@ -82,9 +82,41 @@ async fn accept_packets(condition: &[&str]) -> Result<(), Error> {
     if has("FORWARD", &rule).await {
         return Ok(());
     }
-    let number = number_before_defaults(&iptables(&["-S", "FORWARD"]).await?).to_string();
-    let arguments = [&["-I", "FORWARD", &number][..], &rule].concat();
-    iptables(&arguments).await.map(drop)
+    insert_before_defaults(&rule.join(" "), run_line).await
+}
+
+async fn run_line(line: String) -> Result<String, Error> {
+    let arguments: Vec<_> = line.split(' ').collect();
+    iptables(&arguments).await
+}
+
+/// iptables inserts by number, and other programs may change the chain after it was listed. So this checks where the rule is.
+async fn insert_before_defaults<F: Future<Output = Result<String, Error>>>(
+    rule: &str,
+    mut run: impl FnMut(String) -> F,
+) -> Result<(), Error> {
+    const ATTEMPTS_MAX: usize = 8;
+    const LIST: &str = "-S FORWARD";
+    for _ in 0..ATTEMPTS_MAX {
+        let before = run(LIST.to_owned()).await?;
+        let number = rules_before_defaults(&before).len() + 1;
+        let inserted = run(format!("-I FORWARD {number} {rule}")).await;
+        let after = run(LIST.to_owned()).await?;
+        match inserted {
+            Ok(_) if is_placed(rule, &after) => return Ok(()),
+            Ok(_) => drop(run(format!("-D FORWARD {rule}")).await?),
+            Err(error) if after == before => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Err(Error::Contended)
+}
+
+/// Whether only other accepting rules are between a rule and the defaults.
+fn is_placed(rule: &str, listed: &str) -> bool {
+    let from_last = rules_before_defaults(listed).into_iter().rev();
+    let mut accepting = from_last.take_while(|other| other.ends_with("-j ACCEPT"));
+    accepting.any(|other| other == rule)
 }
 
 fn drop_rule<'a>(condition: &[&'a str]) -> Vec<&'a str> {
@@ -102,14 +134,13 @@ fn masquerade<'a>(name: &'a str, subnet: &'a str) -> Vec<&'a str> {
     [&["-t", "nat"][..], &leaves, &["-j", "MASQUERADE"]].concat()
 }
 
-/// The number of the first rule that logs or refuses all remaining packets, as the last ones of ufw and others do. Without such a
-/// rule, the number after the last.
-fn number_before_defaults(listed: &str) -> usize {
+/// The rules before the first that logs or refuses all remaining packets, as the last ones of ufw and others do.
+fn rules_before_defaults(listed: &str) -> Vec<&str> {
     const DEFAULTS: [&str; 3] = ["-j ufw-after-logging-forward", "-j REJECT", "-j DROP"];
     let is_default = |rule: &str| DEFAULTS.iter().any(|start| rule.starts_with(start));
     let rules = listed.lines();
     let rules = rules.filter_map(|line| line.strip_prefix("-A FORWARD "));
-    rules.take_while(|rule| !is_default(rule)).count() + 1
+    rules.take_while(|rule| !is_default(rule)).collect()
 }
 
 /// Whether the machine's uplink has such a name, as `br-lan` has.
@@ -140,7 +171,49 @@ mod tests {
             for rule in rules.split_terminator(';') {
                 listed.extend(["-A FORWARD ", rule, "\n"]);
             }
-            assert_eq!(number_before_defaults(&listed), expected, "{rules}");
+            let number = rules_before_defaults(&listed).len() + 1;
+            assert_eq!(number, expected, "{rules}");
+        }
+    }
+
+    const OURS: &str = "-i hth1 -j ACCEPT";
+
+    /// Inserts into a chain that another program changes just before the first insertion, and returns the chain.
+    async fn insert_during_change(listed: &str, changed: &str) -> String {
+        let mut chain: Vec<_> = listed.split(';').collect();
+        let mut change = Some(changed);
+        let run = |line: String| {
+            let words: Vec<_> = line.split(' ').collect();
+            if words[0] == "-I" {
+                if let Some(changed) = change.take() {
+                    chain = changed.split(';').collect();
+                }
+                let index = words[2].parse::<usize>().unwrap() - 1;
+                if index > chain.len() {
+                    let stderr = "Index of insertion too big.".to_owned();
+                    return std::future::ready(Err(Error::Refused {
+                        command: line,
+                        stderr,
+                    }));
+                }
+                chain.insert(index, OURS);
+            } else if words[0] == "-D" {
+                chain.retain(|rule| *rule != OURS);
+            }
+            std::future::ready(Ok(format!("-A FORWARD {}", chain.join("\n-A FORWARD "))))
+        };
+        insert_before_defaults(OURS, run).await.unwrap();
+        chain.join(";").replace(OURS, "ours")
+    }
+
+    #[tokio::test]
+    async fn accepting_rule_finds_its_place_in_a_chain_that_changes() {
+        for (listed, changed, expected) in [
+            ("-j A;-j B", "-j A", "-j A;ours"),
+            ("-j A;-j DROP", "-j DROP", "ours;-j DROP"),
+            ("-j A", "-j B;-j A", "-j B;-j A;ours"),
+        ] {
+            assert_eq!(insert_during_change(listed, changed).await, expected);
         }
     }
 }

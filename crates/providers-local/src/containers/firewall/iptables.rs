@@ -23,6 +23,9 @@ pub(super) enum Error {
     Io(#[from] io::Error),
     #[error("{0} took longer than {CHANGE_TIMEOUT:?}")]
     Slow(&'static str),
+    #[cfg(feature = "native")]
+    #[error("other programs keep changing the chain FORWARD")]
+    Contended,
     #[error("{command}: {stderr}")]
     Refused { command: String, stderr: String },
 }

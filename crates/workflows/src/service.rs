@@ -44,6 +44,8 @@ const PAUSE_SUSPECTED: Duration = Duration::from_secs(1);
 pub struct Args {
     /// The settings of the section `workflows`.
     pub settings: WorkflowsSettings,
+    /// The quota of all workflows, from [`WorkflowsSettings::bytes_max_for`].
+    pub bytes_max: u64,
     /// The region and the account of ARNs.
     pub lambda: LambdaSettings,
     /// The `--name` of the node.
@@ -80,7 +82,7 @@ impl Workflows {
             arns: Arns::new(&args.lambda),
             commits: GroupCommit::new(Arc::clone(&args.store)),
             cache: Cache::new(args.settings.cache_max.as_u64()),
-            usage: Usage::new(args.settings.bytes_max.as_u64()),
+            usage: Usage::new(args.bytes_max),
             checkpoints: metrics::counter!("hearth_workflow_checkpoints_total"),
             args,
         }

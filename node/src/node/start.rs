@@ -348,8 +348,11 @@ impl Startup<'_> {
         queues: &Queues,
         paused: watch::Receiver<bool>,
     ) -> Arc<Workflows> {
+        let settings = self.settings.workflows.clone();
+        let bytes_max = settings.bytes_max_for(&self.settings.store, &self.settings.queue);
         let workflows = Arc::new(Workflows::new(workflows::Args {
-            settings: self.settings.workflows.clone(),
+            settings,
+            bytes_max: bytes_max.as_u64(),
             lambda: self.settings.lambda.clone(),
             node_name: Arc::clone(&control.node_name),
             store: Arc::clone(&self.store),

@@ -49,6 +49,7 @@ impl Node {
             memory::Meters::none(),
         ));
         let workflows = Workflows::new(Args {
+            bytes_max: settings.bytes_max.map_or(1 << 30, |size| size.0),
             settings,
             lambda: LambdaSettings::default(),
             node_name: "n1".into(),
@@ -224,8 +225,7 @@ async fn another_node_continues_work_whose_queue_was_lost() {
 
 #[tokio::test]
 async fn full_space_starts_nothing_while_its_workflows_go_on_and_old_ones_make_room() {
-    let mut settings = WorkflowsSettings::default();
-    settings.bytes_max.0 = 30_000;
+    let settings = serde_json::from_value(json!({"bytes_max": "30000B"})).unwrap();
     let node = Node::start(settings).await;
     let mut ids = Vec::new();
     let refused = loop {

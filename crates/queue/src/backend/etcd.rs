@@ -74,7 +74,7 @@ pub struct Options {
     pub operation_timeout: Duration,
     /// Bytes that may wait in the whole cluster.
     pub cluster_bytes_max: u64,
-    /// The size limit of etcd. Nothing is accepted once half of it is used.
+    /// The size limit of etcd. No events are accepted once half of it is used.
     pub storage_max: u64,
     /// The age from which on etcd's history is compacted; zero for never.
     pub compact_after: Duration,
@@ -207,18 +207,16 @@ impl Queue for EtcdQueue {
             });
         }
         let bytes: usize = deliveries.iter().map(room).sum();
-        // The events that fill the queue may wait for running workflows to end. The quota of workflows bounds their deliveries.
         let is_workflow =
             |delivery: &Delivery| matches!(delivery.origin, super::Origin::Workflow(_));
-        let bytes_max = if deliveries.iter().all(is_workflow) {
-            u64::MAX
-        } else {
-            shared.options.cluster_bytes_max
-        };
         let written = {
             let mut state = shared.state.lock();
             let session = state.accepting()?;
-            state.room_for(bytes as u64, bytes_max)?;
+            if deliveries.iter().all(is_workflow) {
+                state.room_for_workflows()?;
+            } else {
+                state.room_for(bytes as u64, shared.options.cluster_bytes_max)?;
+            }
             let lanes = state.held.lease_table.admit(&deliveries)?;
             let number = state.held.number();
             let batch = Batch::accepted(number, deliveries, lanes, record::since(now));

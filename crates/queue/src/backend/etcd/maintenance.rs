@@ -45,18 +45,19 @@ impl Maintenance {
         }
     }
 
-    /// Accepts nothing while etcd is so full that it might soon refuse everything.
+    /// Refuses events while etcd is so full that it might soon refuse everything.
     async fn check_storage(&mut self, shared: &Shared) {
         let Ok(Storage { used, size }) = shared.members.storage().await else {
             return;
         };
         let max = shared.options.storage_max;
         shared.meters.bytes(used);
+        let is_near_quota = size > max - max / 10;
         let full = if used > max / 2 {
             Some(format!(
                 "etcd uses {used} bytes, which is more than half of {max} (queue.storage_max)"
             ))
-        } else if size > max - max / 10 {
+        } else if is_near_quota {
             Some(format!(
                 "the files of etcd take {size} bytes, which is more than nine tenths of {max} (queue.storage_max): run etcdctl defrag"
             ))
@@ -75,6 +76,8 @@ impl Maintenance {
                 }
             }
         }
-        shared.state.lock().cluster.storage = full;
+        let cluster = &mut shared.state.lock().cluster;
+        cluster.storage = full;
+        cluster.is_near_quota = is_near_quota;
     }
 }

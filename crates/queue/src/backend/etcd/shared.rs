@@ -81,8 +81,10 @@ pub(super) struct Current {
 pub(super) struct Cluster {
     /// The bytes that wait on other nodes.
     pub(super) bytes_elsewhere: u64,
-    /// Why nothing is accepted, when etcd lacks space.
+    /// Why no events are accepted, when etcd lacks space.
     pub(super) storage: Option<String>,
+    /// Whether etcd is so near its quota that the deliveries of running workflows are refused too.
+    pub(super) is_near_quota: bool,
     /// The revision of the last transaction of this node's session.
     pub(super) written_at: i64,
     /// The number of dead letters as of a revision.
@@ -313,6 +315,20 @@ impl State {
         match waiting + self.cluster.bytes_elsewhere + bytes > bytes_max {
             true => Err(Error::Full(Bound::Cluster(bytes_max))),
             false => Ok(()),
+        }
+    }
+
+    /// Checks that etcd has room for deliveries of running workflows. These pass the limits of events, because the events that fill
+    /// the queue may wait for workflows to end. The quota of workflows bounds their number.
+    ///
+    /// # Errors
+    /// [`Error::Full`].
+    pub(super) fn room_for_workflows(&self) -> Result<(), Error> {
+        match &self.cluster.storage {
+            Some(why) if self.cluster.is_near_quota => {
+                Err(Error::Full(Bound::Storage(why.clone())))
+            }
+            _ => Ok(()),
         }
     }
 

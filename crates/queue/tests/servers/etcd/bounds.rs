@@ -1,8 +1,11 @@
 //! The limits of the queue, and an etcd that is too full.
 
+use std::time::SystemTime;
+
 use bytes::Bytes;
+use protocol::ExecutionId;
 use queue::Error;
-use queue::backend::Bound;
+use queue::backend::{Bound, Origin};
 
 use super::*;
 
@@ -53,17 +56,14 @@ async fn bytes_of_the_cluster_are_bounded() {
     other.enqueue(large(100_000)).await.unwrap();
 }
 
-/// Events are refused long before etcd would refuse everything, and accepted again when it has room.
-#[tokio::test]
-async fn full_etcd_refuses_new_events() {
-    let etcd = Etcd::temporary().await;
-    let cluster = Cluster::on(&etcd);
+/// A queue that takes etcd's quota for 16 MiB, and refuses events because other keys use this many megabytes.
+async fn full_queue(etcd: &Etcd, megabytes: usize) -> EtcdQueue {
     let options = Options {
         storage_max: 16 << 20,
         ..options("n1")
     };
     let mut client = plain_client(etcd.url()).await;
-    for number in 0..9 {
+    for number in 0..megabytes {
         let value = vec![b'v'; 1_000_000];
         client
             .put(format!("filler/{number}"), value, None)
@@ -72,12 +72,33 @@ async fn full_etcd_refuses_new_events() {
     }
     // Commits the fillers, so that the node's first check of the size finds them.
     client.defragment().await.unwrap();
-    let queue = cluster.node_with(options).await;
+    let queue = Cluster::on(etcd).node_with(options).await;
     until("it is refused", async || {
         let refused = queue.enqueue(large(10)).await;
         matches!(refused, Err(Error::Full(Bound::Storage(_))))
     })
     .await;
+    queue
+}
+
+#[tokio::test]
+async fn workflows_go_on_until_etcd_is_near_its_quota() {
+    for (megabytes, is_accepted) in [(9, true), (16, false)] {
+        let etcd = Etcd::temporary().await;
+        let queue = full_queue(&etcd, megabytes).await;
+        let mut work = large(10);
+        work[0].origin = Origin::Workflow(ExecutionId::at(SystemTime::now()));
+        let result = queue.enqueue(work).await;
+        assert_eq!(result.is_ok(), is_accepted, "{megabytes} MB: {result:?}");
+    }
+}
+
+/// Events are refused long before etcd would refuse everything, and accepted again when it has room.
+#[tokio::test]
+async fn full_etcd_refuses_new_events() {
+    let etcd = Etcd::temporary().await;
+    let queue = full_queue(&etcd, 9).await;
+    let mut client = plain_client(etcd.url()).await;
     let all = etcd_client::DeleteOptions::new().with_prefix();
     let deleted = client.delete("filler/", Some(all)).await.unwrap();
     let revision = deleted.header().unwrap().revision();

@@ -85,3 +85,23 @@ tests:
             exp_annotations:
               summary: "The check disk warns: hearth doctor prints the remedy"
               runbook_url: docs/operate/troubleshooting.md#run-the-checks
+
+  - interval: 1m
+    external_labels: { hearth_docs: docs }
+    input_series:
+      - { series: 'hearth_workflows_total{job="failing", status="failed"}', values: 0+0x9 1+0x10 }
+      - { series: 'hearth_workflows_total{job="late", status="timed_out"}', values: 0+0x9 1+0x10 }
+      - { series: 'hearth_workflows_total{job="healthy", status="succeeded"}', values: 0+10x20 }
+      - { series: 'hearth_workflows_total{job="healthy", status="stopped"}', values: 0+1x20 }
+    alert_rule_test:
+      - alertname: HearthWorkflowsFailed
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: failing }
+            exp_annotations:
+              summary: Workflows failed or timed out
+              runbook_url: docs/operate/troubleshooting.md#a-workflow-fails
+          - exp_labels: { severity: warning, job: late }
+            exp_annotations:
+              summary: Workflows failed or timed out
+              runbook_url: docs/operate/troubleshooting.md#a-workflow-fails

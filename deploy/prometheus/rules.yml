@@ -89,6 +89,13 @@ groups:
           summary: "Deliveries were given up"
           runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#events-do-not-arrive"
 
+      - alert: HearthWorkflowsFailed
+        expr: sum by (job) (increase(hearth_workflows_total{status=~"failed|timed_out"}[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Workflows failed or timed out"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-workflow-fails"
+
       - alert: HearthQueueDrift
         expr: hearth_queue_drift != 0
         for: 3m

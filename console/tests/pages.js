@@ -270,9 +270,14 @@ await step('a workflow shows its timeline, and is completed, failed or stopped',
   await see(page.getByRole('row', { name: waiting }), 'waiting workflow');
 });
 
+await step('the list of users names the spaces of a viewer', async () => {
+  await api('PUT', `${SPACE}/viewers/${ada.id}`);
+  await visit(page, 'users');
+  await see(page.getByRole('row', { name: ada.email }), 'default (viewer)');
+});
+
 await step('a viewer is offered no rollback, call or event, and cannot end a workflow', async () => {
   await api('PATCH', `/v1/users/${ada.id}`, { role: 'member' });
-  await api('PUT', `${SPACE}/viewers/${ada.id}`);
   await visit(page, 'applications/site');
   await page.reload();
   await see(page, 'Release 4');

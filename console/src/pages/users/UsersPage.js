@@ -15,6 +15,9 @@ import { useResource } from '../../lib/resource.js';
 
 const ROLES = ['member', 'admin'];
 
+/** @param {Api['User']} user */
+const listSpaces = ({ spaces, viewerSpaces = [] }) => [...spaces, ...viewerSpaces.map((space) => `${space} (viewer)`)];
+
 /** @param {Route} route */
 export function UsersPage({ space, query }) {
   /** @type {Resource<Api['Users']>} */
@@ -34,7 +37,7 @@ export function UsersPage({ space, query }) {
   const columns = [
     { title: 'User', cell: (user) => user.email },
     { title: 'Role', cell: (user) => html`<${Badge} state=${user.state === 'active' ? user.role : user.state} />` },
-    { title: 'Member of', cell: (user) => user.spaces.join(', ') || '–' },
+    { title: 'Member of', cell: (user) => listSpaces(user).join(', ') || '–' },
     { title: 'Created', cell: (user) => html`<${Time} at=${user.createdAtMs} />` },
     {
       title: 'Actions',

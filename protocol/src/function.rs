@@ -1,7 +1,6 @@
 //! The record of a function: what the APIs show and the config store keeps.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -10,7 +9,6 @@ use crate::destination::Destination;
 use crate::feature::Feature;
 use crate::id::{FunctionId, InstanceKey, SecretName, Space};
 use crate::package::Package;
-use crate::quota::RateSpec;
 use crate::record::Record;
 use crate::secret::SecretUse;
 use crate::version::Version;
@@ -18,13 +16,17 @@ use crate::version::Version;
 mod attached_delivery;
 mod aws;
 mod cloud;
+mod delivery;
 mod durable;
 mod event_format;
 mod freeze;
 mod headers;
 mod hops;
+mod limits;
 mod parse;
 mod placement;
+mod sandbox;
+mod scaling;
 mod schema;
 mod user;
 mod variables;
@@ -36,12 +38,16 @@ pub use aws::{
 pub use cloud::{
     AzureFunctionProvider, GcloudFunctionProvider, OpenWhiskProvider, ServiceAccountKey,
 };
+pub use delivery::DeliverySpec;
 pub use durable::{DURABLE_SECONDS_MAX, DurableSpec, RETENTION_DAYS_MAX};
 pub use event_format::EventFormat;
 pub use headers::{HeaderSource, SecretHeader};
 pub use hops::LAMBDA_HOPS_MAX;
+pub use limits::{Limits, LimitsSpec};
 pub use parse::Invalid;
 pub(crate) use parse::{check_delivery, check_retry_on};
+pub use sandbox::{Sandbox, SandboxSpec};
+pub use scaling::{Scaling, ScalingSpec};
 pub use user::LAMBDA_USER;
 pub use variables::{
     ENDPOINT_PREFIX, LAMBDA_VARIABLES, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE,
@@ -186,169 +192,6 @@ pub enum Contract {
     Lambda,
 }
 
-/// `limits` as they were set; each absent field has its default.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct LimitsSpec {
-    /// Memory of an instance in MiB.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub memory_mb: Option<u32>,
-    /// Processors of an instance.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cpus: Option<f64>,
-    /// MiB of files that a container may write. One that writes more is stopped. Without it, only the node's reserve of disk space
-    /// limits them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disk_mb: Option<u32>,
-    /// Processes and threads of a container; the node's `docker.pids_max` when absent. It gets at most the higher of that and
-    /// `lambda.threads_max`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub threads: Option<u32>,
-    /// Milliseconds that a run may take once it has the payload: 30000 when absent, 900000 for `awslambda`, 5000 for other remote types.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout_ms: Option<u32>,
-    /// Slots per instance; for remote types, calls in flight per node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub concurrency: Option<u32>,
-    /// The most bytes of a payload.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub body_bytes: Option<u32>,
-    /// Invocations per second, over all nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rate: Option<RateSpec>,
-    /// Invocations in flight, over all nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub concurrent: Option<u32>,
-}
-
-/// `scaling` as it was set; each absent field has its default.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ScalingSpec {
-    /// Instances that are kept running.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub min: Option<u32>,
-    /// Instances that may run at once.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max: Option<u32>,
-    /// Seconds without an invocation after which an instance above `min` is stopped. Without it, an instance is kept while another
-    /// invocation is likely.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub idle_seconds: Option<u32>,
-    /// Whether idle instances are frozen until their next invocation; only for containers of the `http` and `lambda` contracts. A new
-    /// container function of the `lambda` contract gets `true`. An update without the field keeps the stored value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub freeze: Option<bool>,
-}
-
-/// `delivery` as it was set.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct DeliverySpec {
-    /// The function may run twice for one invocation, so an interrupted one is retried.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub idempotent: Option<bool>,
-    /// How often a queued event or invocation is tried.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub attempts: Option<u32>,
-    /// Seconds after which a queued event or invocation is no longer started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_age_seconds: Option<u32>,
-    /// Statuses of the function's answer that are retried, besides those that always are: at most 32, each from 300 to 599.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retry_on: Option<Vec<u16>>,
-    /// The destination that is notified when a queued event or invocation succeeded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on_success: Option<Destination>,
-    /// The destination that is notified when one failed and is not tried again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on_failure: Option<Destination>,
-    /// How long a chain of events and asynchronous invocations without delays may be when it reaches the function; 0 or absent allows
-    /// loops. A new container or process function gets 1000, or 16 through the Lambda API. An update without the field keeps the
-    /// stored value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hops_max: Option<u32>,
-}
-
-impl DeliverySpec {
-    /// The destinations that were set, each with the name of its field.
-    pub fn destinations(&self) -> impl Iterator<Item = (&'static str, &Destination)> {
-        let on_success = ("delivery.onSuccess", &self.on_success);
-        let on_failure = ("delivery.onFailure", &self.on_failure);
-        let both = [on_success, on_failure].into_iter();
-        both.filter_map(|(field, destination)| Some((field, destination.as_ref()?)))
-    }
-
-    /// The maximum age of a queued event or invocation, where one was set.
-    pub fn age_max(&self) -> Option<Duration> {
-        let seconds = self.max_age_seconds?;
-        Some(Duration::from_secs(seconds.into()))
-    }
-}
-
-/// `sandbox` as it was set; each absent field has its default.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct SandboxSpec {
-    /// The root file system is read-only; false when absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub read_only_root: Option<bool>,
-    /// Linux capabilities that an instance keeps, such as `NET_BIND_SERVICE`; all others are dropped.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub capabilities: Option<Vec<String>>,
-    /// Whether the instance reaches the network; true when absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub network: Option<bool>,
-    /// Who runs the program of a container: `USER` or `USER:GROUP`, as names or numbers. The image's user when absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub user: Option<String>,
-}
-
-/// The effective limits of a function.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Limits {
-    /// Memory of an instance in MiB.
-    pub memory_mb: u32,
-    /// Processors of an instance.
-    pub cpus: f64,
-    /// MiB of files that a container may write, if that is limited.
-    pub disk_mb: Option<u32>,
-    /// How long a run may take once it has the payload.
-    pub timeout: Duration,
-    /// Slots per instance; for remote types, calls in flight per node.
-    pub concurrency: u32,
-    /// The most bytes of a payload; `None` is the node's own limit.
-    pub body_bytes: Option<u32>,
-}
-
-/// The effective scaling of a function.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Scaling {
-    /// Instances that are kept running.
-    pub min: u32,
-    /// Instances that may run at once.
-    pub max: u32,
-    /// Idle time after which an instance above `min` is stopped. Without it, the node decides by demand.
-    pub idle: Option<Duration>,
-    /// Whether idle instances are frozen.
-    pub freeze: bool,
-}
-
-/// The effective sandbox of a function.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sandbox {
-    /// The root file system is read-only.
-    pub read_only_root: bool,
-    /// Linux capabilities that an instance keeps; all others are dropped.
-    pub capabilities: Vec<String>,
-    /// Whether the instance reaches the network.
-    pub network: bool,
-}
-
-/// The longest that AWS lets a Lambda function run, 900 s: <https://docs.aws.amazon.com/lambda/latest/dg/gettingstarted-limits.html>.
-/// With a shorter timeout, the function may run on while its answer is lost.
-const AWS_LAMBDA_TIMEOUT_MS: u32 = 900_000;
-
 /// The values of `type` that can be registered.
 pub const TYPES: [&str; 10] = [
     "container",
@@ -485,59 +328,6 @@ impl Function {
     /// Whether it names a secret.
     pub fn has_secret(&self, name: &str) -> bool {
         self.secret_names().any(|secret| secret.as_str() == name)
-    }
-
-    /// The effective limits.
-    pub fn limits(&self) -> Limits {
-        let spec = self.limits.clone().unwrap_or_default();
-        let is_remote = self.contract().is_none();
-        let timeout_ms = spec.timeout_ms.unwrap_or(match self.provider {
-            Provider::AwsLambda(_) => AWS_LAMBDA_TIMEOUT_MS,
-            _ if is_remote => 5_000,
-            _ => 30_000,
-        });
-        Limits {
-            memory_mb: spec.memory_mb.unwrap_or(128),
-            cpus: spec.cpus.unwrap_or(1.0),
-            disk_mb: spec.disk_mb,
-            timeout: Duration::from_millis(timeout_ms.into()),
-            concurrency: spec.concurrency.unwrap_or(if is_remote { 256 } else { 1 }),
-            body_bytes: spec.body_bytes,
-        }
-    }
-
-    /// `limits.threads`, if it is set.
-    pub fn threads(&self) -> Option<u32> {
-        self.limits.as_ref()?.threads
-    }
-
-    /// The effective scaling.
-    pub fn scaling(&self) -> Scaling {
-        let spec = self.scaling.clone().unwrap_or_default();
-        Scaling {
-            min: spec.min.unwrap_or(0),
-            max: spec.max.unwrap_or_else(|| spec.min.unwrap_or(0).max(10)),
-            idle: spec.idle_seconds.map(u64::from).map(Duration::from_secs),
-            freeze: spec.freeze.unwrap_or(false),
-        }
-    }
-
-    /// The effective sandbox.
-    pub fn sandbox(&self) -> Sandbox {
-        let spec = self.sandbox.clone().unwrap_or_default();
-        Sandbox {
-            read_only_root: spec.read_only_root.unwrap_or(false),
-            capabilities: spec.capabilities.unwrap_or_default(),
-            network: spec.network.unwrap_or(true),
-        }
-    }
-
-    /// Whether an interrupted invocation may be run again.
-    pub fn is_idempotent(&self) -> bool {
-        self.delivery
-            .as_ref()
-            .and_then(|delivery| delivery.idempotent)
-            .unwrap_or(false)
     }
 
     /// Whether a run continues after its caller has gone, as functions of other clouds do. Instances of pooled types are

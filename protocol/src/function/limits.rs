@@ -1,0 +1,91 @@
+//! The `limits` of a function, and their defaults.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Function, Provider};
+use crate::quota::RateSpec;
+
+/// The longest that AWS lets a Lambda function run, 900 s: <https://docs.aws.amazon.com/lambda/latest/dg/gettingstarted-limits.html>.
+/// With a shorter timeout, the function may run on while its answer is lost.
+const AWS_LAMBDA_TIMEOUT_MS: u32 = 900_000;
+
+/// `limits` as they were set; each absent field has its default.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct LimitsSpec {
+    /// Memory of an instance in MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_mb: Option<u32>,
+    /// Processors of an instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpus: Option<f64>,
+    /// MiB of files that a container may write. One that writes more is stopped. Without it, only the node's reserve of disk space
+    /// limits them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_mb: Option<u32>,
+    /// Processes and threads of a container; the node's `docker.pids_max` when absent. It gets at most the higher of that and
+    /// `lambda.threads_max`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub threads: Option<u32>,
+    /// Milliseconds that a run may take once it has the payload: 30000 when absent, 900000 for `awslambda`, 5000 for other remote types.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_ms: Option<u32>,
+    /// Slots per instance; for remote types, calls in flight per node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<u32>,
+    /// The most bytes of a payload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_bytes: Option<u32>,
+    /// Invocations per second, over all nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<RateSpec>,
+    /// Invocations in flight, over all nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concurrent: Option<u32>,
+}
+
+/// The effective limits of a function.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Limits {
+    /// Memory of an instance in MiB.
+    pub memory_mb: u32,
+    /// Processors of an instance.
+    pub cpus: f64,
+    /// MiB of files that a container may write, if that is limited.
+    pub disk_mb: Option<u32>,
+    /// How long a run may take once it has the payload.
+    pub timeout: Duration,
+    /// Slots per instance; for remote types, calls in flight per node.
+    pub concurrency: u32,
+    /// The most bytes of a payload; `None` is the node's own limit.
+    pub body_bytes: Option<u32>,
+}
+
+impl Function {
+    /// The effective limits.
+    pub fn limits(&self) -> Limits {
+        let spec = self.limits.clone().unwrap_or_default();
+        let is_remote = self.contract().is_none();
+        let timeout_ms = spec.timeout_ms.unwrap_or(match self.provider {
+            Provider::AwsLambda(_) => AWS_LAMBDA_TIMEOUT_MS,
+            _ if is_remote => 5_000,
+            _ => 30_000,
+        });
+        Limits {
+            memory_mb: spec.memory_mb.unwrap_or(128),
+            cpus: spec.cpus.unwrap_or(1.0),
+            disk_mb: spec.disk_mb,
+            timeout: Duration::from_millis(timeout_ms.into()),
+            concurrency: spec.concurrency.unwrap_or(if is_remote { 256 } else { 1 }),
+            body_bytes: spec.body_bytes,
+        }
+    }
+
+    /// `limits.threads`, if it is set.
+    pub fn threads(&self) -> Option<u32> {
+        self.limits.as_ref()?.threads
+    }
+}

@@ -1,0 +1,54 @@
+//! The `scaling` of a function, and its defaults.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Function;
+
+/// `scaling` as it was set; each absent field has its default.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ScalingSpec {
+    /// Instances that are kept running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min: Option<u32>,
+    /// Instances that may run at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max: Option<u32>,
+    /// Seconds without an invocation after which an instance above `min` is stopped. Without it, an instance is kept while another
+    /// invocation is likely.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_seconds: Option<u32>,
+    /// Whether idle instances are frozen until their next invocation; only for containers of the `http` and `lambda` contracts. A new
+    /// container function of the `lambda` contract gets `true`. An update without the field keeps the stored value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze: Option<bool>,
+}
+
+/// The effective scaling of a function.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Scaling {
+    /// Instances that are kept running.
+    pub min: u32,
+    /// Instances that may run at once.
+    pub max: u32,
+    /// Idle time after which an instance above `min` is stopped. Without it, the node decides by demand.
+    pub idle: Option<Duration>,
+    /// Whether idle instances are frozen.
+    pub freeze: bool,
+}
+
+impl Function {
+    /// The effective scaling.
+    pub fn scaling(&self) -> Scaling {
+        let spec = self.scaling.clone().unwrap_or_default();
+        Scaling {
+            min: spec.min.unwrap_or(0),
+            max: spec.max.unwrap_or_else(|| spec.min.unwrap_or(0).max(10)),
+            idle: spec.idle_seconds.map(u64::from).map(Duration::from_secs),
+            freeze: spec.freeze.unwrap_or(false),
+        }
+    }
+}

@@ -270,6 +270,12 @@ await step('a workflow shows its timeline, and is completed, failed or stopped',
   await see(page.getByRole('row', { name: waiting }), 'waiting workflow');
 });
 
+await step('the overview leads to failed workflows', async () => {
+  await visit(page, 'overview');
+  await link(page, 'Workflows of order failed').click();
+  await see(page.getByRole('table', { name: 'Executions' }), 'failed workflow');
+});
+
 await step('the list of users names the spaces of a viewer', async () => {
   await api('PUT', `${SPACE}/viewers/${ada.id}`);
   await visit(page, 'users');

@@ -28,6 +28,7 @@ struct FunctionReport {
     now: Counts,
     calls_last_hour: u64,
     errors_last_hour: u64,
+    failed_workflows_last_hour: u64,
     placement: Placement,
     queue: Option<QueueDepth>,
 }
@@ -51,6 +52,14 @@ impl Monitor {
         let mut functions = BTreeMap::<_, FunctionReport>::new();
         for (key, placement) in self.placements() {
             functions.entry(key).or_default().placement = placement;
+        }
+        if let Ok(workflows) = self.emitter.workflows() {
+            let registry = self.control.registry.get();
+            for (key, failed) in workflows.failed_last_hour() {
+                if registry.function(&key.0, &key.1).is_some() {
+                    functions.entry(key).or_default().failed_workflows_last_hour = failed;
+                }
+            }
         }
         let sampled = self.sampled.lock();
         for (key, series) in &sampled.history.functions {
@@ -180,6 +189,7 @@ fn merge_function(key: &FunctionKey, reports: &[(&str, &FunctionReport)]) -> Fun
         rates: now.to_rates(),
         calls_last_hour: all().map(|report| report.calls_last_hour).sum(),
         errors_last_hour: all().map(|report| report.errors_last_hour).sum(),
+        failed_workflows_last_hour: all().map(|report| report.failed_workflows_last_hour).sum(),
         nodes: placements.collect(),
         queue: all()
             .filter_map(|report| report.queue.clone())

@@ -1,8 +1,10 @@
 //! The workflows of a cluster, as one node runs them. Every node can read and change each of them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::calls::FunctionKey;
 use catalog::{Reader, Registry};
 use config::Store;
 use config::settings::{LambdaSettings, WorkflowsSettings};
@@ -16,6 +18,7 @@ use support::clock::now_ms;
 use tokio::time::Instant;
 
 use self::cache::Cache;
+use self::failures::Failures;
 use self::storage::Read;
 use self::usage::Usage;
 use crate::state::{Rules, execution_of_callback};
@@ -23,6 +26,7 @@ use crate::{Arns, CallbackAction, Checkpoint, Error, ErrorObject, Head, Refusal,
 
 mod cache;
 mod deliver;
+mod failures;
 mod keys;
 mod list;
 mod maintenance;
@@ -71,6 +75,7 @@ pub struct Workflows {
     commits: GroupCommit,
     cache: Cache,
     usage: Usage,
+    failures: Failures,
     checkpoints: Counter,
 }
 
@@ -83,6 +88,7 @@ impl Workflows {
             commits: GroupCommit::new(Arc::clone(&args.store)),
             cache: Cache::new(args.settings.cache_max.as_u64()),
             usage: Usage::new(args.bytes_max),
+            failures: Failures::default(),
             checkpoints: metrics::counter!("hearth_workflow_checkpoints_total"),
             args,
         }
@@ -96,6 +102,11 @@ impl Workflows {
     /// The spaces whose workflows use more than this part of their share of `workflows.bytes_max`, in no order.
     pub fn spaces_above(&self, percent: u64) -> Vec<Space> {
         self.usage.spaces_above(percent)
+    }
+
+    /// How many workflows of each function this node has ended as failed or timed out in the last hour.
+    pub fn failed_last_hour(&self) -> BTreeMap<FunctionKey, u64> {
+        self.failures.last_hour(now_ms())
     }
 
     /// Stores a checkpoint, and returns the body of its answer. With `sender`, the execution must be of that function.

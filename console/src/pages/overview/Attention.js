@@ -68,6 +68,14 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
       const detail = `${formatCount(entry.errorsLastHour)} of ${formatCount(entry.callsLastHour, 'call')}`;
       yield { level: 'warning', text: `${name} failed in the last hour`, detail, url };
     }
+    if (entry.failedWorkflowsLastHour > 0) {
+      yield {
+        level: 'warning',
+        text: `Workflows of ${name} failed`,
+        detail: `${formatCount(entry.failedWorkflowsLastHour)} in the last hour`,
+        url: pageUrl(entry.space, ['executions'], { function: entry.functionId, status: 'failed' }),
+      };
+    }
     if (entry.queue && atMs - entry.queue.oldestAtMs > QUEUE_AGE_MS_MAX) {
       const detail = `the oldest for ${formatDuration(atMs - entry.queue.oldestAtMs)}`;
       yield { level: 'warning', text: `Deliveries to ${name} are waiting`, detail, url: pageUrl(space, ['queues']) };

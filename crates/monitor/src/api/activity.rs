@@ -58,6 +58,8 @@ pub struct FunctionActivity {
     pub calls_last_hour: u64,
     /// Those of them that failed.
     pub errors_last_hour: u64,
+    /// Its workflows that failed or timed out in the last hour. Their calls may have succeeded.
+    pub failed_workflows_last_hour: u64,
     /// Where it runs, by the name of the node.
     pub nodes: BTreeMap<String, Placement>,
     /// Its queued events and invocations; absent without any.

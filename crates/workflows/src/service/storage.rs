@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
 use super::cache::Loaded;
+use super::failures::Failures;
 use super::{Workflows, keys};
 use crate::event::Event;
 use crate::head::Log;
@@ -216,7 +217,7 @@ impl Workflows {
             head.stored_bytes().cast_signed() - bytes_before.cast_signed(),
         );
         if head.durable.is_some() && before.is_none_or(|(before, _)| before.status != head.status) {
-            report(head);
+            report(head, &self.failures);
         }
         Ok(revision)
     }
@@ -302,11 +303,12 @@ pub(super) fn damaged(key: &str) -> StoreError {
 }
 
 /// Counts a workflow that has entered a status.
-fn report(head: &Head) {
+fn report(head: &Head, failures: &Failures) {
     let status = head.status.to_string().to_lowercase();
     if matches!(head.status, Status::Failed | Status::TimedOut) {
         // Without the error, which is the function's own text.
         tracing::info!(execution = %head.id, space = %head.space, function = %head.function_id, status, "workflow failed");
+        failures.add((head.space.clone(), head.function_id.clone()), now_ms());
     }
     metrics::counter!("hearth_workflows_total", "status" => status).increment(1);
 }

@@ -248,7 +248,12 @@ pub(crate) async fn one(
 ) -> Result<Answer, Failure> {
     let id = id.to_string();
     let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
-    api.call(Call::new(method, &path, None)).await?.accept()
+    let answer = api.call(Call::new(method, &path, None)).await?;
+    if answer.status == StatusCode::NOT_FOUND {
+        let hint = "if it is in another space, name that with --space; finished executions are kept for a limited time";
+        return Err(answer.failure().hint(hint));
+    }
+    answer.accept()
 }
 
 async fn list(

@@ -70,6 +70,16 @@ fn wait_outlasts_an_outage_but_not_a_refusal() {
 }
 
 #[test]
+fn unknown_execution_has_a_hint_at_its_space() {
+    for command in ["show", "logs", "get", "stop"] {
+        let server = Server::new(&[("404 Not Found", &[], "{}")]);
+        let outcome = server.run(&format!("execution {command} {ID}"));
+        assert_eq!(outcome.code, 1, "{outcome:?}");
+        assert!(outcome.err.contains("with --space"), "{outcome:?}");
+    }
+}
+
+#[test]
 fn empty_list_says_that_it_is_filtered() {
     let server = Server::new(&[("200 OK", &[], r#"{"executions":[],"next":null}"#)]);
     let outcome = server.run("execution list --function ordr");

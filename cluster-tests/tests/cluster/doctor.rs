@@ -93,6 +93,40 @@ async fn doctor_finds_old_backup_dead_member_dead_node_and_lost_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn doctor_finds_a_store_of_another_secret_and_its_remedy_opens_it() {
+    const ORIGINAL: &str = "the secret with which the store was written";
+    const OTHER: &str = "the secret of the node that restored the store";
+    let dir = tempfile::tempdir().expect("make a directory");
+    let file = dir.path().join("secret");
+    let write = |text: &str| std::fs::write(&file, text).expect("write the secret");
+    write(ORIGINAL);
+    let options = NodeOptions {
+        secret_file: Some(file.clone()),
+        ..NodeOptions::default()
+    };
+    let builder = Sandbox::builder().embedded().node(options);
+    let builder = builder.env("HEARTH_CONTAINERS__DISK_RESERVE", "1MiB");
+    let sandbox = builder.start().await;
+    let node = sandbox.node(0);
+    until("the store has a data key", FOUND, || async {
+        node.data_dir().join("vault.key").exists()
+    })
+    .await;
+
+    node.kill9();
+    node.exited(FOUND).await;
+    write(OTHER);
+    node.restart();
+    node.wait_ready(FOUND).await;
+    let report = expect_errors(&node, &["cluster_secret n1"]).await;
+    let breakage = "the node has lost its secret";
+    println!("{}", describe(breakage, &report, "cluster_secret"));
+
+    write(&format!("{OTHER}\n{ORIGINAL}\n"));
+    expect_errors(&node, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn doctor_finds_ending_certificate_full_disk_closed_port_and_stopped_node() {
     let dir = tempfile::tempdir().expect("make a directory");
     let write = |name: &str, text: String| {

@@ -21,6 +21,11 @@ pub enum Denied {
     /// This node does not know it yet, and the config store does not answer.
     #[error("the credential is new to this node and the config store cannot be reached")]
     Unavailable,
+    /// It is an access key whose secret this node cannot open.
+    #[error(
+        "this node cannot open the secret of the access key: an admin finds the cause in its log, or with `hearth doctor`"
+    )]
+    Unreadable,
     /// This node does not know it yet, and too many such credentials are being looked up.
     #[error("too many new credentials at once")]
     Busy,
@@ -33,7 +38,7 @@ impl Denied {
             Self::Invalid => "invalid",
             Self::Expired => "expired",
             Self::Ended => "ended",
-            Self::Unavailable => "unavailable",
+            Self::Unavailable | Self::Unreadable => "unavailable",
             Self::Busy => "busy",
         }
     }
@@ -49,6 +54,7 @@ impl Denied {
         match self {
             Self::Invalid | Self::Expired | Self::Ended => ErrorCode::Unauthorized,
             Self::Unavailable => ErrorCode::StoreUnavailable,
+            Self::Unreadable => ErrorCode::Internal,
             Self::Busy => ErrorCode::Overloaded,
         }
     }

@@ -89,7 +89,11 @@ impl Accounts {
             Ok(secret) => Ok((caller, secret)),
             Err(error) => {
                 tracing::warn!(%error, user = %key.user, "access key cannot be checked");
-                Err(Denied::Unavailable.record_denial())
+                let denied = match error {
+                    vault::Error::Store(_) => Denied::Unavailable,
+                    _ => Denied::Unreadable,
+                };
+                Err(denied.record_denial())
             }
         }
     }

@@ -98,7 +98,7 @@ impl Shared {
     pub fn backups(&self) -> Result<&Backups, Error> {
         self.backups.get().ok_or_else(|| {
             Error::invalid(
-                "scheduled backups need etcd, and this node has the embedded store: use `hearth export`",
+                "scheduled backups need etcd, and this node has the embedded store: copy its data directory while it is stopped. `hearth export` saves a running node, but without executions and workflows",
             )
         })
     }

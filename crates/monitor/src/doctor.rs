@@ -50,6 +50,8 @@ pub struct DoctorArgs {
     pub address: SocketAddr,
     /// The config store.
     pub store: Arc<dyn Store>,
+    /// Has the key that seals secrets.
+    pub vault: vault::Vault,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
     /// The machines, in a cluster that `hearth cluster init` made.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -45,6 +46,7 @@ struct Inner {
     /// Locked while the key is read, so that an older answer never replaces a newer one.
     loading: Mutex<()>,
     copy: Option<KeyCopy>,
+    lacks_secret: AtomicBool,
 }
 
 /// The data key, wrapped for each secret that may open it, by the secret's id.
@@ -61,7 +63,7 @@ pub enum Error {
     Store(#[from] store::Error),
     /// The data key is wrapped for secrets that this node does not have.
     #[error(
-        "the cluster's data key is sealed with a secret that this node does not have: its cluster.secret_file has other secrets than the nodes that made it"
+        "the cluster's data key is sealed with a secret that this node does not have: its cluster.secret_file, or else the file `secret` in its data directory, has other secrets than the nodes that made it"
     )]
     UnknownSecret,
     /// The store's value was altered, or is another cluster's.
@@ -119,6 +121,7 @@ impl Vault {
             known: RwLock::default(),
             loading: Mutex::default(),
             copy: None,
+            lacks_secret: AtomicBool::default(),
         }))
     }
 
@@ -138,7 +141,13 @@ impl Vault {
             known: RwLock::default(),
             loading: Mutex::default(),
             copy: Some(KeyCopy::new(data_dir)),
+            lacks_secret: AtomicBool::default(),
         }))
+    }
+
+    /// Whether no secret of this node opened the data key when [`Vault::follow`] last read it.
+    pub fn lacks_secret(&self) -> bool {
+        self.0.lacks_secret.load(Ordering::Relaxed)
     }
 
     /// Returns the data key that the store has, so that nothing is sealed with a key that it lost. While the store does not

@@ -139,7 +139,7 @@ impl Startup<'_> {
         let (running, accounts, destinations) = actors.await?;
         let peer_server = self.serve_peers(ports.peer.calls, &membership, &running)?;
         let control = &running.control;
-        let certificates = self.start_certificates(control, vault);
+        let certificates = self.start_certificates(control, vault.clone());
         let queue = Arc::clone(queues.custom());
         self.spawn(report_delivery_problems(queue, Arc::clone(&membership)));
         self.spawn(report_processors(control.view.clone()));
@@ -161,7 +161,8 @@ impl Startup<'_> {
         };
         drainer.restore();
         self.spawn(Box::pin(drainer.run()));
-        let monitor = self.start_monitor(control, &membership, &events, certificates.clone());
+        let monitor =
+            self.start_monitor(control, &membership, &events, certificates.clone(), vault);
         self.spawn(self.metrics.clone().run_upkeep());
         let edge = self
             .edge(ports.clients, control, &events, admin_token, accounts)
@@ -443,6 +444,7 @@ impl Startup<'_> {
         membership: &Membership,
         events: &Events,
         certificates: certificates::Service,
+        vault: Vault,
     ) -> Arc<Monitor> {
         let backend = self.settings.queue.backend_for(&self.settings.store);
         let shares_dead_letters = matches!(backend, QueueBackend::Etcd | QueueBackend::JetStream);
@@ -453,6 +455,7 @@ impl Startup<'_> {
             version: self.base.version.clone(),
             address: membership.advertised(),
             store: Arc::clone(&self.store),
+            vault,
             members: membership.members(),
             machines: self
                 .agent

@@ -199,6 +199,6 @@ fn denied(why: Denied) -> Error {
             AwsKind::ExpiredToken,
             "The security token included in the request is expired",
         ),
-        Denied::Unavailable | Denied::Busy => Failure::from(why).into(),
+        Denied::Unavailable | Denied::Unreadable | Denied::Busy => Failure::from(why).into(),
     }
 }

@@ -36,6 +36,8 @@ pub(super) struct Facts<'a> {
     /// Whether every live node is known to have neither `listen.http` nor `listen.https`.
     pub(super) lacks_domain_listener: bool,
     pub(super) etcd: Etcd,
+    /// Whether no secret of this node opens the data key in the store.
+    pub(super) lacks_secret: bool,
     pub(super) backup: Backup,
     pub(super) workflow_quota: WorkflowQuota,
 }

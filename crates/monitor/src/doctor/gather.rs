@@ -137,6 +137,7 @@ impl Doctor {
             domain_certificates: args.certificates.statuses(None),
             lacks_domain_listener,
             etcd,
+            lacks_secret: args.vault.lacks_secret(),
             backup,
             workflow_quota: workflow_quota(emitter),
         }

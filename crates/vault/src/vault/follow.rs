@@ -1,5 +1,6 @@
 //! Keeps the node's data key and its copy equal to the store's, and the store's record wrapped for the node's secrets.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use config::store::{self, Follower, Precondition, WatchEvent};
@@ -30,6 +31,10 @@ impl Vault {
                 // Nodes whose secrets differ would answer each other's wraps without end.
                 false => self.reload().await,
             };
+            if !matches!(result, Err(Error::Store(_))) {
+                let lacks_secret = matches!(result, Err(Error::UnknownSecret));
+                self.0.lacks_secret.store(lacks_secret, Ordering::Relaxed);
+            }
             match &result {
                 Ok(()) => must_rewrap = false,
                 Err(error) => {

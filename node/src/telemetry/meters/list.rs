@@ -236,7 +236,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_credentials_denied_total",
         &[("reason", DENIED)],
-        "refused tokens and keys: `unavailable` (too new for the node to know while the store is unreachable), `busy` (more than `auth.asks_max` lookups at once)",
+        "refused tokens and keys: `unavailable` (too new for the node to know while the store is unreachable, or an access key that it cannot open), `busy` (more than `auth.asks_max` lookups at once)",
     ),
     counter(
         "hearth_logins_total",

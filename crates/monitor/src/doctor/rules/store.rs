@@ -1,4 +1,4 @@
-//! The rules about etcd and the backups.
+//! The rules about the store and its backups.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -168,6 +168,18 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
     };
     let text = format!("etcd uses {percent}% or more of its quota of {quota}");
     Some(vec![Problem::new(severity, text, remedy)])
+}
+
+pub(super) fn cluster_secret(facts: &Facts<'_>) -> Outcome {
+    let problem = facts.lacks_secret.then(|| {
+        let text = "the store was written with another cluster secret, so secrets, access keys and certificates do not work";
+        let remedy = match &facts.settings.cluster.secret_file {
+            Some(file) => format!("add that secret as a further line to {}", file.display()),
+            None => "stop the node, copy the file `secret` from the original data directory into its own, and start it".to_owned(),
+        };
+        Problem::new(Error, text, remedy).here(facts)
+    });
+    Some(problem.into_iter().collect())
 }
 
 pub(super) fn etcd_tls(facts: &Facts<'_>) -> Outcome {

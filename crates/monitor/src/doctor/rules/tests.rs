@@ -103,6 +103,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         }],
         lacks_domain_listener: false,
         etcd: Etcd::Members(vec![member(1, "a"), member(2, "b"), member(3, "c")]),
+        lacks_secret: false,
         backup: backup_status(&NOW_MS.to_string(), "null"),
         workflow_quota: WorkflowQuota::default(),
     }
@@ -169,7 +170,8 @@ fn checks_without_facts_do_not_count_as_passed() {
         backup: Backup::Unscheduled,
         ..healthy(&settings)
     };
-    let expected = "client_tls disk drains firewall nodes sign_up versions workflow_quota";
+    let expected =
+        "client_tls cluster_secret disk drains firewall nodes sign_up versions workflow_quota";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 

@@ -223,7 +223,7 @@ fn full_queue_for_first_instance_is_function_busy() {
 }
 
 #[test]
-fn long_call_goes_to_the_shortest_queue_without_a_margin() {
+fn slow_call_goes_to_the_shortest_queue_without_a_margin() {
     let mut sites = idle(&[1.0, 1.0]);
     for (site, busy) in sites.iter_mut().zip([4, 3]) {
         (site.instances, site.busy) = (1, busy);

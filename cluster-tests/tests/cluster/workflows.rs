@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::workflows::scenario::with_quick_takeover;
 use cluster_tests::workflows::{Broken, Clients, Findings};
-use cluster_tests::{NodeOptions, Sandbox, until};
+use cluster_tests::{Builder, NodeOptions, Sandbox, until};
 use reqwest::Method;
 use serde_json::json;
 
@@ -59,9 +59,19 @@ async fn checkpoints_get_5xx_while_etcd_is_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workflow_of_a_full_space_ends_while_events_wait_for_room() {
-    let builder = Sandbox::builder()
-        .env("HEARTH_WORKFLOWS__BYTES_MAX", "60KiB")
-        .env("HEARTH_QUEUE__CLUSTER_BYTES_MAX", "8KiB");
+    let builder = Sandbox::builder().env("HEARTH_QUEUE__CLUSTER_BYTES_MAX", "8KiB");
+    Box::pin(fill_space_and_queue(builder)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workflow_of_a_full_space_ends_while_events_fill_nats() {
+    let builder = Sandbox::builder().env("HEARTH_QUEUE__JETSTREAM__LEN_MAX", "10");
+    Box::pin(fill_space_and_queue(builder.nats())).await;
+}
+
+/// Fills the queue with events that cannot start their workflows, and checks that a running one ends.
+async fn fill_space_and_queue(builder: Builder) {
+    let builder = builder.env("HEARTH_WORKFLOWS__BYTES_MAX", "60KiB");
     let sandbox = builder.nodes(1).start().await;
     let clients = Clients::register(&sandbox, PROGRAM).await.holding();
     let node = sandbox.node(0);

@@ -78,6 +78,13 @@ pub struct Delivery {
     pub may_overflow: bool,
 }
 
+impl Delivery {
+    /// Whether it continues a running workflow.
+    fn is_of_workflow(&self) -> bool {
+        matches!(self.origin, Origin::Workflow(_))
+    }
+}
+
 /// What a delivery belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {

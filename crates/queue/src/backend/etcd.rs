@@ -207,12 +207,10 @@ impl Queue for EtcdQueue {
             });
         }
         let bytes: usize = deliveries.iter().map(room).sum();
-        let is_workflow =
-            |delivery: &Delivery| matches!(delivery.origin, super::Origin::Workflow(_));
         let written = {
             let mut state = shared.state.lock();
             let session = state.accepting()?;
-            if deliveries.iter().all(is_workflow) {
+            if deliveries.iter().all(Delivery::is_of_workflow) {
                 state.room_for_workflows()?;
             } else {
                 state.room_for(bytes as u64, shared.options.cluster_bytes_max)?;

@@ -42,3 +42,18 @@ async fn replicated_stream_at_its_limit_of_records_empties_after_a_restart() {
     };
     nodes::full_stream_empties_after_a_restart(options).await;
 }
+
+#[tokio::test]
+async fn workflows_pass_a_replicated_stream_at_either_limit() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let trio = Trio::start(dir.path(), "127.0.0.1", &ports).await;
+    for (cluster, len_max, bytes_max) in [("len", 20, "1MiB"), ("bytes", 1_000, "16KiB")] {
+        let options = || {
+            let mut options = options(&trio.servers()[0].url(), cluster);
+            (options.settings.replicas, options.settings.len_max) = (3, len_max);
+            options.settings.bytes_max = bytes_max.parse().unwrap();
+            options
+        };
+        nodes::workflows_pass_a_full_stream(options).await;
+    }
+}

@@ -16,6 +16,13 @@ use crate::backend::{Bound, Change, Delivery, Error};
 /// The bytes of a delivery's id in the header of its record.
 const NAME_BYTES: usize = 37;
 
+/// The part of the stream that a new record may use.
+#[derive(Debug, Clone, Copy)]
+enum Room {
+    WithinLimits,
+    Reserve,
+}
+
 impl Shared {
     /// Accepts all of these or none, except those that this node holds already.
     pub(super) async fn enqueue(
@@ -39,7 +46,7 @@ impl Shared {
             let deadline = shared.api.deadline();
             let permit = timeout_at(deadline, in_flight.acquire_owned()).await;
             let accepted = match permit {
-                Ok(Ok(_permit)) => shared.accept(&deliveries, body, deadline).await,
+                Ok(Ok(_permit)) => shared.accept_anywhere(&deliveries, body, deadline).await,
                 _ => Err(shared.busy()),
             };
             shared.conclude(accepted, deliveries, lanes, now).await
@@ -49,11 +56,28 @@ impl Shared {
             .unwrap_or_else(|_| Err(unavailable("the node is shutting down")))
     }
 
+    /// Like [`Shared::accept`]. Running workflows pass a full stream, because the events that fill it may wait for their ends.
+    async fn accept_anywhere(
+        &self,
+        deliveries: &[Delivery],
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<Option<Arc<Batch>>, Error> {
+        let accepted = self.accept(deliveries, body.clone(), Room::WithinLimits, deadline);
+        match accepted.await {
+            Err(Error::Full(_)) if deliveries.iter().all(Delivery::is_of_workflow) => {
+                self.accept(deliveries, body, Room::Reserve, deadline).await
+            }
+            accepted => accepted,
+        }
+    }
+
     /// Writes a new record; `None` when another call has written one with the same deliveries.
     async fn accept(
         &self,
         deliveries: &[Delivery],
         body: Bytes,
+        room: Room,
         deadline: Instant,
     ) -> Result<Option<Arc<Batch>>, Error> {
         self.api.connected(deadline).await.map_err(unavailable)?;
@@ -68,7 +92,10 @@ impl Shared {
         if self.sessions.is_ended() {
             return Err(unavailable("the node is shutting down"));
         }
-        self.check_room(bytes, deadline).await?;
+        match room {
+            Room::WithinLimits => self.check_room(bytes, deadline).await?,
+            Room::Reserve => self.make_room_for_workflow(bytes, deadline).await?,
+        }
         let Some(first) = deliveries.first() else {
             return Err(unavailable("there is nothing to enqueue"));
         };

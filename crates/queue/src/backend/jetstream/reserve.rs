@@ -2,10 +2,10 @@
 //!
 //! A takeover and the start of a last attempt replace a record, and NATS may refuse even a replacement in a full stream. The node then
 //! raises the stream's limits by a reserve, and says so in its description. While the reserve is open, no node accepts events, so
-//! only replacements use it. When the stream has room again, a node restores the limits.
+//! only replacements and running workflows use it. When the stream has room again, a node restores the limits.
 //!
 //! Servers before 2.11 can accept a record that exceeds the limit of bytes, and then drop the oldest one. With them, nodes leave an eighth
-//! of the bytes free.
+//! of the bytes free, and workflows use half of that.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
@@ -26,6 +26,14 @@ const OPEN: &str =
 const RESERVE_LEN: u64 = 256;
 /// The bytes of the reserve, in sizes of the record that needs it.
 const RESERVE_RECORDS: u64 = 16;
+
+/// The least by which workflows may exceed the limits. It is half of a reserve, whose other half stays for replacements.
+const WORKFLOW_RESERVE_MIN: Size = Size {
+    len: RESERVE_LEN / 2,
+    bytes: RESERVE_RECORDS / 2 * HEAD_BYTES as u64,
+};
+
+const NO_ANSWER: &str = "NATS did not report in time whether its stream has room";
 
 /// What NATS stores of a record besides its body, in bytes, approximately.
 const RECORD_OVERHEAD: usize = 256;
@@ -87,6 +95,10 @@ impl Size {
             bytes: config["max_bytes"].as_u64().unwrap_or_default(),
         }
     }
+
+    fn leaves_room(self, wanted: Self, limits: Self) -> bool {
+        self.len + wanted.len <= limits.len && self.bytes + wanted.bytes <= limits.bytes
+    }
 }
 
 /// Whether the reserve of this stream is open.
@@ -130,10 +142,38 @@ impl Shared {
             Ok(Ok(false)) if fits || self.reserve.take_bytes(bytes) => Ok(()),
             Ok(Ok(_)) => Err(self.full(&"events are accepted again when an eighth of it is free")),
             Ok(Err(failed)) => Err(unavailable(failed)),
-            Err(_) => Err(unavailable(
-                "NATS did not report in time whether its stream has room",
-            )),
+            Err(_) => Err(unavailable(NO_ANSWER)),
         }
+    }
+
+    /// Raises the limits of a full stream for the record of a running workflow, by an eighth at most.
+    pub(super) async fn make_room_for_workflow(
+        &self,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let make_room = async {
+            let _checked = self.reserve.checked.lock().await;
+            let stream = self.api.stream(&self.names.held).await;
+            let stream = stream.map_err(unavailable)?.unwrap_or_default();
+            let used = Size::used(&stream);
+            let record = Size {
+                len: 1,
+                bytes: (bytes + RECORD_OVERHEAD) as u64,
+            };
+            if !used.leaves_room(record, self.workflow_limits()) {
+                return Err(self.full(&"running workflows have used their reserve too"));
+            }
+            // Other tasks and nodes write their records at the same time.
+            if used.leaves_room(WORKFLOW_RESERVE_MIN, Size::allowed(&stream)) {
+                return Ok(());
+            }
+            self.reserve.note_full();
+            let raised = self.raise_limits(&stream, (bytes + HEAD_BYTES) as u64);
+            raised.await.map_err(|failed| self.full(&failed))
+        };
+        let made = timeout_at(deadline, make_room).await;
+        made.unwrap_or_else(|_| Err(unavailable(NO_ANSWER)))
     }
 
     /// Closes the reserve if the stream has room again, and returns whether it is open. Concurrent callers share one request.
@@ -166,22 +206,29 @@ impl Shared {
         Ok(is_open)
     }
 
-    /// Raises the limits so that a record of this size can be replaced. They stay within twice the settings, plus the reserve.
+    /// Raises the limits so that a record of this size can be replaced.
     async fn open_reserve(&self, record_bytes: usize) -> Result<(), Failed> {
         self.reserve.note_full();
         let _checked = self.reserve.checked.lock().await;
         let stream = self.api.stream(&self.names.held).await?.unwrap_or_default();
-        let (used, allowed, limits) = (
-            Size::used(&stream),
-            Size::allowed(&stream),
-            self.stream_limits(),
-        );
-        let record_bytes = (record_bytes + HEAD_BYTES) as u64;
+        let record = Size {
+            len: 1,
+            bytes: (record_bytes + HEAD_BYTES) as u64,
+        };
         // Another task or node has opened it meanwhile.
-        if is_open(&stream) && used.len < allowed.len && used.bytes + record_bytes <= allowed.bytes
-        {
+        if is_open(&stream) && Size::used(&stream).leaves_room(record, Size::allowed(&stream)) {
             return Ok(());
         }
+        self.raise_limits(&stream, record.bytes).await
+    }
+
+    /// Raises the limits to a reserve above what is used. They stay within twice the settings, plus the reserve.
+    async fn raise_limits(&self, stream: &Value, record_bytes: u64) -> Result<(), Failed> {
+        let (used, allowed, limits) = (
+            Size::used(stream),
+            Size::allowed(stream),
+            self.stream_limits(),
+        );
         let raised = |allowed: u64, used: u64, limit: u64, reserve: u64| {
             allowed.max(used.min(limit.saturating_mul(2)) + reserve)
         };
@@ -194,7 +241,7 @@ impl Shared {
                 RESERVE_RECORDS * record_bytes,
             ),
         };
-        self.set_stream_limits(&stream, wanted, OPEN).await?;
+        self.set_stream_limits(stream, wanted, OPEN).await?;
         tracing::warn!(
             stream = self.names.held,
             "the stream in NATS is full: events are answered with 503 until an eighth of it is free"
@@ -207,6 +254,19 @@ impl Shared {
         Size {
             len: settings.len_max as u64,
             bytes: settings.bytes_max.as_u64(),
+        }
+    }
+
+    /// How far the stream may be filled with the records of running workflows.
+    fn workflow_limits(&self) -> Size {
+        let Size { len, bytes } = self.stream_limits();
+        Size {
+            len: len + (len / 8).max(WORKFLOW_RESERVE_MIN.len),
+            bytes: if streams::keeps_replicas(&self.api.version()) {
+                bytes + (bytes / 8).max(WORKFLOW_RESERVE_MIN.bytes)
+            } else {
+                bytes - bytes / 16
+            },
         }
     }
 

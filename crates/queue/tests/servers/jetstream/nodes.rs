@@ -1,13 +1,14 @@
 //! Several nodes on one NATS: what one has, what the others take over, and what they see of each other.
 
 use std::collections::BTreeSet;
+use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use protocol::{Component, Effect, ErrorCode, Failure};
-use queue::{DeliveryId, Error, Outcome};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
+use queue::{DeliveryId, Error, Origin, Outcome};
 use serde_json::json;
 use test_servers::Link;
 
@@ -186,6 +187,54 @@ pub(crate) async fn full_stream_empties_after_a_restart(options: impl Fn() -> Op
         again += 1;
     }
     assert!(again.abs_diff(accepted) <= 1, "{again} after {accepted}");
+}
+
+#[tokio::test]
+async fn workflows_pass_a_stream_at_either_limit() {
+    let nats = Nats::temporary().await;
+    for (cluster, len_max, bytes_max) in [("len", 20, "1MiB"), ("bytes", 1_000, "64KiB")] {
+        workflows_pass_a_full_stream(|| {
+            let mut options = options(&nats.url(), cluster);
+            options.settings.len_max = len_max;
+            options.settings.bytes_max = bytes_max.parse().unwrap();
+            options
+        })
+        .await;
+    }
+}
+
+/// Their reserve is bounded, admits no events, and leaves room for a takeover.
+pub(crate) async fn workflows_pass_a_full_stream(options: impl Fn() -> Options) {
+    let event = || conformance::deliveries("f", 1);
+    let work = || {
+        let mut work = conformance::deliveries("f", 1);
+        work[0].origin = Origin::Workflow(ExecutionId::at(SystemTime::now()));
+        work
+    };
+    let before = open(options()).await;
+    until("it accepts", async || before.enqueue(event()).await.is_ok()).await;
+    let (mut events, mut workflows) = (1, 0);
+    while before.enqueue(event()).await.is_ok() {
+        events += 1;
+    }
+    let refusal = loop {
+        match before.enqueue(work()).await {
+            Ok(()) => workflows += 1,
+            Err(refusal) => break refusal.to_string(),
+        }
+        let refused = before.enqueue(event()).await;
+        assert!(matches!(refused, Err(Error::Full(_))), "{refused:?}");
+    };
+    assert!(workflows >= 4, "{workflows} beside {events}: {refusal}");
+    assert!(refusal.contains("used their reserve"), "{refusal}");
+    drop(before);
+
+    let after = open(options()).await;
+    for leased in lease_at_least(&after, events + workflows).await {
+        let settled = after.settle(&leased.lease, Outcome::Delivered);
+        settled.await.unwrap();
+    }
+    after.enqueue(event()).await.unwrap();
 }
 
 /// A delivery that is cancelled, dead, redriven or purged on one node is so on all.

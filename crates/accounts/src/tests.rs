@@ -55,7 +55,17 @@ async fn start(
     data_dir: &tempfile::TempDir,
     stop: &CancellationToken,
 ) -> Accounts {
-    let keyring = watch::Sender::new(Keyring::with(&["a secret of sixteen bytes"]));
+    start_with_secret(store, settings, data_dir, stop, "a secret of sixteen bytes").await
+}
+
+async fn start_with_secret(
+    store: &Arc<dyn Store>,
+    settings: AuthSettings,
+    data_dir: &tempfile::TempDir,
+    stop: &CancellationToken,
+    secret: &str,
+) -> Accounts {
+    let keyring = watch::Sender::new(Keyring::with(&[secret]));
     let started = Accounts::start(Args {
         store: Arc::clone(store),
         vault: Vault::new(Arc::clone(store), "test", keyring.subscribe()),

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use config::settings::AuthSettings;
 use protocol::ErrorCode;
+use tokio_util::sync::CancellationToken;
 
-use super::{EMAIL, check, login, new_key, node, refused, settings, sign_up, store};
+use super::{
+    EMAIL, check, login, new_key, node, refused, settings, sign_up, start_with_secret, store,
+};
 use crate::{Denied, Error, NewKey, Scope};
 
 #[tokio::test]
@@ -176,4 +179,24 @@ async fn access_key_secret_is_same_on_all_nodes() {
         let denied = accounts.access_key(&id).await.unwrap_err();
         assert_eq!(denied, Denied::Ended);
     }
+}
+
+#[tokio::test]
+async fn access_key_is_unreadable_with_another_cluster_secret() {
+    let store = store();
+    let one = node(&store, settings()).await;
+    sign_up(&one.accounts, EMAIL).await;
+    let token = login(&one.accounts, EMAIL).await.token;
+    let owner = check(&one.accounts, &token).await.unwrap();
+    let new = NewKey {
+        aws: true,
+        ..new_key(&[Scope::Invoke])
+    };
+    let (key, _) = one.accounts.create_key(&owner, new).await.unwrap();
+
+    let (data_dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+    let secret = "another secret of enough bytes";
+    let restored = start_with_secret(&store, settings(), &data_dir, &stop, secret).await;
+    let denied = restored.access_key(&key.access_key_id.unwrap()).await;
+    assert_eq!(denied.unwrap_err(), Denied::Unreadable);
 }

@@ -320,7 +320,7 @@ pub(crate) fn failure(options: &Options, id: &FunctionId, answer: &Answer) -> Fa
     if code == ErrorCode::FunctionNotFound.as_str() {
         let space = &options.space;
         return failure.hint(format!(
-            "list the functions of the space with `hearth list --space {space}`"
+            "space {space} has no function {id}; list its functions with `hearth list --space {space}`"
         ));
     }
     if code == ErrorCode::NotFound.as_str() {

@@ -145,7 +145,7 @@ fn an_unknown_function_and_an_interrupted_run_come_with_a_hint() {
         not_found.0,
         not_found.1,
         r#"{"error":"Function not found"}"#,
-        "hearth list --space team",
+        "space team has no function f; list its functions with `hearth list --space team`",
     );
     check(
         not_found.0,

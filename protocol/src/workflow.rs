@@ -159,7 +159,7 @@ pub enum OperationStatus {
     Succeeded,
     /// It has an error.
     Failed,
-    /// The function cancelled the wait.
+    /// The function cancelled the wait, or the workflow ended first.
     Cancelled,
     /// Its time limit passed.
     TimedOut,

@@ -2,7 +2,8 @@
 
 use protocol::execution::{self, Trouble};
 use protocol::workflow::{
-    OperationType, StepAttempt, Timeline, TimelineInvocation, TimelineOperation, Workflow,
+    OperationStatus, OperationType, StepAttempt, Timeline, TimelineInvocation, TimelineOperation,
+    Workflow,
 };
 use protocol::{Component, ErrorCode, Execution};
 
@@ -143,15 +144,20 @@ impl State {
             Options::Call(call) => (None, Some(call)),
             Options::None | Options::Wait { .. } => (None, None),
         };
+        // The history has no event for an operation that was open when its workflow ended.
+        let (status, ended_at_ms) = match self.head.ended_at_ms {
+            Some(at_ms) if !operation.status.is_end() => (OperationStatus::Cancelled, Some(at_ms)),
+            _ => (operation.status, operation.ended_at_ms),
+        };
         TimelineOperation {
             id: identity.id.clone(),
             parent_id: self.parent_id(operation).map(str::to_owned),
             name: identity.name.clone(),
             kind: identity.kind,
             sub_type: identity.sub_type.clone(),
-            status: operation.status,
+            status,
             started_at_ms: operation.started_at_ms,
-            ended_at_ms: operation.ended_at_ms,
+            ended_at_ms,
             due_at_ms: operation
                 .due_ms
                 .filter(|_| self.head.status == Status::Running),

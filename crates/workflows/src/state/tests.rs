@@ -218,6 +218,29 @@ fn limits_of_operations_and_history_are_named() {
 }
 
 #[test]
+fn timeline_of_an_ended_workflow_has_no_open_operation() {
+    let mut machine = Machine::running();
+    let updates = [
+        update("a", "STEP", "SUCCEED"),
+        update("c", "CALLBACK", "START"),
+    ];
+    machine.checkpoint(&updates).unwrap();
+    machine.finish(Answer::Pending);
+    machine.pass(3600);
+    assert_eq!(machine.state.head.status, Status::TimedOut);
+    let operations = machine.state.timeline(0, 9).operations;
+    let ends: Vec<_> = operations
+        .iter()
+        .map(|it| (it.status, it.ended_at_ms))
+        .collect();
+    let expected = [
+        (OperationStatus::Succeeded, Some(1000)),
+        (OperationStatus::Cancelled, Some(machine.now_ms)),
+    ];
+    assert_eq!(ends, expected);
+}
+
+#[test]
 fn heartbeats_extend_a_callback_up_to_its_timeout() {
     for (beats, ended_after, expected) in
         [(0, 8, "Callback.Heartbeat"), (3, 20, "Callback.Timeout")]

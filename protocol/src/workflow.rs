@@ -10,7 +10,7 @@ use crate::id::InvocationId;
 use crate::version::Version;
 
 /// The prefix of the store's keys for running workflows: `<space>/<function>/<version>/<id>`, with the version 0 for `$LATEST`.
-const RUNNING_PREFIX: &str = "workflows/running/";
+pub const RUNNING_PREFIX: &str = "workflows/running/";
 
 /// The prefix of the store's keys for the archives that hold large parts of histories: `<space>/<id>/<number>`.
 pub const ARCHIVES_PREFIX: &str = "workflows/archives/";

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use accounts::{Caller, UserId};
 use axum::Extension;
 use axum::extract::{Request, State};
+use axum::http::HeaderValue;
+use axum::response::{IntoResponse, Response};
 use gateway_core::{Error, Shared};
 use protocol::api::Errors;
 use protocol::image::{StoredImage, format_digest};
@@ -14,10 +16,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::{JsonLine, read_json};
+use super::{JsonLine, WARNING, read_json};
 
 /// The format of the document. A later format that this version cannot read has another number.
 const FORMAT: u32 = 1;
+
+const WORKFLOWS_WARNING: &str = "workflows are running or waiting, and an export does not have them: use `hearth cluster backup schedule`, or without etcd copy the data directory of the stopped node";
 
 /// The whole configuration of a cluster.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -64,9 +68,9 @@ pub(super) struct Imported {
     path = "/v1/export",
     operation_id = "export_configuration",
     tag = "config",
-    responses((status = 200, description = "The configuration", body = Export)),
+    responses((status = 200, description = "The configuration", body = Export, headers(("x-hearth-warning" = Option<String>, description = "Says that workflows are running, which the export lacks")))),
 )]
-pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Export>, Error> {
+pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
     let records = shared.node.backup().export().await.map_err(Failure::from)?;
     let mut archives = BTreeSet::new();
     for (space, used) in records
@@ -78,13 +82,21 @@ pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<JsonLine
             sha256: archive.sha256.to_string(),
         }));
     }
-    Ok(JsonLine(Export {
+    let export = Export {
         format: FORMAT,
         cluster: shared.node.cluster().cluster,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         records,
         archives: archives.into_iter().collect(),
-    }))
+    };
+    let mut response = JsonLine(export).into_response();
+    if let Ok(workflows) = shared.emitter.workflows()
+        && workflows.has_running().await?
+    {
+        let warning = HeaderValue::from_static(WORKFLOWS_WARNING);
+        response.headers_mut().insert(WARNING, warning);
+    }
+    Ok(response)
 }
 
 /// Import a whole configuration into an empty cluster.

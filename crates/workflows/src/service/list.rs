@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use protocol::workflow::RUNNING_PREFIX;
 use protocol::{ExecutionId, FunctionId, Space, Version};
 
 use super::storage::parse_head;
@@ -116,6 +117,15 @@ impl Workflows {
                 });
             }
         }
+    }
+
+    /// Whether any space has a workflow that has not ended.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn has_running(&self) -> Result<bool, Error> {
+        let first = self.args.store.list_page(RUNNING_PREFIX, None, 1).await?;
+        Ok(!first.is_empty())
     }
 
     async fn page_of_one(

@@ -186,6 +186,12 @@ impl fmt::Display for OperationStatus {
     }
 }
 
+/// Whether a text can be the name of an execution, or the id of an operation.
+pub fn is_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
 /// The prefix of the store's keys for the running workflows of a function.
 pub fn running_prefix(space: &str, function_id: &str) -> String {
     format!("{RUNNING_PREFIX}{space}/{function_id}/")

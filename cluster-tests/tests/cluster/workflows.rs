@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use cluster_tests::node::hearth;
 use cluster_tests::workflows::scenario::with_quick_takeover;
 use cluster_tests::workflows::{Broken, Clients, Findings};
-use cluster_tests::{Builder, NodeOptions, Sandbox, until};
+use cluster_tests::{Builder, NodeOptions, Sandbox, program, until};
 use reqwest::Method;
 use serde_json::json;
+use tokio::process::Command;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_workflow");
 
@@ -99,6 +101,48 @@ async fn fill_space_and_queue(builder: Builder) {
     assert!(node.dead_letters().await.is_empty());
     let report = node.config(Method::GET, "/v1/cluster/findings", None).await;
     assert!(report.body.contains("no workflow can start"), "{report:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_workflow_is_found_by_name_and_an_export_warns_about_it() {
+    let sandbox = Sandbox::processes(1).await;
+    let clients = Clients::register(&sandbox, PROGRAM).await.holding();
+    let node = sandbox.node(0);
+    let run = async |line: &str| {
+        let mut command = Command::from(hearth());
+        command
+            .args(["--api", &node.config_url("")])
+            .args(line.split(' '));
+        let output = program::output(line, command, ENDED).await;
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let inspect = async {
+        clients.wait_runs(2, "started", HELD).await;
+        let exported = run("export").await;
+        assert!(exported.contains("workflows are running"), "{exported}");
+        let shown = run("execution show workflow/w0").await;
+        assert!(shown.contains("name: w0\nstatus: running"), "{shown}");
+        for (query, status, expected) in [
+            ("function=other&name=w0", 200, r#""executions":[]"#),
+            (
+                "function=workflow&name=w0&status=failed",
+                200,
+                r#""executions":[]"#,
+            ),
+            ("name=w0", 400, "expected the parameter function"),
+            ("function=workflow&name=a/b", 400, "expected 1 to 64"),
+        ] {
+            let path = format!("/v1/spaces/default/executions?{query}");
+            let answer = node.config(Method::GET, &path, None).await;
+            assert_eq!(answer.status, status, "{answer:?}");
+            assert!(answer.body.contains(expected), "{answer:?}");
+        }
+        clients.release();
+    };
+    tokio::join!(clients.run(2, Duration::ZERO, ENDED), inspect);
+
+    let exported = run("export").await;
+    assert!(!exported.contains("workflows are running"), "{exported}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,11 +17,13 @@ use crate::options::{self, Options};
 use crate::table::table;
 
 mod callback;
+mod reference;
 mod retry;
 pub(crate) mod timeline;
 mod wait;
 
 use callback::{CallbackArgs, CompleteArgs, FailArgs};
+use reference::Reference;
 use retry::RetryArgs;
 use wait::WaitArgs;
 
@@ -71,9 +73,9 @@ pub enum ExecutionCommand {
 /// Arguments that name one execution.
 #[derive(Debug, Clone, Args)]
 pub struct ExecutionArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it
+    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
     #[arg(value_name = "ID")]
-    id: ExecutionId,
+    execution: Reference,
 }
 
 /// Arguments of `hearth execution list`.
@@ -135,14 +137,19 @@ pub(crate) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
+    let id_of = async |args: &ExecutionArgs| args.execution.resolve(&api, options).await;
     match command {
         ExecutionCommand::List(args) => list(&api, options, args, console).await,
         ExecutionCommand::Get(args) => {
-            let answer = one(&api, options, Method::GET, args.id).await?;
+            let answer = one(&api, options, Method::GET, id_of(args).await?).await?;
             Ok(console.json(&answer.text())?)
         }
-        ExecutionCommand::Show(args) => timeline::show(&api, options, args.id, console).await,
-        ExecutionCommand::Logs(args) => timeline::print_logs(&api, options, args.id, console).await,
+        ExecutionCommand::Show(args) => {
+            timeline::show(&api, options, id_of(args).await?, console).await
+        }
+        ExecutionCommand::Logs(args) => {
+            timeline::print_logs(&api, options, id_of(args).await?, console).await
+        }
         ExecutionCommand::Complete(args) => callback::complete(&api, options, args, console).await,
         ExecutionCommand::Fail(args) => callback::fail(&api, options, args, console).await,
         ExecutionCommand::Heartbeat(args) => {
@@ -151,10 +158,11 @@ pub(crate) async fn run(
         ExecutionCommand::Wait(args) => wait::run(&api, options, args, console).await,
         ExecutionCommand::Retry(args) => retry::run(&api, options, args, console).await,
         ExecutionCommand::Cancel(args) => {
-            let answer = one(&api, options, Method::DELETE, args.id).await?;
+            let id = id_of(args).await?;
+            let answer = one(&api, options, Method::DELETE, id).await?;
             match options.json {
                 true => Ok(console.json(&answer.text())?),
-                false => Ok(console.text(&format!("cancelled {}", args.id))?),
+                false => Ok(console.text(&format!("cancelled {id}"))?),
             }
         }
     }
@@ -248,7 +256,11 @@ pub(crate) async fn one(
 ) -> Result<Answer, Failure> {
     let id = id.to_string();
     let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
-    let answer = api.call(Call::new(method, &path, None)).await?;
+    accept(api.call(Call::new(method, &path, None)).await?)
+}
+
+/// Like [`Answer::accept`], with a hint if the execution or callback is not known.
+fn accept(answer: Answer) -> Result<Answer, Failure> {
     if answer.status == StatusCode::NOT_FOUND {
         let hint = "if it is in another space, name that with --space; finished executions are kept for a limited time";
         return Err(answer.failure().hint(hint));

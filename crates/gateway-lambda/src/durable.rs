@@ -309,7 +309,7 @@ fn refused(refusal: Refusal) -> Error {
 }
 
 fn check_name(name: Option<&str>) -> Result<(), Error> {
-    match name.filter(|name| !workflows::is_name(name)) {
+    match name.filter(|name| !protocol::workflow::is_name(name)) {
         Some(name) => Err(invalid(
             "durableExecutionName",
             name,

@@ -17,4 +17,4 @@ pub use event::{ErrorObject, Outcome};
 pub use head::{Head, Status};
 pub use service::{Args, Call, Filter, Page, Start, Workflows};
 pub use state::{CallbackAction, State};
-pub use update::{Checkpoint, is_name};
+pub use update::Checkpoint;

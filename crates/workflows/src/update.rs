@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use protocol::function::DURABLE_SECONDS_MAX;
-use protocol::workflow::OperationType;
+use protocol::workflow::{OperationType, is_name};
 use serde::{Deserialize, Serialize};
 
 use crate::{ErrorObject, Outcome, Refusal};
@@ -148,12 +148,6 @@ impl Update {
             _ => Ok(()),
         }
     }
-}
-
-/// Whether a text can be the name of an execution, or the id of an operation.
-pub fn is_name(text: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 pub(crate) fn invalid_update(index: usize, why: &str) -> Refusal {

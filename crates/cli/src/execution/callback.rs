@@ -7,7 +7,7 @@ use protocol::ExecutionId;
 use reqwest::Method;
 use serde_json::json;
 
-use super::timeline;
+use super::{Reference, accept, timeline};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -17,6 +17,8 @@ pub(super) const AFTER_HELP: &str = "\
 Examples:
   # The callback of an execution that waits for only one.
   hearth execution complete 7d6f1c52-3b0e-4a8e-9c41-5f2d8e6a9b13 --result yes
+  # The same for the workflow that was started with `--idempotency-key A-17`.
+  hearth execution complete order/A-17 --result yes
   # A callback by its ID, which `hearth execution show` prints.
   hearth execution complete \"$callback\" --result '{\"approved\": true}'
 
@@ -25,7 +27,7 @@ The workflow gets the result as text, unchanged.";
 /// Arguments that name one callback.
 #[derive(Debug, Clone, Args)]
 pub struct CallbackArgs {
-    /// ID of the callback, or of an execution that waits for only one
+    /// ID of the callback, or the ID or `FUNCTION/NAME` of a workflow that waits for only one
     #[arg(value_name = "ID", value_parser = target)]
     id: Target,
 }
@@ -68,7 +70,7 @@ pub struct FailArgs {
 #[derive(Debug, Clone)]
 enum Target {
     Callback(String),
-    Execution(ExecutionId),
+    Execution(Reference),
 }
 
 pub(super) async fn complete(
@@ -123,7 +125,9 @@ async fn send(
 ) -> Result<String, Failure> {
     let id = match &args.id {
         Target::Callback(id) => id.clone(),
-        Target::Execution(id) => only_open(api, options, *id).await?,
+        Target::Execution(execution) => {
+            only_open(api, options, execution.resolve(api, options).await?).await?
+        }
     };
     let space = options.space.as_str();
     let path = [
@@ -139,7 +143,7 @@ async fn send(
     if let Some((content_type, body)) = body {
         call = call.body(content_type, body.into());
     }
-    api.call(call).await?.accept()?;
+    accept(api.call(call).await?)?;
     Ok(id)
 }
 
@@ -176,8 +180,6 @@ fn target(text: &str) -> Result<Target, String> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(Target::Callback(text.to_owned()));
     }
-    let expected = "expected the hexadecimal ID of a callback, or the UUID of an execution";
-    text.parse()
-        .map(Target::Execution)
-        .map_err(|_| expected.to_owned())
+    let execution = text.parse().map(Target::Execution);
+    execution.map_err(|expected| format!("{expected}; or else the hexadecimal ID of a callback"))
 }

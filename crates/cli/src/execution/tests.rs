@@ -71,7 +71,7 @@ fn wait_outlasts_an_outage_but_not_a_refusal() {
 
 #[test]
 fn unknown_execution_has_a_hint_at_its_space() {
-    for command in ["show", "logs", "get", "stop"] {
+    for command in ["show", "logs", "get", "stop", "wait", "complete"] {
         let server = Server::new(&[("404 Not Found", &[], "{}")]);
         let outcome = server.run(&format!("execution {command} {ID}"));
         assert_eq!(outcome.code, 1, "{outcome:?}");

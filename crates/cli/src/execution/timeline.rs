@@ -6,7 +6,7 @@ use protocol::workflow::{OperationType, Timeline, TimelineOperation};
 use protocol::{Execution, ExecutionId, InvocationId};
 use reqwest::Method;
 
-use super::{Answered, format_time, one, shown_status};
+use super::{Answered, accept, format_time, one, shown_status};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
@@ -104,7 +104,7 @@ async fn read_page(
     let (space, id) = (options.space.as_str(), id.to_string());
     let path = ["v1", "spaces", space, "executions", &id, "operations"];
     let answer = api.call(Call::get(&path).query(query)).await?;
-    answer.accept()?.json()
+    accept(answer)?.json()
 }
 
 fn summary(execution: &Execution, answered: &Answered) -> String {

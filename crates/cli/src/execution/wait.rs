@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use protocol::Execution;
 use protocol::execution::{Status, Trouble};
-use protocol::{Execution, ExecutionId};
 use reqwest::StatusCode;
 use support::Backoff;
 use tokio::time::Instant;
 
-use super::{print_result, shown_status};
+use super::{Reference, accept, print_result, shown_status};
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -24,9 +24,9 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// Arguments of `hearth execution wait`.
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it
+    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
     #[arg(value_name = "ID")]
-    id: ExecutionId,
+    execution: Reference,
 
     /// Time limit for the wait, such as `30s` [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
@@ -41,12 +41,12 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let give_up = args.within.map(|within| Instant::now() + within);
     let (mut backoff, mut read_at) = (WAIT_BACKOFF, None::<Instant>);
-    let id = args.id.to_string();
+    let id = args.execution.resolve(api, options).await?.to_string();
     let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
     loop {
         let answer = api.call(Call::get(&path)).await;
         let may_retry = is_outage(&answer) && read_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
-        let unfinished = match answer.and_then(Answer::accept) {
+        let unfinished = match answer.and_then(accept) {
             Ok(answer) => {
                 let execution: Execution = answer.json()?;
                 if execution.status.is_end() {

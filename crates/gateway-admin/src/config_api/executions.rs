@@ -17,7 +17,7 @@ use utoipa::{IntoParams, ToSchema};
 use workflows::ErrorObject;
 
 use super::JsonLine;
-use super::workflows::{add_to_page, detail, find};
+use super::workflows::{add_to_page, check_name, detail, find};
 
 /// The default and the maximum number of executions on a page.
 const PAGE_LEN: usize = 100;
@@ -38,6 +38,8 @@ pub(super) enum ErrorBody {
 pub(crate) struct Page {
     /// Only executions of this function.
     function: Option<String>,
+    /// Only the workflow with this name; needs `function`.
+    name: Option<String>,
     /// Only executions with this status: `queued`, `running`, `succeeded` and so on.
     status: Option<String>,
     /// Only executions that were accepted since this time, in milliseconds since 1970.
@@ -97,9 +99,15 @@ impl Page {
         };
         let after = self.after.as_deref().map(parse_id).transpose();
         let after = after.map_err(|why| Error::invalid(format!("after: {why}")))?;
-        let executions = shared.emitter.executions();
-        let page = executions.list(space, &filter, after, limit).await?;
-        add_to_page(shared, (space, &filter), (after, limit), page).await
+        let page = if let Some(name) = &self.name {
+            check_name(name, &filter)?;
+            let (executions, next) = (Vec::new(), None);
+            api::Executions { executions, next }
+        } else {
+            let executions = shared.emitter.executions();
+            executions.list(space, &filter, after, limit).await?
+        };
+        add_to_page(shared, (space, &filter, self.name), (after, limit), page).await
     }
 }
 

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use events::content;
 use events::executions::Filter;
 use gateway_core::{Error, Query, Segments, Shared, body};
-use protocol::workflow::Timeline;
+use protocol::workflow::{Timeline, is_name};
 use protocol::{ExecutionId, Space, api};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -186,10 +186,23 @@ pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::Executi
     }
 }
 
+/// Checks the parameter `name` of a list.
+pub(super) fn check_name(name: &str, filter: &Filter) -> Result<(), Error> {
+    let expected = if !is_name(name) {
+        "1 to 64 letters, digits, - and _"
+    } else if filter.function_id.is_none() {
+        "the parameter function beside it, since each function has its own names"
+    } else {
+        return Ok(());
+    };
+    let why = format!("name is {name:?}, expected {expected}");
+    Err(Error::invalid(why))
+}
+
 /// Adds the workflows to a page of other executions.
 pub(super) async fn add_to_page(
     shared: &Shared,
-    (space, filter): (&Space, &Filter),
+    (space, filter, name): (&Space, &Filter, Option<String>),
     (after, len_max): (Option<ExecutionId>, usize),
     page: api::Executions,
 ) -> Result<api::Executions, Error> {
@@ -207,6 +220,7 @@ pub(super) async fn add_to_page(
     };
     let filter = workflows::Filter {
         function_id: filter.function_id.clone(),
+        name,
         statuses,
         since_ms: filter.since_ms,
         ..workflows::Filter::default()

@@ -11,6 +11,7 @@ use config::store::Error as StoreError;
 use protocol::application::live_alias;
 use protocol::invocation::StartKind;
 use protocol::time::unix_ms;
+use protocol::workflow::is_name;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Phases, Qualifier,
     Reply, Space, Version,
@@ -25,7 +26,7 @@ use super::{Workflows, keys, new_secret};
 use crate::event::Target;
 use crate::state::NewExecution;
 use crate::update::EXECUTION_PAYLOAD_BYTES_MAX;
-use crate::{Error, Head, Outcome, Refusal, State, Status, is_name};
+use crate::{Error, Head, Outcome, Refusal, State, Status};
 
 /// How long a synchronous caller waits, as on AWS.
 const WAIT_MAX: Duration = Duration::from_secs(900);

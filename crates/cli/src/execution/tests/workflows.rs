@@ -121,3 +121,32 @@ fn execution_stands_for_its_only_open_callback() {
     assert!(outcome.err.contains("waits for 2 callbacks"), "{outcome:?}");
     assert_eq!((outcome.code, server.requests().len()), (1, 1));
 }
+
+#[test]
+fn workflow_is_found_by_its_function_and_name() {
+    let listed = format!(r#"{{"executions":[{}],"next":null}}"#, waiting());
+    let server = Server::new(&[("200 OK", &[], &listed), ("200 OK", &[], "{}")]);
+    check_ok(
+        &server.run("execution stop f/a-17"),
+        &format!("cancelled {ID}\n"),
+    );
+    let expected = [
+        format!("GET {EXECUTIONS}?function=f&name=a-17"),
+        format!("DELETE {EXECUTIONS}/{ID}"),
+    ];
+    assert_eq!(lines(&server), expected);
+
+    let server = Server::new(&[("200 OK", &[], &listed)]);
+    let outcome = server.run("execution stop f/b-18");
+    assert!(
+        outcome.err.contains("no workflow named b-18"),
+        "{outcome:?}"
+    );
+    assert_eq!((outcome.code, server.requests().len()), (1, 1));
+    for invalid in ["a-17", "f/", "/a", "f/a&status=x", "f/a/b"] {
+        assert!(
+            parse(&format!("execution show {invalid}")).is_err(),
+            "{invalid}"
+        );
+    }
+}

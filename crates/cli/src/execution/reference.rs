@@ -1,0 +1,67 @@
+//! How a command names an execution: by its ID, or a workflow by its function and its name.
+
+use std::str::FromStr;
+
+use protocol::{ExecutionId, FunctionId, api};
+
+use crate::api::{Api, Call};
+use crate::failure::{Exit, Failure};
+use crate::function::function_id;
+use crate::function::invoke::space_option;
+use crate::options::Options;
+
+/// An execution, as the user named it.
+#[derive(Debug, Clone)]
+pub(super) enum Reference {
+    Id(ExecutionId),
+    Name(FunctionId, String),
+}
+
+impl Reference {
+    /// The ID of the execution. Only a name needs a request.
+    ///
+    /// # Errors
+    /// When no workflow has the name, or the API does not respond.
+    pub(super) async fn resolve(
+        &self,
+        api: &Api,
+        options: &Options,
+    ) -> Result<ExecutionId, Failure> {
+        let (function, name) = match self {
+            Self::Id(id) => return Ok(*id),
+            Self::Name(function, name) => (function, name),
+        };
+        let space = &options.space;
+        let path = ["v1", "spaces", space.as_str(), "executions"];
+        let query = format!("function={function}&name={name}");
+        let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
+        // An older node ignores the name, and lists other executions.
+        let mut listed = answer.json::<api::Executions>()?.executions.into_iter();
+        let found = listed.find(|it| it.workflow.as_ref().is_some_and(|it| it.name == *name));
+        found.map(|execution| execution.id).ok_or_else(|| {
+            let message =
+                format!("function {function} of space {space} has no workflow named {name}");
+            let space = space_option(options);
+            Failure::new(Exit::Failed, message).hint(format!(
+                "list its executions with `hearth execution list --function {function}{space}`"
+            ))
+        })
+    }
+}
+
+impl FromStr for Reference {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let Some((function, name)) = text.split_once('/') else {
+            let expected = "expected the UUID of an execution, or FUNCTION/NAME of a workflow";
+            return text.parse().map(Self::Id).map_err(|_| expected.to_owned());
+        };
+        if !protocol::workflow::is_name(name) {
+            return Err(
+                "expected a name of 1 to 64 letters, digits, - and _ after the /".to_owned(),
+            );
+        }
+        Ok(Self::Name(function_id(function)?, name.to_owned()))
+    }
+}

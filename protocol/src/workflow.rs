@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 
 use crate::ExecutionId;
@@ -190,6 +191,24 @@ impl fmt::Display for OperationStatus {
 pub fn is_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// A name for any idempotency key: the key itself if that is a valid name.
+pub fn name_of_key(key: &str) -> String {
+    if is_name(key) {
+        return key.to_owned();
+    }
+    hashed_name("key", &[key.as_bytes()])
+}
+
+/// A name that only these parts have.
+pub fn hashed_name(prefix: &str, parts: &[&[u8]]) -> String {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    format!("{prefix}-{}", hex::encode(&hash.finalize()[..16]))
 }
 
 /// The prefix of the store's keys for the running workflows of a function.

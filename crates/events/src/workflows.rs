@@ -2,6 +2,7 @@
 
 use actors::invoker::{Completed, Request, StartGate};
 use async_trait::async_trait;
+use protocol::workflow::hashed_name;
 use protocol::{Event, Failure};
 use queue::{Delivery, Leased};
 use workflows::{Error, Start};
@@ -49,7 +50,7 @@ pub(crate) async fn start(
         &data[..],
     ];
     let start = Start {
-        name: Some(Start::hashed_name("event", &parts)),
+        name: Some(hashed_name("event", &parts)),
         not_before: None,
     };
     let id = match workflows.start(request, start).await {

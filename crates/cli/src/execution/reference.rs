@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use protocol::workflow::name_of_key;
 use protocol::{ExecutionId, FunctionId, api};
 
 use crate::api::{Api, Call};
@@ -14,6 +15,7 @@ use crate::options::Options;
 #[derive(Debug, Clone)]
 pub(super) enum Reference {
     Id(ExecutionId),
+    /// With the name, or any idempotency key.
     Name(FunctionId, String),
 }
 
@@ -27,23 +29,23 @@ impl Reference {
         api: &Api,
         options: &Options,
     ) -> Result<ExecutionId, Failure> {
-        let (function, name) = match self {
+        let (function, key) = match self {
             Self::Id(id) => return Ok(*id),
-            Self::Name(function, name) => (function, name),
+            Self::Name(function, key) => (function, key),
         };
-        let space = &options.space;
+        let (space, name) = (&options.space, name_of_key(key));
         let path = ["v1", "spaces", space.as_str(), "executions"];
         let query = format!("function={function}&name={name}");
         let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
         // An older node ignores the name, and lists other executions.
         let mut listed = answer.json::<api::Executions>()?.executions.into_iter();
-        let found = listed.find(|it| it.workflow.as_ref().is_some_and(|it| it.name == *name));
+        let found = listed.find(|it| it.workflow.as_ref().is_some_and(|it| it.name == name));
         found.map(|execution| execution.id).ok_or_else(|| {
             let message =
-                format!("function {function} of space {space} has no workflow named {name}");
+                format!("space {space} has no workflow {function}/{key}");
             let space = space_option(options);
             Failure::new(Exit::Failed, message).hint(format!(
-                "list its executions with `hearth execution list --function {function}{space}`"
+                "list those of the function with `hearth execution list --function {function}{space}`; if it is in another space, name that with --space"
             ))
         })
     }
@@ -57,10 +59,8 @@ impl FromStr for Reference {
             let expected = "expected the UUID of an execution, or FUNCTION/NAME of a workflow";
             return text.parse().map(Self::Id).map_err(|_| expected.to_owned());
         };
-        if !protocol::workflow::is_name(name) {
-            return Err(
-                "expected a name of 1 to 64 letters, digits, - and _ after the /".to_owned(),
-            );
+        if name.is_empty() {
+            return Err("expected the name of the workflow after the /".to_owned());
         }
         Ok(Self::Name(function_id(function)?, name.to_owned()))
     }

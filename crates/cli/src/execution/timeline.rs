@@ -113,6 +113,7 @@ fn summary(execution: &Execution, answered: &Answered) -> String {
     let (result, error) = (answered.result.as_ref(), execution.error.as_ref());
     let input = answered.payload.as_ref();
     let fields = [
+        ("id", Some(execution.id.to_string())),
         ("function", Some(execution.function_id.to_string())),
         ("version", version.map(|it| it.to_string())),
         ("name", workflow.map(|it| it.name.clone())),

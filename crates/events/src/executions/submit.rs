@@ -163,7 +163,7 @@ async fn start_workflow(
             0,
         )?),
     };
-    let name = options.key.as_deref().map(workflows::Start::name_of_key);
+    let name = options.key.as_deref().map(protocol::workflow::name_of_key);
     match emitter
         .workflows()?
         .start(&request, workflows::Start { name, not_before })

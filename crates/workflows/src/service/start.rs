@@ -11,12 +11,10 @@ use config::store::Error as StoreError;
 use protocol::application::live_alias;
 use protocol::invocation::StartKind;
 use protocol::time::unix_ms;
-use protocol::workflow::is_name;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Phases, Qualifier,
     Reply, Space, Version,
 };
-use sha2::{Digest, Sha256};
 use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::{Instant, timeout_at};
@@ -41,26 +39,6 @@ pub struct Start {
     pub name: Option<String>,
     /// When the function is invoked at the earliest.
     pub not_before: Option<SystemTime>,
-}
-
-impl Start {
-    /// A name for any idempotency key: the key itself if that is a valid name.
-    pub fn name_of_key(key: &str) -> String {
-        if is_name(key) {
-            return key.to_owned();
-        }
-        Self::hashed_name("key", &[key.as_bytes()])
-    }
-
-    /// A name that only these parts have.
-    pub fn hashed_name(prefix: &str, parts: &[&[u8]]) -> String {
-        let mut hash = Sha256::new();
-        for part in parts {
-            hash.update((part.len() as u64).to_be_bytes());
-            hash.update(part);
-        }
-        format!("{prefix}-{}", hex::encode(&hash.finalize()[..16]))
-    }
 }
 
 impl Workflows {

@@ -50,6 +50,7 @@ fn show_prints_all_pages_of_the_timeline() {
     let words: Vec<_> = outcome.out.split_whitespace().collect();
     let printed = words.join(" ");
     for expected in [
+        &format!("id: {ID} function: f"),
         "name: a-17 status: waiting",
         "charge STEP SUCCEEDED 2 1970-01-01T00:00:00Z result 7",
         "#1 ATTEMPT FAILED - 1970-01-01T00:00:00Z Timeout: no answer",
@@ -137,13 +138,12 @@ fn workflow_is_found_by_its_function_and_name() {
     assert_eq!(lines(&server), expected);
 
     let server = Server::new(&[("200 OK", &[], &listed)]);
-    let outcome = server.run("execution stop f/b-18");
-    assert!(
-        outcome.err.contains("no workflow named b-18"),
-        "{outcome:?}"
-    );
-    assert_eq!((outcome.code, server.requests().len()), (1, 1));
-    for invalid in ["a-17", "f/", "/a", "f/a&status=x", "f/a/b"] {
+    let outcome = server.run("execution stop f/b.18&x");
+    assert!(outcome.err.contains("no workflow f/b.18&x"), "{outcome:?}");
+    let name = protocol::workflow::name_of_key("b.18&x");
+    let expected = format!("GET {EXECUTIONS}?function=f&name={name}");
+    assert_eq!((outcome.code, lines(&server)), (1, vec![expected]));
+    for invalid in ["a-17", "f/", "/a"] {
         assert!(
             parse(&format!("execution show {invalid}")).is_err(),
             "{invalid}"

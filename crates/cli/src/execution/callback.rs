@@ -11,6 +11,7 @@ use super::{Reference, accept, timeline};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
+use crate::function::invoke::space_option;
 use crate::options::Options;
 
 pub(super) const AFTER_HELP: &str = "\
@@ -22,7 +23,9 @@ Examples:
   # A callback by its ID, which `hearth execution show` prints.
   hearth execution complete \"$callback\" --result '{\"approved\": true}'
 
-The workflow gets the result as text, unchanged.";
+The workflow gets the result as text, unchanged.
+
+In a script, name the callback: only then may the command be repeated, and a key needs no scope but invoke.";
 
 /// Arguments that name one callback.
 #[derive(Debug, Clone, Args)]
@@ -158,8 +161,9 @@ async fn only_open(api: &Api, options: &Options, id: ExecutionId) -> Result<Stri
             0 => format!("execution {id} has ended, or waits for no callback now"),
             _ => format!("execution {id} waits for {count} callbacks, expected one"),
         };
+        let space = space_option(options);
         Failure::new(Exit::Failed, message).hint(format!(
-            "print its callbacks and their IDs with `hearth execution show {id}`"
+            "print its callbacks and their IDs with `hearth execution show {id}{space}`"
         ))
     })
 }

@@ -146,7 +146,7 @@ impl Shared {
         }
     }
 
-    /// Raises the limits of a full stream for the record of a running workflow, by an eighth at most.
+    /// Raises the limits of a full stream for the record of a running workflow, unless these have used their reserve.
     pub(super) async fn make_room_for_workflow(
         &self,
         bytes: usize,

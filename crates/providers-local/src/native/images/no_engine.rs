@@ -38,6 +38,10 @@ impl LocalEngine {
         false
     }
 
+    pub(super) async fn size(&self, _: &str) -> Option<u64> {
+        None
+    }
+
     pub(super) async fn can_export(&self, _: &DockerSettings, _: &str) -> bool {
         false
     }

@@ -9,11 +9,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
+use blob_store::Packages;
 use bytes::Bytes;
 use catalog::{Capabilities, Reader, Registry};
 use cluster::PeerClient;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
-use packages::Packages;
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
 use tokio::time::Instant;
 

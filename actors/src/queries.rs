@@ -29,7 +29,7 @@ pub trait QueryHandler: Send + Sync {
 pub struct PeerQueries {
     pub(crate) routes: Reader<RouteTable>,
     pub(crate) client: Arc<dyn PeerClient>,
-    pub(crate) packages: Option<packages::Packages>,
+    pub(crate) packages: Option<blob_store::Packages>,
     /// Whether this node offers sign-up off loopback.
     pub(crate) exposes_sign_up: bool,
     /// Weak, since the handler sends queries as well.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
+use blob_store::{Error, ImageRuntime, ImageUse};
 use catalog::{Reader, Registry};
-use packages::{Error, ImageRuntime, ImageUse};
 use parking_lot::Mutex;
 use protocol::Feature;
 use protocol::image::{StoredImage, format_digest};

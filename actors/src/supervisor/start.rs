@@ -86,7 +86,7 @@ pub struct Parts {
     /// Rate and concurrency limits; `None` for no limits.
     pub quotas: Option<Quotas>,
     /// The zip archives of functions and layers; `None` to store none.
-    pub packages: Option<packages::Packages>,
+    pub packages: Option<blob_store::Packages>,
     /// Connects spans with trace context.
     pub propagate: Option<Arc<dyn Propagate>>,
     /// Tracks every task.

@@ -37,7 +37,7 @@ impl fmt::Debug for Fetched {
 }
 
 /// Writes the snapshot of a backup into the directory `into`, and its code to `packages_dir`, which is a node's
-/// [`packages::Args::dir`]. `location` is one backup, or a destination or a cluster's directory in it for the newest complete one.
+/// [`blob_store::Args::dir`]. `location` is one backup, or a destination or a cluster's directory in it for the newest complete one.
 /// In a destination, a restored cluster counts as the successor of its original, unless that went on taking backups.
 ///
 /// # Errors

@@ -1,6 +1,6 @@
 //! The manifest of a backup: the list of its files. A backup is complete when it has one.
 
-use packages::Code;
+use blob_store::Code;
 use protocol::image::Blob;
 use serde::{Deserialize, Serialize};
 

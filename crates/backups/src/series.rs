@@ -11,7 +11,7 @@ mod tests;
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, UNIX_EPOCH};
 
-use packages::Code;
+use blob_store::Code;
 use protocol::Space;
 use protocol::image::Blob;
 use protocol::package::Digest;

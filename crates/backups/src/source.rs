@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use blob_store::{Code, Packages, stream_file};
 use config::Store;
 use config::etcd::{Member, Members, save_snapshot};
-use packages::{Code, Packages, stream_file};
 
 use crate::{Error, Pieces};
 

@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use blob_store::Code;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use packages::Code;
 use parking_lot::Mutex;
 use protocol::Space;
 

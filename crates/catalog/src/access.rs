@@ -77,7 +77,7 @@ impl AccessRules {
             is_open: settings.auth.mode == AuthMode::Off,
             member_capabilities: settings.containers.member_capabilities.clone(),
             image_spaces: settings.docker.spaces.clone(),
-            base_images: packages::base_images(&settings.packages)
+            base_images: blob_store::base_images(&settings.packages)
                 .into_values()
                 .collect(),
             domains: DomainRules::new(settings),

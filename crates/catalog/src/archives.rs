@@ -1,7 +1,7 @@
 //! The zip archives that records use: each must be stored in the record's own space.
 
+use blob_store::{ArchiveRecord, Packages};
 use config::store::Precondition;
-use packages::{ArchiveRecord, Packages};
 use protocol::package::{Archive, Package};
 use protocol::{Function, Space};
 
@@ -62,7 +62,7 @@ impl Catalog {
         });
         match function.package() {
             Some(package) if package.unpacked_size() > max => {
-                Err(packages::Error::TooLarge(max).into())
+                Err(blob_store::Error::TooLarge(max).into())
             }
             _ => Ok(()),
         }
@@ -105,7 +105,7 @@ impl Catalog {
         let key = ArchiveRecord::key_for(space, archive.sha256);
         let entry = self.store.get(&key).await?;
         let Some(entry) = entry.filter(|entry| ArchiveRecord::confirms(entry, archive)) else {
-            return Err(packages::Error::Invalid(missing(space, archive)).into());
+            return Err(blob_store::Error::Invalid(missing(space, archive)).into());
         };
         // At any revision, or deployments that share a layer would conflict.
         change.expect(key.clone(), Precondition::Present);

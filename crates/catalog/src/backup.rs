@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use accounts::backup::{EmailConflict, Replacement, index_emails, is_access_key};
+use blob_store::{ArchiveRecord, archives_of};
 use config::Store;
 use config::store::{self, Entry, Precondition, Transaction, Write};
-use packages::{ArchiveRecord, archives_of};
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde_json::Value;
 use vault::Vault;

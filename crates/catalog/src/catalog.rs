@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blob_store::Packages;
 use config::settings::{SchedulesSettings, SecretsSettings, VersionsSettings};
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{Entry, Error as StoreError, Listing};
 use config::{Revision, Store};
-use packages::Packages;
 use protocol::Space;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;

@@ -118,7 +118,7 @@ pub enum Error {
     Domain(#[from] crate::DomainError),
     /// A zip archive is missing or too large.
     #[error(transparent)]
-    Package(#[from] packages::Error),
+    Package(#[from] blob_store::Error),
     /// A secret cannot be sealed.
     #[error(transparent)]
     Vault(#[from] vault::Error),

@@ -6,7 +6,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use packages::{FoundImage, ImageUse, Packages, digests_of};
+use blob_store::{FoundImage, ImageUse, Packages, digests_of};
 use protocol::image::{ImageName, Reference, StoredImage, format_digest, parse_digest};
 use protocol::json::read_exported;
 use protocol::package::Digest;
@@ -273,6 +273,6 @@ fn refused(code: ErrorCode, why: impl Into<String>) -> Failure {
     Failure::new(code, Component::Gateway, Effect::Refused, why)
 }
 
-fn failure(error: packages::Error) -> Failure {
+fn failure(error: blob_store::Error) -> Failure {
     Failure::from(&error)
 }

@@ -2,8 +2,8 @@
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
+use blob_store::Packages;
 use http::header;
-use packages::Packages;
 use protocol::Space;
 use protocol::package::Archive;
 
@@ -19,7 +19,7 @@ impl Shared {
 
     /// Answers with the bytes of an archive.
     pub async fn send_archive(&self, space: &Space, archive: Archive) -> Result<Response, Error> {
-        let pieces = packages::stream_file(self.packages()?.open(space, archive).await?);
+        let pieces = blob_store::stream_file(self.packages()?.open(space, archive).await?);
         let headers = [
             (header::CONTENT_TYPE, "application/zip".to_owned()),
             (header::CONTENT_LENGTH, archive.size.to_string()),

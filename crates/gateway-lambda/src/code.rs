@@ -2,12 +2,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use blob_store::CheckedArchive;
 use bytes::Bytes;
 use gateway_core::body::EdgeLimits;
 use gateway_core::{AwsKind, Error, Shared};
 use http::Method;
 use http::request::Parts;
-use packages::CheckedArchive;
 use protocol::Function;
 use protocol::function::Provider;
 use protocol::package::Archive;
@@ -75,7 +75,7 @@ impl Code {
             }
         };
         let checked = checked.map_err(|error| match error {
-            packages::Error::Invalid(why) => refuse(format!("{within}{member}: {why}")),
+            blob_store::Error::Invalid(why) => refuse(format!("{within}{member}: {why}")),
             error => error.into(),
         })?;
         context.catalog().require_features(checked.feature())?;

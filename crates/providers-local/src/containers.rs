@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use blob_store::Packages;
 use config::settings::{ContainersSettings, DockerSettings};
-use packages::Packages;
 use protocol::function::{ContainerProvider, Contract, Provider, SECRETS_VARIABLE};
 use protocol::{Function, Generation, NodeId, Phases};
 use tokio::sync::watch;

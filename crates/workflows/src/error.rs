@@ -95,10 +95,10 @@ impl From<Error> for Failure {
 }
 
 /// Never a fault of the request: a 4xx would fail the workflow for good.
-impl From<packages::Error> for Error {
-    fn from(error: packages::Error) -> Self {
+impl From<blob_store::Error> for Error {
+    fn from(error: blob_store::Error) -> Self {
         match error {
-            packages::Error::SpaceFull { .. } => Self::Full(error.to_string()),
+            blob_store::Error::SpaceFull { .. } => Self::Full(error.to_string()),
             _ => Self::Failed(Failure {
                 code: ErrorCode::StoreUnavailable,
                 ..Failure::from(&error)

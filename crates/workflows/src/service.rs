@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::calls::FunctionKey;
+use blob_store::Packages;
 use catalog::{Reader, Registry};
 use config::Store;
 use config::settings::{LambdaSettings, WorkflowsSettings};
 use config::store::{Error as StoreError, GroupCommit};
 use metrics::Counter;
-use packages::Packages;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
 use queue::Queue;
 use serde_json::Value;

@@ -124,7 +124,7 @@ impl Drainer {
         (!work.is_empty()).then(|| work.join(", "))
     }
 
-    async fn copy_code(&self) -> Result<(), packages::Error> {
+    async fn copy_code(&self) -> Result<(), blob_store::Error> {
         let peers = self.staying_peers();
         match self.running.control.catalog.packages() {
             Some(packages) => Box::pin(packages.evacuate(&peers)).await,

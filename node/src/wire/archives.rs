@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use blob_store::{Error, Packages, Peers};
 use bytes::Bytes;
 use cluster::PeerClient;
 use cluster::membership::Members;
-use packages::{Error, Packages, Peers};
 use protocol::{Deadline, NodeId};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -35,7 +35,7 @@ impl Backends<'_> {
                 why: error.to_string(),
             })?;
         let disk_reserve = self.settings.containers.disk_reserve;
-        let packages = Packages::new(packages::Args {
+        let packages = Packages::new(blob_store::Args {
             settings: self.settings.packages.clone(),
             blob_bytes_max: self.settings.docker.image_disk_max.as_u64(),
             disk_reserve_bytes: disk_reserve.map(|size| size.as_u64()),

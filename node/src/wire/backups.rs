@@ -6,9 +6,9 @@ use std::sync::Arc;
 use anyhow::Context;
 use backups::Fetched;
 use backups::{Backups, ClusterSource, Machines};
+use blob_store::Packages;
 use config::{Settings, Store};
 use machines::Agent;
-use packages::Packages;
 use protocol::NodeId;
 use tokio::sync::watch;
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use backups::{Pieces, Storage};
+use blob_store::{Error, ObjectStore};
 use bytes::Bytes;
 use config::Settings;
 use events::SendMessage;
 use events::sources::{SqsApi, SqsError};
-use packages::{Error, ObjectStore};
 use protocol::destination::{Message, MessageArn};
 use protocol::{Component, Effect, ErrorCode, Failure, Space};
 

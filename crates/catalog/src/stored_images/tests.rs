@@ -2,12 +2,12 @@ use std::sync::Arc;
 
 use accounts::Caller;
 use async_trait::async_trait;
+use blob_store::{Args, ObjectStore, Peers};
 use bytes::Bytes;
 use config::settings::{AuthMode, PackagesSettings};
 use config::store::MemoryStore;
 use config::{Settings, Store};
 use futures_util::stream::{self, StreamExt};
-use packages::{Args, ObjectStore, Peers};
 use protocol::{Function, NodeId};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -38,8 +38,8 @@ impl Capabilities for Alone {
     }
 }
 
-fn absent<T>() -> Result<T, packages::Error> {
-    Err(packages::Error::Unavailable("there is none".into()))
+fn absent<T>() -> Result<T, blob_store::Error> {
+    Err(blob_store::Error::Unavailable("there is none".into()))
 }
 
 #[async_trait]
@@ -48,7 +48,7 @@ impl Peers for Alone {
         Vec::new()
     }
 
-    async fn ask(&self, _: &NodeId, _: Bytes, _: Duration) -> Result<Bytes, packages::Error> {
+    async fn ask(&self, _: &NodeId, _: Bytes, _: Duration) -> Result<Bytes, blob_store::Error> {
         absent()
     }
 }
@@ -62,15 +62,15 @@ impl ObjectStore for Alone {
         _: &str,
         _: Option<&str>,
         _: u64,
-    ) -> Result<Bytes, packages::Error> {
+    ) -> Result<Bytes, blob_store::Error> {
         absent()
     }
 
-    async fn put(&self, _: &str, _: &str, _: Bytes) -> Result<(), packages::Error> {
+    async fn put(&self, _: &str, _: &str, _: Bytes) -> Result<(), blob_store::Error> {
         absent()
     }
 
-    async fn delete(&self, _: &str, _: &str) -> Result<(), packages::Error> {
+    async fn delete(&self, _: &str, _: &str) -> Result<(), blob_store::Error> {
         absent()
     }
 }

@@ -75,7 +75,7 @@ pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<Response
     let mut archives = BTreeSet::new();
     for (space, used) in records
         .iter()
-        .filter_map(|(key, value)| packages::archives_of(key, value))
+        .filter_map(|(key, value)| blob_store::archives_of(key, value))
     {
         archives.extend(used.iter().map(|archive| ExportedArchive {
             space: space.clone(),

@@ -96,13 +96,13 @@ fn store_error(error: &config::store::Error) -> Error {
 }
 
 /// The status of a failed operation on a record; Event Gateway's own, if it has one.
-impl From<packages::Error> for Error {
-    fn from(error: packages::Error) -> Self {
+impl From<blob_store::Error> for Error {
+    fn from(error: blob_store::Error) -> Self {
         match &error {
-            packages::Error::SpaceFull { .. } => {
+            blob_store::Error::SpaceFull { .. } => {
                 Self::aws(super::AwsKind::CodeStorageExceeded, error.to_string())
             }
-            packages::Error::Store(error) => store_error(error),
+            blob_store::Error::Store(error) => store_error(error),
             _ => Failure::from(&error).into(),
         }
     }

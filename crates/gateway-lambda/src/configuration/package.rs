@@ -47,7 +47,7 @@ impl PackageChanges {
             ));
         }
         if let Some(runtime) = sent.text("Runtime")?.filter(|text| !text.is_empty()) {
-            let image = packages::base_image(context.shared.packages()?.settings(), &runtime)?;
+            let image = blob_store::base_image(context.shared.packages()?.settings(), &runtime)?;
             changes.runtime = Some((runtime, image));
         }
         if let Some(arns) = sent.list("Layers")? {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use blob_store::{Compiler, Tree};
 use bytes::Bytes;
-use packages::{Compiler, Tree};
 use protocol::function::{Contract, LAMBDA_USER, LimitsSpec, Provider, SandboxSpec};
 use protocol::invocation::TraceContext;
 use protocol::{Deadline, Function, Hop, Invocation, InvocationId};

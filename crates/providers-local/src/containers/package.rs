@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
+use blob_store::Unpacked;
 use container::ReadOnlyDir;
-use packages::Unpacked;
 use protocol::function::{ContainerProvider, Provider};
 use protocol::package::Package;
 
@@ -54,9 +54,9 @@ pub(crate) async fn prepare<'a>(
 }
 
 /// Blames the node for errors of its disk, except those that the names or the content of an archive can cause.
-fn unpack_error(error: &packages::Error) -> Error {
+fn unpack_error(error: &blob_store::Error) -> Error {
     let why = format!("unpacking its code: {error}");
-    let packages::Error::Disk(cause) = error else {
+    let blob_store::Error::Disk(cause) = error else {
         return Error::StartFailed { why };
     };
     match cause.kind() {
@@ -139,15 +139,18 @@ mod tests {
 
     #[test]
     fn failed_unpacking_blames_the_node_only_for_its_disk() {
-        let disk = |errno: Errno| packages::Error::Disk(errno.into());
+        let disk = |errno: Errno| blob_store::Error::Disk(errno.into());
         for (error, expected) in [
             (disk(Errno::ENOSPC), EngineUnavailable),
             (disk(Errno::EROFS), EngineUnavailable),
             (disk(Errno::EIO), EngineUnavailable),
             (disk(Errno::EMFILE), EngineUnavailable),
             (disk(Errno::ENAMETOOLONG), StartFailed),
-            (packages::Error::TooLarge(1), StartFailed),
-            (packages::Error::Unavailable("no copy".into()), StartFailed),
+            (blob_store::Error::TooLarge(1), StartFailed),
+            (
+                blob_store::Error::Unavailable("no copy".into()),
+                StartFailed,
+            ),
         ] {
             assert_eq!(unpack_error(&error).code(), expected, "{error}");
         }

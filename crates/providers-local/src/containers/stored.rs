@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::fs::File;
 
+use blob_store::Packages;
 use config::settings::DockerSettings;
 use images::Parts;
-use packages::Packages;
 use protocol::Space;
 use protocol::image::{StoredImage, parse_digest};
 

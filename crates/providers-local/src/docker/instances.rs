@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use packages::Unpacked;
+use blob_store::Unpacked;
 use parking_lot::Mutex;
 use protocol::InstanceId;
 

@@ -10,11 +10,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use blob_store::Packages;
 use bytes::Bytes;
 use config::settings::DockerSettings;
 use futures_util::stream::BoxStream;
 use images::{Image, Origin, RegistryOptions, Store};
-use packages::Packages;
 use parking_lot::Mutex;
 use protocol::function::ContainerProvider;
 use protocol::{ErrorCode, Failure, Space};

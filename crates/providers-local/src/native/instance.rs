@@ -5,9 +5,9 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blob_store::Unpacked;
 use container::{Cgroup, Container, Exit, Output};
 use images::Image;
-use packages::Unpacked;
 use parking_lot::Mutex;
 use protocol::{Function, InstanceId};
 use tokio::net::TcpStream;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use blob_store::Unpacked;
 use container::{Limits, Program, Started, WritablePaths};
 use images::{Config, Image};
-use packages::Unpacked;
 use protocol::function::{ContainerProvider, Contract};
 use protocol::{Function, Phases};
 use tokio::time::Instant;

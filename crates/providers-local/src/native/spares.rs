@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blob_store::Unpacked;
 use container::{Bridge, Sandbox};
 use images::Image;
-use packages::Unpacked;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;

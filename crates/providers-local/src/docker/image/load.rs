@@ -125,13 +125,13 @@ fn archive(name: &str, image: &StoredImage, config: File, layers: Vec<File>) -> 
     let manifest = Bytes::from(manifest.to_string());
     let suffix = Bytes::from(private::config_suffix(name));
     let config_size = image.config.size + suffix.len() as u64;
-    let config = packages::stream_file(config).chain(piece(suffix)).boxed();
+    let config = blob_store::stream_file(config).chain(piece(suffix)).boxed();
     let mut members = vec![
         member("manifest.json", manifest.len() as u64, piece(manifest))?,
         member("config.json", config_size, config)?,
     ];
     for ((path, blob), file) in paths.iter().zip(&image.layers).zip(layers) {
-        members.push(member(path, blob.size, packages::stream_file(file))?);
+        members.push(member(path, blob.size, blob_store::stream_file(file))?);
     }
     members.push(piece(Bytes::from_static(&ZEROS)));
     Ok(stream::iter(members).flatten().boxed())

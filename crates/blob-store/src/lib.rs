@@ -1,5 +1,5 @@
-//! The zip archives of functions and layers: checked, stored by digest on the nodes or in a bucket, and unpacked for containers.
-//! The same store has the blobs of container images that no registry serves.
+//! Blobs by digest, on the nodes or in a bucket: zip archives of functions and layers, the images that no registry serves, and
+//! large checkpoints of workflows. It also checks archives, and unpacks them for containers.
 
 mod archive;
 mod directory;

@@ -25,7 +25,7 @@ jobs:
       fail-fast: false
       matrix:
         # `check` runs as the runner's ordinary user, and so finds a test that needs root but does not say so.
-        recipe: [lint, check, test]
+        recipe: [demo, lint, check, test]
     steps:
       - uses: actions/checkout@v4
         with:

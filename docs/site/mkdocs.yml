@@ -106,6 +106,8 @@ nav:
       - ARCHITECTURE.md
       - internals/formats.md
       - internals/bench.md
+      - internals/chaos.md
+      - internals/tests.md
       - internals/external-services.md
       - internals/console.md
       - adr/README.md

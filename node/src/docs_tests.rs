@@ -88,9 +88,8 @@ fn every_relative_link_leads_somewhere() {
 #[test]
 fn every_promise_and_rule_names_tests_that_exist() {
     for (page, at_least) in [
-        ("docs/concepts/guarantees.md", 40),
+        ("docs/internals/tests.md", 400),
         ("docs/reference/event-gateway.md", 80),
-        ("docs/concepts/shared-resources.md", 20),
     ] {
         let text = read(&root().join(page));
         let named: Vec<_> = text.lines().flat_map(named_tests).collect();
@@ -108,6 +107,27 @@ fn every_promise_and_rule_names_tests_that_exist() {
             "only {count} tests were found: has the format of {page} changed?"
         );
     }
+}
+
+/// Each numbered guarantee has a section of the same number on the page of tests.
+#[test]
+fn every_guarantee_has_tests() {
+    let guarantees = read(&root().join("docs/concepts/guarantees.md"));
+    let tests = read(&root().join("docs/internals/tests.md"));
+    let stated: Vec<u32> = guarantees.split("\n#").filter_map(section_number).collect();
+    let tested: Vec<u32> = tests
+        .split("\n#")
+        .filter(|section| section.lines().any(|line| !named_tests(line).is_empty()))
+        .filter_map(section_number)
+        .collect();
+    assert!(!stated.is_empty(), "no numbered guarantee was found");
+    assert_eq!(stated, tested, "the guarantees, and those that have tests");
+}
+
+/// The number of a section that begins with a heading such as "## 3. Events".
+fn section_number(section: &str) -> Option<u32> {
+    let (number, _) = section.trim_start_matches(['#', ' ']).split_once('.')?;
+    number.parse().ok()
 }
 
 /// The tests that a line names, each with its file.

@@ -99,6 +99,7 @@ nav:
       - reference/settings.md
       - reference/http-api.md
       - reference/function-record.md
+      - reference/limits.md
       - reference/errors.md
       - reference/metrics.md
       - reference/event-gateway.md

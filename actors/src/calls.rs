@@ -11,7 +11,7 @@ use protocol::invocation::StartKind;
 use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
 use support::clock::now_ms;
 
-use crate::invoker::{Completed, Failed};
+use crate::request::{Completed, Failed};
 
 pub mod buckets;
 mod list;

@@ -24,26 +24,16 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
-pub mod budget;
-mod history;
-pub mod journal;
-mod launchers;
 mod placement;
-pub mod pool;
-pub mod pool_checks;
-mod pools;
-pub mod runs;
 mod state;
 
-pub use budget::Budget;
-pub use journal::Journal;
-pub use launchers::{Kind, Launchers};
-pub(crate) use pool::THAW_TIMEOUT;
-pub use pool::{Checkout, Pool, WaitError};
-pub use pools::Pools;
-pub use runs::Runs;
+pub use crate::instances::{
+    Budget, Checkout, Journal, Kind, Launchers, Pool, PoolKind, Pools, Runs, WaitError, budget,
+    journal, pool, pool_checks, runs,
+};
 
 use crate::function_log;
+use crate::instances::THAW_TIMEOUT;
 use crate::log_sweep::LogSweep;
 use crate::remotes::Remotes;
 use crate::router::RouteTable;
@@ -53,15 +43,6 @@ use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use placement::Routes;
 use pool_checks::PoolChecks;
 use state::{Action, Dependencies, FreezerTask, State};
-
-/// How a function's instances are used.
-#[derive(Debug, Clone)]
-pub enum PoolKind {
-    /// Instances stay up and take one invocation after another.
-    Pool(Arc<Pool>),
-    /// Each instance takes one invocation.
-    Runs(Arc<Runs>),
-}
 
 /// The executor's dependencies; each incarnation gets a copy.
 #[derive(Debug, Clone)]
@@ -524,73 +505,6 @@ fn on_listed(
     // Serve invocations that arrived before the first listing ended.
     actions.extend(state.on_capacity_freed(now, placement));
     actions
-}
-
-impl PoolKind {
-    pub(crate) fn pool(&self) -> Option<&Arc<Pool>> {
-        match self {
-            Self::Pool(pool) => Some(pool),
-            Self::Runs(_) => None,
-        }
-    }
-
-    /// Its state at this moment. Runs have no free slots: each one needs a start.
-    pub fn status(&self) -> pool::PoolStatus {
-        match self {
-            Self::Pool(pool) => pool.status(),
-            Self::Runs(runs) => runs.status(),
-        }
-    }
-
-    pub(crate) fn may_wait(&self) -> bool {
-        match self {
-            Self::Pool(pool) => pool.may_wait(),
-            Self::Runs(runs) => runs.may_wait(),
-        }
-    }
-
-    /// Instances that take work, or current runs.
-    pub fn instances(&self) -> u32 {
-        match self {
-            Self::Pool(pool) => pool.status().open,
-            Self::Runs(runs) => runs.running(),
-        }
-    }
-
-    fn reopen(&self, max: u32) {
-        match self {
-            Self::Pool(pool) => pool.reopen(),
-            Self::Runs(runs) => {
-                runs.set_max(max);
-                runs.reopen();
-            }
-        }
-    }
-
-    fn close(&self) {
-        match self {
-            Self::Pool(pool) => pool.close(),
-            Self::Runs(runs) => runs.close(),
-        }
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        match self {
-            Self::Pool(pool) => pool.is_closed(),
-            Self::Runs(runs) => runs.is_closed(),
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        match self {
-            Self::Pool(pool) => pool.status().up == 0,
-            Self::Runs(runs) => runs.running() == 0,
-        }
-    }
-
-    fn needs_room(&self) -> bool {
-        matches!(self, Self::Runs(runs) if runs.needs_room())
-    }
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-use crate::executor::{Journal, Launchers};
+use crate::instances::{Journal, Launchers};
 use crate::invoker::Request;
 use crate::processors::{ProcessorMeter, ProcessorSample};
 use crate::router::announce::Announce;

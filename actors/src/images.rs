@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use self::base_digests::BaseDigests;
 use self::runtime::Runtime;
-use crate::executor::{Kind, Launchers};
+use crate::instances::{Kind, Launchers};
 use crate::router::RouteTable;
 
 /// Begins the query for a peer's local image; the reference follows. The answer is a JSON list of digests.

@@ -3,21 +3,20 @@
 //! Waits and forwards are boxed: the future of every call is copied, and is as large as its largest branch.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use catalog::Reader;
 use catalog::quotas::{Admitted, Quotas};
 use catalog::registry::{Registered, Registry, Unresolved};
 use cluster::PeerClient;
 use futures_util::future::Either;
 use limits::{Exceeded, RateLimitStatus};
-use protocol::invocation::{Body, Call, RequestStream, StartKind, TraceContext};
+use protocol::invocation::{Body, RequestStream, StartKind, TraceContext};
 use protocol::{
-    Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, Hop, InstanceId,
-    Invocation, InvocationId, NodeId, Phases, Reply, Space, Version,
+    Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, InstanceId, Invocation,
+    InvocationId, NodeId, Reply, Space, Version,
 };
 use providers::Outputs;
 use tokio::time::Instant;
@@ -45,9 +44,11 @@ use self::job::{Job, Jobs};
 pub use self::job::{OpenGate, StartGate};
 pub use self::request_stream::close_when_retired;
 pub use self::workflow::WorkflowRunner;
-use crate::executor::{Checkout, Launchers, Pools};
 use crate::function_log;
+pub use crate::in_flight::InFlight;
+use crate::instances::{Checkout, Launchers, Pools};
 use crate::remotes::Remotes;
+pub use crate::request::{Completed, Failed, Request};
 use crate::router::RouteTable;
 use crate::router::pick::Choice;
 use crate::router::site_reader::SiteReader;
@@ -56,59 +57,6 @@ use crate::secrets::SecretResolver;
 /// How often an invocation tries to take a slot that looked free before it queues: others may take the slot first.
 const CHECKOUT_ATTEMPTS_MAX: usize = 3;
 
-/// A client's request to run a function.
-#[derive(Debug, Clone)]
-pub struct Request {
-    /// The invocation's id in headers, logs and traces.
-    pub id: InvocationId,
-    /// The function's space.
-    pub space: Space,
-    /// The function.
-    pub function_id: FunctionId,
-    /// The version to run; `None` for the function's own record, which can still be changed.
-    pub version: Option<Version>,
-    /// The whole payload.
-    pub payload: Bytes,
-    /// The payload's media type.
-    pub content_type: String,
-    /// How to call the function, if not as `POST /invoke` does.
-    pub call: Option<Arc<Call>>,
-    /// W3C trace context of the request's span.
-    pub trace: TraceContext,
-    /// When the client's request began, if authorizers were called before; the deadline counts from then.
-    pub begun: Option<Instant>,
-}
-
-/// An invocation that the function answered. A streaming body may still be under way.
-#[derive(Debug)]
-pub struct Completed {
-    /// The function's reply.
-    pub reply: Reply,
-    /// The name of the node where it ran.
-    pub node: Arc<str>,
-    /// Whether the start was cold or warm.
-    pub start: StartKind,
-    /// Whether it ran on a peer.
-    pub is_forwarded: bool,
-    /// How long each phase took.
-    pub phases: Phases,
-    /// The status of the tightest rate limit that applied.
-    pub rate_limit_status: Option<RateLimitStatus>,
-}
-
-/// An invocation that the function did not answer.
-#[derive(Debug, Clone)]
-pub struct Failed {
-    /// Why, where, and whether it may have run.
-    pub failure: Failure,
-    /// Whether it was forwarded to a peer.
-    pub is_forwarded: bool,
-    /// How long each phase took, as far as the invocation got; no `route` when no node took it.
-    pub phases: Phases,
-    /// The status of the tightest rate limit that applied, or that refused the invocation.
-    pub rate_limit_status: Option<RateLimitStatus>,
-}
-
 /// Connects spans with W3C trace context. Absent while no traces are exported, so that the warm path creates no spans.
 pub trait Propagate: Send + Sync + fmt::Debug + 'static {
     /// Makes the context the parent of the span.
@@ -116,14 +64,6 @@ pub trait Propagate: Send + Sync + fmt::Debug + 'static {
     /// The context to send with calls made inside the span.
     fn context(&self, span: &tracing::Span) -> TraceContext;
 }
-
-/// Counts invocations running or waiting on this node; cheap to clone.
-#[derive(Debug, Clone, Default)]
-pub struct InFlight(Arc<AtomicU32>);
-
-/// Counts one invocation as in flight until it is dropped.
-#[derive(Debug)]
-struct InFlightGuard(Arc<AtomicU32>);
 
 /// The invoker's dependencies.
 #[derive(Debug)]
@@ -519,41 +459,6 @@ impl Invoker {
             }
             None => (tracing::Span::none(), trace.clone()),
         }
-    }
-}
-
-impl Request {
-    /// Its deadline is still to be set.
-    fn into_invocation(self, begun: Instant) -> Invocation {
-        Invocation {
-            id: self.id,
-            space: self.space,
-            function_id: self.function_id,
-            payload: self.payload,
-            content_type: self.content_type,
-            call: self.call,
-            deadline: Deadline::at(begun.into_std()),
-            hop: Hop::Direct,
-            trace: self.trace,
-        }
-    }
-}
-
-impl InFlight {
-    /// The number of invocations in flight.
-    pub fn count(&self) -> u32 {
-        self.0.load(Ordering::Acquire)
-    }
-
-    fn track(&self) -> InFlightGuard {
-        self.0.fetch_add(1, Ordering::AcqRel);
-        InFlightGuard(Arc::clone(&self.0))
-    }
-}
-
-impl Drop for InFlightGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -1,5 +1,6 @@
 //! One node's control plane: four actors, the snapshots they publish, and the warm path that reads them.
 
+mod actor_table;
 pub mod calls;
 mod condition;
 pub mod control;
@@ -8,13 +9,17 @@ pub mod executor;
 mod fixtures;
 mod function_log;
 pub mod images;
+mod in_flight;
+mod instances;
 pub mod invoker;
 mod log_sweep;
+mod outlier;
 pub mod output;
 pub mod processors;
 pub mod queries;
 mod registry_cache;
 mod remotes;
+mod request;
 pub mod router;
 pub mod scaling_report;
 mod secrets;

@@ -19,7 +19,6 @@ use tokio_util::task::TaskTracker;
 
 pub mod announce;
 mod latency;
-pub(crate) mod outlier;
 pub mod pick;
 pub mod plan;
 pub mod site;

@@ -10,8 +10,8 @@ use protocol::time::duration_ms;
 use protocol::{Deadline, FunctionId, Space, Version};
 use tokio::time::Instant;
 
-use crate::executor::Pools;
-use crate::executor::pool::{FreezeState, InstanceStatus};
+use crate::instances::Pools;
+use crate::instances::pool::{FreezeState, InstanceStatus};
 use crate::router::RouteTable;
 
 /// How long a peer may take; it answers from memory.

@@ -5,26 +5,24 @@
 //! process ends with an error.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::time::duration_ms;
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, ActorStatus, SupervisionEvent};
+use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use support::Backoff;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub mod actor_table;
 pub mod handoff;
 pub mod start;
 
 pub use start::{Parts, Running, StartError, start};
 
+use crate::actor_table::{ActorTable, Name};
 use crate::executor::{self, Executor};
 use crate::registry_cache::{self, RegistryCache};
 use crate::router::{self, Router};
-use actor_table::{ActorTable, Name};
 
 /// Restarts within [`RESTART_WINDOW`] after which the process ends instead.
 const RESTARTS_MAX: usize = 3;
@@ -193,16 +191,6 @@ pub(crate) async fn stop(
     let _ = supervisor.stop_and_wait(None, Some(CALL_TIMEOUT)).await;
 }
 
-/// An actor's status as text.
-pub(crate) fn status_of(cell: &ActorCell) -> &'static str {
-    match cell.get_status() {
-        ActorStatus::Unstarted | ActorStatus::Starting => "starting",
-        ActorStatus::Running | ActorStatus::Upgrading => "running",
-        ActorStatus::Draining | ActorStatus::Stopping => "stopping",
-        ActorStatus::Stopped => "stopped",
-    }
-}
-
 impl std::fmt::Debug for Supervisor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Supervisor")
@@ -244,14 +232,7 @@ impl Handle {
     pub async fn stop(&self, deadline: Instant) {
         stop(&self.supervisor, &self.actor_table, deadline).await;
     }
-
-    pub(crate) fn actor_table(&self) -> &ActorTable {
-        &self.actor_table
-    }
 }
-
-/// A flag that the actor table shares with its readers.
-pub(crate) type SharedFlag = Arc<std::sync::atomic::AtomicBool>;
 
 #[cfg(test)]
 mod tests;

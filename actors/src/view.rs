@@ -11,12 +11,11 @@ use config::Store;
 use protocol::{FunctionId, Generation, InstanceKey, NodeId, Space, api};
 use tokio::sync::watch;
 
-use crate::executor::Pools;
-use crate::executor::pool::PoolStatus;
+use crate::actor_table::{ActorTable, Depths, Name, status_of};
+use crate::instances::Pools;
+use crate::instances::pool::PoolStatus;
 use crate::invoker::Invoker;
 use crate::router::{Announcer, RouteTable};
-use crate::supervisor::actor_table::{Depths, Name};
-use crate::supervisor::{Handle, status_of};
 
 /// Whether a load balancer should send requests to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +46,7 @@ pub(crate) struct Parts {
     pub(crate) routes: Reader<RouteTable>,
     pub(crate) announcer: Announcer,
     pub(crate) depths: Depths,
-    pub(crate) handle: Handle,
+    pub(crate) actor_table: ActorTable,
 }
 
 /// Status and diagnostics of a node; cheap to clone.
@@ -130,7 +129,7 @@ impl View {
 
     /// The node's actors.
     pub async fn actors(&self) -> api::Actors {
-        let entries = self.parts.handle.actor_table().entries();
+        let entries = self.parts.actor_table.entries();
         let actors = entries.into_iter().map(|(name, entry)| {
             let snapshot = self.snapshot(name);
             api::ActorStatus {
@@ -159,7 +158,7 @@ impl View {
         let named = Name::CHILDREN
             .into_iter()
             .find(|child| child.as_str() == name);
-        let cell = named.and_then(|name| self.parts.handle.actor_table().cell(name));
+        let cell = named.and_then(|name| self.parts.actor_table.cell(name));
         cell.map(|cell| cell.kill()).is_some()
     }
 

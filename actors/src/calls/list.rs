@@ -7,7 +7,7 @@ use protocol::{Failure, InvocationId, Version};
 use providers::output::now_us;
 
 use super::FunctionKey;
-use crate::invoker::Request;
+use crate::request::Request;
 
 /// The most bytes that are kept of a method, and of a path.
 const METHOD_BYTES_MAX: usize = 16;

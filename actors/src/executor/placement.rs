@@ -6,8 +6,9 @@ use catalog::Reader;
 use catalog::registry::Registered;
 use protocol::InstanceKey;
 
+use super::Message;
 use super::state::InstancePlacement;
-use super::{Message, PoolKind};
+use crate::instances::PoolKind;
 use crate::router::RouteTable;
 use crate::router::plan::{Plan, plan};
 use crate::router::site_reader::SiteReader;

@@ -9,15 +9,14 @@ use protocol::{Failure, Function, FunctionId, Generation, InstanceId, InstanceKe
 use providers::{FoundInstance, Launched};
 use tokio::time::Instant;
 
-use super::budget::{Budget, Reservation};
-use super::history::{History, Step};
-use super::journal::Journal;
-use super::launchers::Kind;
-use super::pool::Pool;
-use super::pool_checks::PoolChecks;
-use super::runs::Runs;
-use super::{PoolKind, Pools};
 use crate::calls::FunctionKey;
+use crate::instances::budget::{Budget, Reservation};
+use crate::instances::history::{History, Step};
+use crate::instances::journal::Journal;
+use crate::instances::pool::Pool;
+use crate::instances::pool_checks::PoolChecks;
+use crate::instances::runs::Runs;
+use crate::instances::{Kind, PoolKind, Pools};
 use crate::router::plan::Plan;
 
 mod active;

@@ -11,7 +11,7 @@ use protocol::Feature;
 use protocol::image::{StoredImage, format_digest};
 use protocol::package::Digest;
 
-use crate::executor::{Kind, Launchers};
+use crate::instances::{Kind, Launchers};
 use crate::router::RouteTable;
 
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use tokio::time::timeout_at;
 
 use super::request_stream::takes_streams;
 use super::{Attempt, Invoker, refusal};
-use crate::executor::{Kind, PoolKind};
+use crate::instances::{Kind, PoolKind};
 use crate::router::pick::{Choice, Local, PickRequest, Remote, ShedReason, pick};
 use crate::router::site::Site;
 use crate::router::site_reader::{complete, slots_of};

@@ -15,9 +15,10 @@ use tracing::Instrument;
 use super::decline::{DECLINES_MAX, is_declined};
 use super::request_stream::is_upload;
 use super::{Attempt, AttemptOutcome, Completed, Invoker, micros, transient_failure};
-use crate::executor::PoolKind;
+use crate::instances::PoolKind;
+use crate::outlier;
+use crate::router::PeerRoute;
 use crate::router::slots::{Counts, Slots};
-use crate::router::{PeerRoute, outlier};
 
 impl Invoker {
     /// Forwards to a peer for a free slot. With `may_start`, the peer may also start an instance or queue the invocation.

@@ -8,7 +8,7 @@ use protocol::{Component, Deadline, ErrorCode};
 use tokio::time::Instant;
 
 use super::{Attempt, AttemptOutcome, Invoker, refusal, transient_failure};
-use crate::executor::PoolKind;
+use crate::instances::PoolKind;
 
 /// How long an invocation waits for its function's pool, which the executor opens shortly after the registry has the function.
 const POOL_OPEN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use protocol::{Component, ErrorCode, Failure, Feature, Function, Invocation};
 use tokio::time::sleep;
 
 use super::{Invoker, refusal};
-use crate::executor::Checkout;
+use crate::instances::Checkout;
 
 /// How often an open WebSocket checks whether it has to end.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

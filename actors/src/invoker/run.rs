@@ -14,8 +14,8 @@ use tracing::Instrument;
 
 use super::request_stream::is_upload;
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, transient_failure};
-use crate::executor::{Checkout, Kind, Pool, PoolKind, Runs, THAW_TIMEOUT, WaitError};
 use crate::function_log;
+use crate::instances::{Checkout, Kind, Pool, PoolKind, Runs, THAW_TIMEOUT, WaitError};
 
 impl Invoker {
     /// Waits for a slot or a start on this node, then runs.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{Attempt, AttemptOutcome, Detach, Invoker, Job, Mode, choose, refusal};
-use crate::executor::PoolKind;
+use crate::instances::PoolKind;
 use crate::router::pick::{Choice, Local, PickRequest, pick};
 
 /// The longest remaining time accepted from a peer: a larger number could overflow the clock.

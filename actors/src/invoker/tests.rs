@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use bytes::Bytes;
 use cluster::membership::scripted::member;
 use cluster::membership::{LocalState, Member};
 use cluster::peer::scripted::Step as PeerStep;

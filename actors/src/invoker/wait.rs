@@ -9,7 +9,7 @@ use protocol::{Component, ErrorCode, InstanceKey, NodeId};
 use tokio::time::Instant;
 
 use super::{Attempt, AttemptOutcome, Invoker, refusal};
-use crate::executor::{Checkout, Pool, WaitError};
+use crate::instances::{Checkout, Pool, WaitError};
 use crate::router::slots::Counts;
 
 impl Invoker {

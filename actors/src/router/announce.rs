@@ -9,8 +9,8 @@ use cluster::hint::Hint;
 use cluster::membership::{Load, LocalState, Membership};
 
 use crate::condition::Condition;
-use crate::executor::{Budget, Kind, Launchers, Pools};
-use crate::invoker::InFlight;
+use crate::in_flight::InFlight;
+use crate::instances::{Budget, Kind, Launchers, Pools};
 
 /// Publishes this node's state to its peers.
 pub trait Announce: Send + Sync + fmt::Debug + 'static {

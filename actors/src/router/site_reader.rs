@@ -12,7 +12,7 @@ use protocol::{Function, NodeId};
 use super::site::{Needs, Site, rank};
 use super::{PeerRoute, RouteTable};
 use crate::condition::Condition;
-use crate::executor::{Budget, Kind, Launchers, PoolKind};
+use crate::instances::{Budget, Kind, Launchers, PoolKind};
 
 /// What describing the nodes needs; cheap to clone.
 #[derive(Debug, Clone)]

@@ -8,7 +8,7 @@ use cluster::Hint;
 use protocol::time::duration_ms;
 use tokio::time::Instant;
 
-use super::outlier::CallStats;
+use crate::outlier::CallStats;
 
 /// How long a peer's reply overrides what gossip says of its free slots.
 pub(super) const REPLY_OVERRIDES_GOSSIP_FOR: Duration = Duration::from_secs(1);

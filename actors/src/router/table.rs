@@ -15,9 +15,9 @@ use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use super::latency::Latency;
-use super::outlier::Symptom;
 use super::slots::Slots;
-use crate::executor::Kind;
+use crate::instances::Kind;
+use crate::outlier::Symptom;
 
 /// How long a peer that refused a connection is avoided before it is tried again.
 const REFUSED_PAUSE: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use catalog::Reader;
 use protocol::api::DrainProgress;
 use tokio::time::{Instant, sleep_until};
 
-use crate::executor::Pools;
+use crate::instances::Pools;
 use crate::router::RouteTable;
 use crate::router::plan::is_replaced;
 use crate::router::site_reader::SiteReader;

@@ -19,15 +19,16 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use vault::Vault;
 
-use super::actor_table::{ActorTable, Depths, Name};
 use super::handoff::Handoff;
 use super::{Args, Handle, Supervisor};
+use crate::actor_table::{ActorTable, Depths, Name};
 use crate::calls::{CallMeters, RegisteredFunctions};
 use crate::condition::Condition;
 use crate::control::Control;
-use crate::executor::pool_checks::PoolChecks;
-use crate::executor::{self, Budget, Journal, Launchers, Pools};
+use crate::executor;
 use crate::images::Images;
+use crate::instances::pool_checks::PoolChecks;
+use crate::instances::{Budget, Journal, Launchers, Pools};
 use crate::invoker::{self, InFlight, Invoker, Propagate};
 use crate::log_sweep::LogSweep;
 use crate::output::ClusterOutput;
@@ -280,7 +281,7 @@ impl Startup {
             pools: self.pools.reader(),
             routes: routes.reader(),
         };
-        let view = self.view(&invoker, announcer, &handle);
+        let view = self.view(&invoker, announcer);
         let queries = PeerQueries {
             packages: parts.packages.clone(),
             routes: routes.reader(),
@@ -366,7 +367,7 @@ impl Startup {
         .with_quotas(parts.quotas.clone())
     }
 
-    fn view(&self, invoker: &Invoker, announcer: Announcer, handle: &Handle) -> View {
+    fn view(&self, invoker: &Invoker, announcer: Announcer) -> View {
         let (parts, settings) = (&self.parts, &self.parts.settings);
         View::new(view::Parts {
             cluster_id: settings.cluster.id.clone(),
@@ -382,7 +383,7 @@ impl Startup {
             routes: self.routes.reader(),
             announcer,
             depths: self.depths.clone(),
-            handle: handle.clone(),
+            actor_table: self.actor_table.clone(),
         })
     }
 }

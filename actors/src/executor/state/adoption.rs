@@ -9,9 +9,8 @@ use providers::FoundInstance;
 use tokio::time::Instant;
 
 use super::{Action, InstancePlacement, State};
-use crate::executor::PoolKind;
-use crate::executor::history::Step;
-use crate::executor::launchers::Kind;
+use crate::instances::history::Step;
+use crate::instances::{Kind, PoolKind};
 
 impl State {
     /// Begins a listing and returns the pooled instances of the kind, for [`State::on_listed`]. No instance of the kind starts

@@ -12,7 +12,7 @@ use scaling::price::Price;
 use tokio::time::Instant;
 
 use super::State;
-use crate::executor::pool::Need;
+use crate::instances::pool::Need;
 
 const MINUTE: Seconds = 60.0;
 

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::share::Room;
 use super::{Action, FreezerTask, State};
-use crate::executor::launchers::Kind;
-use crate::executor::pool::{FreezeState, InstanceStatus, Pool};
+use crate::instances::Kind;
+use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
 
 /// How long to wait for the room of an instance that is being removed before another one is removed too.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);

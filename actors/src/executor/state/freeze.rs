@@ -3,8 +3,8 @@
 use tokio::time::Instant;
 
 use super::{Action, State};
-use crate::executor::launchers::Kind;
-use crate::executor::pool::{Checkout, Transition};
+use crate::instances::Kind;
+use crate::instances::pool::{Checkout, Transition};
 
 /// The most freezes and thaws of one sweep: where an engine does them, starts queue behind them.
 const TASKS_MAX: usize = 64;

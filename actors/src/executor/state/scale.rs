@@ -15,10 +15,9 @@ use super::demand::PoolDemand;
 use super::share::may_start;
 use super::spread::Spread;
 use super::{Action, InstancePlacement, PoolEntry, State, name_of};
-use crate::executor::PoolKind;
-use crate::executor::history::Step;
-use crate::executor::launchers::Kind;
-use crate::executor::pool::Pool;
+use crate::instances::history::Step;
+use crate::instances::pool::Pool;
+use crate::instances::{Kind, PoolKind};
 use crate::router::plan::Plan;
 
 /// The longest pause between failing starts of one function.

@@ -6,7 +6,7 @@ use protocol::{InstanceId, InstanceKey, Space};
 use tokio::time::Instant;
 
 use super::{Action, PoolEntry, State};
-use crate::executor::PoolKind;
+use crate::instances::PoolKind;
 
 const DISPLACED: &str = "the node is short of room, and this space has more than its share";
 

@@ -6,7 +6,7 @@ use protocol::InstanceKey;
 use tokio::time::Instant;
 
 use super::{Action, InstancePlacement, PoolEntry, State};
-use crate::executor::PoolKind;
+use crate::instances::PoolKind;
 use crate::router::plan::Plan;
 
 /// How long calls wait before a node starts more instances than its share in `scaling.max`. By then gossip has told it what the

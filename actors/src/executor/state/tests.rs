@@ -6,8 +6,8 @@ use protocol::{Component, Effect, ErrorCode};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::executor::Checkout;
 use crate::fixtures::{Echo, instance_id, journal, launched, registered, registry};
+use crate::instances::Checkout;
 
 mod active;
 mod adoption;

@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt, stream};
 use protocol::Feature;
-use protocol::invocation::{BodyStream, StreamKind};
+use protocol::invocation::{BodyStream, Call, StreamKind};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::*;

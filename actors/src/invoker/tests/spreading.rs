@@ -26,7 +26,7 @@ fn instances(node: &TestNode, key: InstanceKey) -> u32 {
     pools.get(key).map_or(0, |pool| pool.instances())
 }
 
-fn pool(node: &TestNode, key: InstanceKey) -> Arc<crate::executor::Pool> {
+fn pool(node: &TestNode, key: InstanceKey) -> Arc<crate::instances::Pool> {
     let pools = node.running.control.invoker.parts.pools.load();
     Arc::clone(pools.get(key).unwrap().pool().unwrap())
 }

@@ -2,6 +2,7 @@
 
 use futures_util::StreamExt;
 use parking_lot::Mutex;
+use protocol::Phases;
 use protocol::invocation::{Body, BodyStream, Headers};
 use protocol::peer::{ReplyHead, ReplyOutcome, StreamHead};
 

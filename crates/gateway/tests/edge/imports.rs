@@ -1,16 +1,20 @@
-//! The top-level modules of each crate of the gateway import each other in one direction only.
+//! The top-level modules of `actors` and of each crate of the gateway import each other in one direction only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 5] = [
-    "gateway",
-    "gateway-core",
-    "gateway-admin",
-    "gateway-events",
-    "gateway-lambda",
+const CRATES: [&str; 6] = [
+    "actors",
+    "crates/gateway",
+    "crates/gateway-core",
+    "crates/gateway-admin",
+    "crates/gateway-events",
+    "crates/gateway-lambda",
 ];
+
+/// The modules of unit tests, which may start a whole node to test a part of it.
+const TEST_MODULES: [&str; 2] = ["fixtures", "tests"];
 
 /// The names that each top-level module takes from the root of its crate.
 type Imports = BTreeMap<String, BTreeSet<String>>;
@@ -19,7 +23,7 @@ type Imports = BTreeMap<String, BTreeSet<String>>;
 #[test]
 fn top_level_modules_form_no_cycle() {
     for name in CRATES {
-        let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{name}/src"));
+        let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../{name}/src"));
         let layers = layers(read_crate(&sources));
         let layers = layers.unwrap_or_else(|left| {
             panic!("{name} has a cycle, or imports a re-export of its lib.rs: {left:#?}")
@@ -80,6 +84,9 @@ fn read_crate(sources: &Path) -> Imports {
 
 /// `depth` is the number of `super::` that lead from a file at this path to the root.
 fn read_module(path: &Path, depth: usize) -> BTreeSet<String> {
+    if TEST_MODULES.contains(&path.file_stem().unwrap().to_str().unwrap()) {
+        return BTreeSet::new();
+    }
     if path.is_file() {
         let text = fs::read_to_string(path).unwrap();
         return names_after(&text, &["crate::", &"super::".repeat(depth)]);

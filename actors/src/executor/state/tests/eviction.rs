@@ -2,7 +2,7 @@
 
 use super::super::evict::STOP_TIMEOUT;
 use super::*;
-use crate::executor::WaitError;
+use crate::instances::WaitError;
 
 #[tokio::test(start_paused = true)]
 async fn longest_idle_instance_above_min_is_evicted() {

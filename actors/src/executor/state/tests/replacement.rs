@@ -1,7 +1,7 @@
 //! What happens to the instances of a function whose record is replaced.
 
 use super::*;
-use crate::executor::WaitError;
+use crate::instances::WaitError;
 
 /// The functions of which an instance starts.
 fn started_keys(actions: &[Action]) -> Vec<InstanceKey> {

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use protocol::{Component, Effect, ErrorCode};
 
 use super::*;
-use crate::executor::Budget;
 use crate::fixtures::{Echo, instance_id, journal};
+use crate::instances::Budget;
 
 fn pool(concurrency: u32, waiters_max: usize) -> Arc<Pool> {
     let key = InstanceKey::hash([b"key".as_slice()]);

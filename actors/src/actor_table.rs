@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use ractor::{ActorCell, ActorRef};
+use ractor::{ActorCell, ActorRef, ActorStatus};
 
-use super::SharedFlag;
 use crate::executor;
 use crate::tasks::MailboxDepth;
 
@@ -28,7 +27,7 @@ pub(crate) struct ActorTable {
 
 #[derive(Debug, Default)]
 struct Shared {
-    draining: SharedFlag,
+    draining: Arc<AtomicBool>,
     is_stopping: AtomicBool,
     entries: Mutex<Entries>,
 }
@@ -102,7 +101,7 @@ impl ActorTable {
     }
 
     /// Whether the node admits no new work.
-    pub(crate) fn draining(&self) -> &SharedFlag {
+    pub(crate) fn draining(&self) -> &Arc<AtomicBool> {
         &self.shared.draining
     }
 
@@ -113,6 +112,16 @@ impl ActorTable {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.shared.is_stopping.load(Ordering::Acquire)
+    }
+}
+
+/// An actor's status as text.
+pub(crate) fn status_of(cell: &ActorCell) -> &'static str {
+    match cell.get_status() {
+        ActorStatus::Unstarted | ActorStatus::Starting => "starting",
+        ActorStatus::Running | ActorStatus::Upgrading => "running",
+        ActorStatus::Draining | ActorStatus::Stopping => "stopping",
+        ActorStatus::Stopped => "stopped",
     }
 }
 

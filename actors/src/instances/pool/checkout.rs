@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::freeze::Thaw;
 use super::{Pool, PooledInstanceState};
-use crate::executor::journal::Entry;
+use crate::instances::journal::Entry;
 
 /// A slot in use. If it is dropped without [`Checkout::finish`] after the payload was handed over, its instance is recycled, which
 /// stops the call. [`Checkout::keep_instance_on_drop`] changes that.

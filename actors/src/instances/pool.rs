@@ -16,7 +16,7 @@ use super::budget::Reservation;
 use super::history::History;
 use super::journal::{Entry, Journal};
 use super::pool_checks::PoolChecks;
-use crate::router::outlier::CallStats;
+use crate::outlier::CallStats;
 
 mod checkout;
 mod freeze;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Checkout, Pool, PooledInstance, PooledInstanceState, Slots};
-use crate::executor::history::Step;
+use crate::instances::history::Step;
 
 /// How long a thaw may take, with the wait for a transition, before the instance is replaced.
 pub(crate) const THAW_TIMEOUT: Duration = Duration::from_secs(5);

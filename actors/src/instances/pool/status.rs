@@ -8,8 +8,8 @@ use providers::FINISH_GRACE;
 use tokio::time::{Duration, Instant};
 
 use super::{FreezeState, Pool, PooledInstance, PooledInstanceState};
-use crate::executor::history::History;
-use crate::router::outlier::CallStats;
+use crate::instances::history::History;
+use crate::outlier::CallStats;
 
 /// A pool at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

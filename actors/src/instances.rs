@@ -1,0 +1,20 @@
+//! The instances of this node: their pools, and the limits that they share.
+//!
+//! The executor fills the pools, the invoker takes slots from them, and the router reports them to peers.
+
+pub mod budget;
+pub(crate) mod history;
+pub mod journal;
+mod launchers;
+pub mod pool;
+pub mod pool_checks;
+mod pools;
+pub mod runs;
+
+pub use budget::Budget;
+pub use journal::Journal;
+pub use launchers::{Kind, Launchers};
+pub(crate) use pool::THAW_TIMEOUT;
+pub use pool::{Checkout, Pool, WaitError};
+pub use pools::{PoolKind, Pools};
+pub use runs::Runs;

@@ -1,0 +1,110 @@
+//! The snapshot that the executor publishes.
+
+use std::sync::Arc;
+
+use catalog::persistent_map::PersistentMap;
+use catalog::registry::Registered;
+use protocol::InstanceKey;
+
+use super::pool::{Pool, PoolStatus};
+use super::runs::Runs;
+
+/// The pools of every pooled function this node knows; cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Pools {
+    /// The pools and the records they were opened for.
+    pub pools: PersistentMap<InstanceKey, (PoolKind, Arc<Registered>)>,
+    pub(crate) active: PersistentMap<InstanceKey, ()>,
+}
+
+/// How a function's instances are used.
+#[derive(Debug, Clone)]
+pub enum PoolKind {
+    /// Instances stay up and take one invocation after another.
+    Pool(Arc<Pool>),
+    /// Each instance takes one invocation.
+    Runs(Arc<Runs>),
+}
+
+impl Pools {
+    /// The pool of an instance key.
+    pub fn get(&self, key: InstanceKey) -> Option<&PoolKind> {
+        self.pools.get(&key).map(|(pool, _)| pool)
+    }
+
+    /// The pools that may have instances or waiting invocations, in no order; visits no others. An idle pool joins them once the
+    /// executor has handled the check that its first invocation requests.
+    pub fn active(&self) -> impl Iterator<Item = (InstanceKey, &PoolKind, &Arc<Registered>)> {
+        self.active.keys().filter_map(move |key| {
+            let (pool, registered) = self.pools.get(key)?;
+            Some((*key, pool, registered))
+        })
+    }
+}
+
+impl PoolKind {
+    pub(crate) fn pool(&self) -> Option<&Arc<Pool>> {
+        match self {
+            Self::Pool(pool) => Some(pool),
+            Self::Runs(_) => None,
+        }
+    }
+
+    /// Its state at this moment. Runs have no free slots: each one needs a start.
+    pub fn status(&self) -> PoolStatus {
+        match self {
+            Self::Pool(pool) => pool.status(),
+            Self::Runs(runs) => runs.status(),
+        }
+    }
+
+    pub(crate) fn may_wait(&self) -> bool {
+        match self {
+            Self::Pool(pool) => pool.may_wait(),
+            Self::Runs(runs) => runs.may_wait(),
+        }
+    }
+
+    /// Instances that take work, or current runs.
+    pub fn instances(&self) -> u32 {
+        match self {
+            Self::Pool(pool) => pool.status().open,
+            Self::Runs(runs) => runs.running(),
+        }
+    }
+
+    pub(crate) fn reopen(&self, max: u32) {
+        match self {
+            Self::Pool(pool) => pool.reopen(),
+            Self::Runs(runs) => {
+                runs.set_max(max);
+                runs.reopen();
+            }
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        match self {
+            Self::Pool(pool) => pool.close(),
+            Self::Runs(runs) => runs.close(),
+        }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        match self {
+            Self::Pool(pool) => pool.is_closed(),
+            Self::Runs(runs) => runs.is_closed(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        match self {
+            Self::Pool(pool) => pool.status().up == 0,
+            Self::Runs(runs) => runs.running() == 0,
+        }
+    }
+
+    pub(crate) fn needs_room(&self) -> bool {
+        matches!(self, Self::Runs(runs) if runs.needs_room())
+    }
+}

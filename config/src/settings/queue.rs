@@ -30,7 +30,7 @@ section! {
         pub function_share: f64 = 0.5,
         /// Maximum share of `len_max` and `bytes_max` for deliveries to all functions of one space. If `function_share` is greater, that applies.
         pub space_share: f64 = 0.9,
-        /// Maximum concurrent deliveries on this node. One function gets at most a quarter of them while other functions have deliveries. The last twentieth is for spaces that have none.
+        /// Maximum concurrent deliveries on this node. One function gets at most a quarter of them, even if no other function has deliveries. The last twentieth is for spaces that have none.
         pub permits: usize = 100,
         /// Time without a heartbeat of its task after which a delivery counts as lost.
         #[serde(with = "humantime_serde")]

@@ -6,7 +6,35 @@ use super::Settings;
 use super::field::{Field, Kind, Setting};
 use super::load::VARIABLE_PREFIX;
 
-/// Returns the page with all settings: key, variable, default and description.
+/// The settings that operators usually change. They open the page.
+const COMMON: [&str; 22] = [
+    "node.name",
+    "node.data_dir",
+    "node.advertise",
+    "listen.functions",
+    "listen.events",
+    "listen.config",
+    "listen.http",
+    "listen.https",
+    "listen.peer",
+    "listen.trusted_proxies",
+    "tls.cert_file",
+    "tls.key_file",
+    "auth.mode",
+    "auth.admin_token_file",
+    "auth.sign_up",
+    "store.etcd.endpoints",
+    "cluster.secret_file",
+    "executor.memory_max",
+    "containers.runtime",
+    "queue.backend",
+    "logs.level",
+    "logs.format",
+];
+
+const TABLE_HEAD: &str = "| key | variable | default | description |\n|---|---|---|---|\n";
+
+/// Returns the page with all settings, the common ones first: key, variable, default and description.
 pub fn table() -> String {
     let mut page = String::from(
         "# Settings\n\n\
@@ -20,22 +48,22 @@ pub fn table() -> String {
     let Kind::Section(sections) = Settings::KIND else {
         return page;
     };
+    page.push_str("\n## Common settings\n\nMost installations change only these.\n\n");
+    page.push_str(TABLE_HEAD);
+    let mut tuning = String::from(
+        "\n## Tuning\n\nThe other settings adjust limits and timeouts, or set up optional features.\n",
+    );
     for section in sections {
-        let _ = write!(
-            page,
-            "\n## [{}]\n\n{}\n\n",
-            section.name,
-            section.doc.trim()
-        );
-        page.push_str("| key | variable | default | description |\n|---|---|---|---|\n");
-        rows(
-            &mut page,
-            section.name,
-            &section.kind,
-            defaults.get(section.name),
-        );
+        let (name, mut rows) = (section.name, Rows::default());
+        add_rows(&mut rows, name, &section.kind, defaults.get(name));
+        let _ = writeln!(tuning, "\n### [{name}]\n\n{}", section.doc.trim());
+        if !rows.common.is_empty() {
+            page.push_str(&rows.common);
+            tuning.push_str("See also the [common settings](#common-settings).\n");
+        }
+        let _ = write!(tuning, "\n{TABLE_HEAD}{}", rows.tuning);
     }
-    page
+    page + &tuning
 }
 
 /// The keys of all settings that have their own variable.
@@ -57,7 +85,14 @@ pub(super) fn keys() -> Vec<String> {
     keys
 }
 
-fn rows(page: &mut String, key: &str, kind: &Kind, default: Option<&toml::Value>) {
+/// The table rows of a section, for each part of the page.
+#[derive(Default)]
+struct Rows {
+    common: String,
+    tuning: String,
+}
+
+fn add_rows(rows: &mut Rows, key: &str, kind: &Kind, default: Option<&toml::Value>) {
     match kind {
         Kind::Section(fields) => {
             for field in *fields {
@@ -65,15 +100,15 @@ fn rows(page: &mut String, key: &str, kind: &Kind, default: Option<&toml::Value>
                 let default = default.and_then(|table| table.get(field.name));
                 match &field.kind {
                     Kind::Section(_) | Kind::Map(Kind::Section(_)) => {
-                        rows(page, &key, &field.kind, default);
+                        add_rows(rows, &key, &field.kind, default);
                     }
                     Kind::Map(_) => {
                         let key = format!("{key}.<NAME>");
-                        row(page, &key, &variable(&key), field, None);
+                        add_row(rows, &key, &variable(&key), field, None);
                     }
                     _ => {
-                        row(page, &key, &variable(&key), field, default);
-                        rows(page, &key, &field.kind, None);
+                        add_row(rows, &key, &variable(&key), field, default);
+                        add_rows(rows, &key, &field.kind, None);
                     }
                 }
             }
@@ -82,18 +117,29 @@ fn rows(page: &mut String, key: &str, kind: &Kind, default: Option<&toml::Value>
         Kind::Sections(fields) => {
             for field in *fields {
                 let item_key = format!("{key}[].{}", field.name);
-                row(page, &item_key, &variable(key), field, None);
+                add_row(rows, &item_key, &variable(key), field, None);
             }
         }
-        Kind::Map(kind) => rows(page, &format!("{key}.<HOST>"), kind, None),
+        Kind::Map(kind) => add_rows(rows, &format!("{key}.<HOST>"), kind, None),
         _ => {}
     }
 }
 
-fn row(page: &mut String, key: &str, variable: &str, field: &Field, default: Option<&toml::Value>) {
+fn add_row(
+    rows: &mut Rows,
+    key: &str,
+    variable: &str,
+    field: &Field,
+    default: Option<&toml::Value>,
+) {
     let default = default_cell(default, &field.kind);
     let doc = field.doc.trim().replace('|', "\\|");
-    let _ = writeln!(page, "| `{key}` | `{variable}` | {default} | {doc} |");
+    let part = if COMMON.contains(&key) {
+        &mut rows.common
+    } else {
+        &mut rows.tuning
+    };
+    let _ = writeln!(part, "| `{key}` | `{variable}` | {default} | {doc} |");
 }
 
 pub(super) fn variable(key: &str) -> String {
@@ -129,6 +175,16 @@ mod tests {
             written == table(),
             "docs/reference/settings.md is old: run this test with HEARTH_REGENERATE=1"
         );
+    }
+
+    #[test]
+    fn common_settings_come_first_and_only_once() {
+        let page = table();
+        let (common, tuning) = page.split_once("\n## Tuning\n").unwrap();
+        for key in COMMON {
+            let row = format!("\n| `{key}` |");
+            assert!(common.contains(&row) && !tuning.contains(&row), "{key}");
+        }
     }
 
     #[test]

@@ -258,11 +258,21 @@ mod tests {
     }
 
     #[test]
+    fn help_without_arguments_fits_a_screen_and_is_a_usage_error() {
+        let error = cli::missing_command(&Arguments::command());
+        assert!(error.use_stderr());
+        let help = error.to_string();
+        assert!(help.lines().count() <= 45, "{help}");
+        assert!(help.lines().all(|line| line.len() <= 80), "{help}");
+        assert!(help.contains("\nGet started:\n  dev "), "{help}");
+        assert!(help.contains("`hearth help`"), "{help}");
+    }
+
+    #[test]
     fn help_lists_every_visible_command_in_exactly_one_group() {
         let mut command = Arguments::command();
         command.build();
         let help = command.render_help().to_string();
-        assert!(!help.contains("Other commands"), "{help}");
         let (list, _) = help.split_once("\nOptions:\n").expect("options follow");
         let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
         for name in visible.map(clap::Command::get_name) {
@@ -273,7 +283,7 @@ mod tests {
             let count = lines
                 .filter(|line| line.starts_with(&format!("  {name} ")))
                 .count();
-            assert_eq!(count, 1, "{name}: {list}");
+            assert_eq!(count, 1, "{name} needs one group in command_groups.rs");
         }
         for line in list.lines() {
             assert!(line.chars().count() <= 80, "{line}");

@@ -42,6 +42,9 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => return fail(&error.to_string(), EXIT_SETTINGS),
     };
+    if arguments.len() == 1 {
+        return cli::usage_error(&cli::missing_command(&Arguments::command()));
+    }
     let arguments = match Arguments::try_parse_from(arguments) {
         Ok(arguments) => arguments,
         Err(error) => return cli::usage_error(&error),

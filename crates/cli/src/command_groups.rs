@@ -1,10 +1,10 @@
-//! The help of the program itself: all commands, grouped by task. clap has only one heading for subcommands.
+//! The help of the program itself: its commands, grouped by task. clap has only one heading for subcommands.
 
 use std::fmt::Write;
 
 use clap::Command;
 
-/// The headings and their commands, in the order of the help. A command without a group is listed under `UNGROUPED`.
+/// The headings and their commands, in the order of the help. A test in `node` fails for a command without a group.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Get started", &["dev", "new", "init", "up", "console"]),
     (
@@ -52,7 +52,30 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("This program", &["context", "schema", "completions", "man"]),
 ];
 
-const UNGROUPED: &str = "Other commands";
+/// The commands that `hearth` alone lists.
+const EVERYDAY: [&str; 21] = [
+    "dev",
+    "new",
+    "init",
+    "up",
+    "console",
+    "invoke",
+    "list",
+    "logs",
+    "calls",
+    "delete",
+    "secret",
+    "domain",
+    "emit",
+    "subscription",
+    "schedule",
+    "releases",
+    "rollback",
+    "login",
+    "node",
+    "doctor",
+    "cluster",
+];
 
 /// Groups the commands in the help of the program. The help of its subcommands stays as it is.
 ///
@@ -60,7 +83,7 @@ const UNGROUPED: &str = "Other commands";
 pub fn group_commands(command: Command) -> Command {
     let header = command.get_styles().get_header();
     let name = command.get_name();
-    let list = list(&command);
+    let list = list(&command, |_| true);
     let template = format!(
         "{{before-help}}{{about-with-newline}}\n\
          {{usage-heading}} {{usage}}\n\n\
@@ -72,42 +95,57 @@ pub fn group_commands(command: Command) -> Command {
     command.help_template(template)
 }
 
-fn list(command: &Command) -> String {
+/// Returns the usage error for a command line without arguments, which lists the everyday commands.
+pub fn missing_command(command: &Command) -> clap::Error {
+    let usage = command.get_styles().get_usage();
+    let name = command.get_name();
+    let about = command.get_about().cloned().unwrap_or_default();
+    let list = list(command, |name| EVERYDAY.contains(&name));
+    let help = format!(
+        "{about}\n\n\
+         {usage}Usage:{usage:#} {name} [OPTIONS] <COMMAND>\n\n\
+         {list}\
+         `{name} help` lists all commands and options.\n\
+         `{name} COMMAND --help` describes a command with its options and subcommands."
+    );
+    // This command has no options, since clap counts a variable such as `HEARTH_API` as an argument, and then shows no help.
+    Command::default()
+        .override_help(help)
+        .arg_required_else_help(true)
+        .try_get_matches_from([name])
+        .expect_err("an argument is required")
+}
+
+/// Each heading with the names and descriptions of its commands.
+pub(crate) fn groups(
+    command: &Command,
+) -> impl Iterator<Item = (&'static str, Vec<(&'static str, String)>)> {
+    GROUPS.into_iter().map(move |(heading, names)| {
+        let commands = names.iter().filter_map(|&name| {
+            let about = command.find_subcommand(name)?.get_about()?;
+            Some((name, about.to_string()))
+        });
+        (heading, commands.collect())
+    })
+}
+
+fn list(command: &Command, is_listed: fn(&str) -> bool) -> String {
     let styles = command.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());
-    let visible: Vec<_> = command
-        .get_subcommands()
-        .filter(|command| !command.is_hide_set())
-        .collect();
-    let names = visible.iter().map(|command| command.get_name());
-    let width = names.map(str::len).max().unwrap_or_default();
-    let find = |name: &&str| visible.iter().find(|command| command.get_name() == *name);
-    let is_ungrouped = |command: &&&Command| {
-        let mut groups = GROUPS.iter();
-        !groups.any(|(_, names)| names.contains(&command.get_name()))
-    };
-    let grouped = GROUPS.map(|(heading, names)| (heading, names.iter().filter_map(find).collect()));
-    let ungrouped = (UNGROUPED, visible.iter().filter(is_ungrouped).collect());
+    let names = GROUPS.into_iter().flat_map(|(_, names)| names);
+    let width = names.map(|name| name.len()).max().unwrap_or_default();
     let mut list = String::new();
-    for (heading, commands) in grouped.into_iter().chain([ungrouped]) {
-        let commands: Vec<&&Command> = commands;
+    for (heading, mut commands) in groups(command) {
+        commands.retain(|(name, _)| is_listed(name));
         if commands.is_empty() {
             continue;
         }
         writeln!(list, "{header}{heading}:{header:#}").expect("writing to a String cannot fail");
-        for command in commands {
-            let name = command.get_name();
-            let about = command.get_about().map(ToString::to_string);
+        for (name, about) in commands {
             // The details are in the help of the command. Here, a line has to fit in a terminal.
-            let about = about.unwrap_or_default();
             let summary = about.split([':', ';']).next().unwrap_or_default();
-            let padding = width - name.len();
-            writeln!(
-                list,
-                "  {literal}{name}{literal:#}{:padding$}  {summary}",
-                ""
-            )
-            .expect("writing to a String cannot fail");
+            writeln!(list, "  {literal}{name:width$}{literal:#}  {summary}")
+                .expect("writing to a String cannot fail");
         }
         list.push('\n');
     }
@@ -122,16 +160,11 @@ mod tests {
     use crate::testing::Hearth;
 
     #[test]
-    fn new_command_is_listed_without_a_group() {
-        let new = Command::new("brand-new").about("Do something; with a condition");
-        let hidden = Command::new("instance-guard").hide(true);
-        let command = Hearth::command().subcommands([new, hidden]);
-        let help = group_commands(command).render_help().to_string();
-        let expected = format!("\n{UNGROUPED}:\n  brand-new     Do something\n\n");
-        assert!(help.contains(&expected), "{help}");
-        assert!(!help.contains("instance-guard"), "{help}");
-        assert!(help.contains("\nOptions:\n"), "{help}");
-        assert!(help.contains("--functions-api <URL>"), "{help}");
+    fn everyday_commands_are_in_groups() {
+        for name in EVERYDAY {
+            let is_grouped = GROUPS.iter().any(|(_, names)| names.contains(&name));
+            assert!(is_grouped, "{name}");
+        }
     }
 
     #[test]

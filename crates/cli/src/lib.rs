@@ -65,7 +65,7 @@ mod version;
 
 pub use cluster::setup::{MachineArgs, SetUpMachine, SetupCommand, SetupError};
 pub use command::{Command, run};
-pub use command_groups::group_commands;
+pub use command_groups::{group_commands, missing_command};
 pub use failure::{EXIT_CODES, usage_error};
 pub use help::markdown_help;
 pub use local::{LocalNode, LocalSettings, SERVICE_DATA_DIR};

@@ -1,11 +1,14 @@
 //! `hearth completions` and `hearth man`: what a shell and `man` need to know of the command line. Packages install both.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
+use clap_mangen::Man;
 
+use crate::command_groups::groups;
 use crate::console::shown;
 use crate::failure::{Exit, Failure};
 
@@ -48,7 +51,8 @@ impl ManArgs {
     /// Writes one man page per command, and prints a failure to standard error.
     pub fn write(&self, command: Command) -> ExitCode {
         let written = std::fs::create_dir_all(&self.dir)
-            .and_then(|()| clap_mangen::generate_to(command, &self.dir));
+            .and_then(|()| clap_mangen::generate_to(command.clone(), &self.dir))
+            .and_then(|()| write_main_page(&command, &self.dir));
         match written {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
@@ -59,10 +63,33 @@ impl ManArgs {
     }
 }
 
+/// Writes the page of the program itself, with a section for each group of commands. `clap_mangen` has one section for all.
+fn write_main_page(command: &Command, dir: &Path) -> io::Result<()> {
+    let (man, mut page) = (Man::new(command.clone()), Vec::new());
+    man.render_title(&mut page)?;
+    man.render_name_section(&mut page)?;
+    man.render_synopsis_section(&mut page)?;
+    man.render_description_section(&mut page)?;
+    for (heading, commands) in groups(command) {
+        let commands = commands.into_iter();
+        let group = Command::new("hearth")
+            .subcommand_help_heading(heading)
+            .disable_help_subcommand(true)
+            .subcommands(commands.map(|(name, about)| Command::new(name).about(about)));
+        Man::new(group).render_subcommands_section(&mut page)?;
+    }
+    man.render_options_section(&mut page)?;
+    man.render_extra_section(&mut page)?;
+    if command.get_version().is_some() {
+        man.render_version_section(&mut page)?;
+    }
+    std::fs::write(dir.join(man.get_filename()), page)
+}
+
 fn eprint_failure(failure: &Failure) -> ExitCode {
     use std::io::Write;
     // If the stream is closed, only the exit code can report the failure.
-    let _ = writeln!(std::io::stderr(), "{failure}");
+    let _ = writeln!(io::stderr(), "{failure}");
     ExitCode::from(failure.exit.code())
 }
 
@@ -100,6 +127,8 @@ mod tests {
             let text = std::fs::read_to_string(args.dir.join(page)).unwrap();
             assert!(text.contains(".SH SYNOPSIS"), "{page}");
         }
+        let main = std::fs::read_to_string(args.dir.join("hearth.1")).unwrap();
+        assert!(main.contains(".SH Events\n.TP\nhearth\\-emit(1)"), "{main}");
         let below_a_file = ManArgs {
             dir: args.dir.join("hearth.1/below"),
         };

@@ -1,4 +1,4 @@
-//! How long a node waits for the store, and how it pauses between attempts.
+//! How long a node waits for the store, and how it retries a change that conflicts with another.
 
 use std::time::Duration;
 
@@ -19,7 +19,100 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(2);
 const CONFLICT_BACKOFF: Backoff =
     Backoff::capped(Duration::from_micros(500), Duration::from_millis(50));
 
-/// Sleeps after a commit failed on a precondition. Attempts count from 0.
-pub async fn pause_after_conflict(attempt: u32) {
-    sleep(CONFLICT_BACKOFF.pause_at(attempt)).await;
+/// How often a change is tried; the pauses add up to about 2.5 s. Among ten steady writers of one record, a change wins one round
+/// in ten if the store is slow. It then fails with a chance of 0.1 %, and would with 8 % after 24 attempts.
+const ATTEMPTS_MAX: u32 = 64;
+
+/// Concurrent changes of what it names came first in every attempt. Each crate's error gives it a code.
+#[derive(Debug, thiserror::Error)]
+#[error("too many concurrent changes of {0}")]
+pub struct Contended(pub String);
+
+/// Repeats a block that reads, changes and commits records, until it returns from the enclosing async function.
+///
+/// The block reaches its end, or `continue`, to ask for another attempt after a failed precondition. It must return every other
+/// error of a commit, since that write may have happened. After the last attempt, the macro evaluates to an `Err` converted from
+/// [`Contended`], and only then evaluates `$what`.
+///
+/// It is a macro because attempts change their caller's variables, which takes an async closure, and the future of one cannot be
+/// required to be `Send`.
+#[macro_export]
+macro_rules! retry_on_conflict {
+    ($what:expr, $attempt:block) => {{
+        let mut attempts = $crate::store::retry::Attempts::default();
+        while attempts.begin().await $attempt
+        Err($crate::store::retry::Contended($what.into()).into())
+    }};
+}
+
+/// The attempts that [`retry_on_conflict!`] has begun.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Attempts(u32);
+
+impl Attempts {
+    /// Waits until the next attempt is due; false if none is left.
+    pub async fn begin(&mut self) -> bool {
+        match self.0 {
+            // The first conflict often means only that a cached record was outdated.
+            0 | 1 => {}
+            ATTEMPTS_MAX => return false,
+            begun => sleep(CONFLICT_BACKOFF.pause_at(begun - 2)).await,
+        }
+        self.0 += 1;
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::Effect;
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::store::Error;
+
+    type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+    /// Meets some conflicts and then `last`. Records when each attempt began.
+    async fn change(
+        conflicts: usize,
+        last: Result<(), Error>,
+        times: &mut Vec<Instant>,
+    ) -> Outcome {
+        retry_on_conflict!("function f", {
+            times.push(Instant::now());
+            if times.len() <= conflicts {
+                continue;
+            }
+            return Ok(last?);
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_begin_after_the_second_conflict_and_grow() {
+        let (start, mut times) = (Instant::now(), Vec::new());
+        change(10, Ok(()), &mut times).await.unwrap();
+        assert_eq!((times.len(), times[1]), (11, start));
+        assert!((1..=2).contains(&(times[2] - times[1]).as_millis()));
+        assert!((33..=51).contains(&(times[10] - times[9]).as_millis()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endless_conflicts_fail_without_a_last_pause() {
+        let mut times = Vec::new();
+        let error = change(usize::MAX, Ok(()), &mut times).await.unwrap_err();
+        assert_eq!(error.downcast::<Contended>().unwrap().0, "function f");
+        assert_eq!(times.len(), ATTEMPTS_MAX as usize);
+        assert_eq!(times.last(), Some(&Instant::now()));
+        assert!(times[0].elapsed() < Duration::from_secs(3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn interrupted_write_is_not_repeated() {
+        let (why, effect, mut times) = (String::new(), Effect::Interrupted, Vec::new());
+        let outcome = change(1, Err(Error::Unavailable { why, effect }), &mut times).await;
+        assert!(outcome.unwrap_err().is::<Error>());
+        assert_eq!(times.len(), 2);
+    }
 }

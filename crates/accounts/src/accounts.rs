@@ -24,9 +24,6 @@ use crate::signing::SigningKeyCache;
 use crate::sweep;
 use crate::{Caller, Denied, Error, UserId};
 
-/// How often a change is tried when concurrent changes conflict with it.
-pub(crate) const ATTEMPTS_MAX: usize = 10;
-
 /// How long a write waits until this node's replica has it; it is stored by then.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 

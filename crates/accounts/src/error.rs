@@ -154,9 +154,12 @@ pub enum Error {
         /// The setting that has the limit.
         setting: &'static str,
     },
-    /// Concurrent changes of the record came first in every attempt.
+    /// A concurrent change came first, and the operation is not one that is retried.
     #[error("too many concurrent changes of the record: try again")]
     Conflict,
+    /// Concurrent changes came first in every attempt.
+    #[error(transparent)]
+    Contended(#[from] store::retry::Contended),
     /// There is no key to sign with yet.
     #[error("this node cannot sign tokens yet: it did not reach the config store")]
     NoSigningKey,
@@ -184,7 +187,7 @@ impl Error {
             | Self::RecoveryToken => ErrorCode::Forbidden,
             Self::WrongCredentials | Self::SessionEnded => ErrorCode::Unauthorized,
             Self::Throttled { .. } => ErrorCode::RateLimited,
-            Self::TooMany { .. } => ErrorCode::Conflict,
+            Self::TooMany { .. } | Self::Contended(_) => ErrorCode::Conflict,
             Self::Busy => ErrorCode::Overloaded,
             Self::NoUser { .. } | Self::NoKey { .. } => ErrorCode::NotFound,
             Self::NoSigningKey => ErrorCode::StoreUnavailable,

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use config::retry_on_conflict;
 use config::settings::Secret;
 use config::store::{Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use support::clock::now_ms;
 
-use crate::accounts::{ATTEMPTS_MAX, parse, value};
+use crate::accounts::{parse, value};
 use crate::records::key::{self, Key, NewKey, Record};
 use crate::records::user::{UserId, UserState};
 use crate::{Accounts, Caller, Error, Scope, jwt, secrets};
@@ -62,7 +63,7 @@ impl Accounts {
             expires_at_ms: expires_in.map(|expires_in| now + duration_ms(expires_in)),
         };
         let max = self.inner.settings.keys_per_user_max;
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!("the user's keys", {
             let (entry, owner) = self.user_record(user).await?;
             if owner.state == UserState::Deleting {
                 return Err(Error::Deleting);
@@ -87,8 +88,7 @@ impl Accounts {
             if self.commit(transaction).await? {
                 return Ok((record.public(user, &id), secret));
             }
-        }
-        Err(Error::Conflict)
+        })
     }
 
     /// The secret of an access key: 240 bits derived from the cluster's data key, so that every node has it and none stores it.

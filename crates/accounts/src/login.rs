@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use config::retry_on_conflict;
 use config::settings::{AuthSettings, Secret};
 use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
@@ -10,7 +11,7 @@ use subtle::ConstantTimeEq;
 use support::Backoff;
 use support::clock::now_ms;
 
-use crate::accounts::{ATTEMPTS_MAX, Tokens, parse, rewritten, value};
+use crate::accounts::{Tokens, parse, rewritten, value};
 use crate::jwt::{self, Claims};
 use crate::password::{HashPermit, is_too_long};
 use crate::records::user::{Email, UserId, UserState};
@@ -283,7 +284,7 @@ impl Accounts {
 
     async fn record_subject_failure(&self, subject: &str) -> Result<(), Error> {
         let key = login::record_key(subject);
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!("the count of failed logins", {
             let (now, entry) = (now_ms(), self.read(&key).await?);
             let before = match &entry {
                 Some(entry) => parse::<login::Record>(entry)?,
@@ -308,8 +309,7 @@ impl Accounts {
             if self.commit(transaction).await? {
                 return Ok(());
             }
-        }
-        Err(Error::Conflict)
+        })
     }
 
     /// Deletes the recorded failures of an account after a successful login; those of the address remain.

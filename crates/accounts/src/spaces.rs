@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use config::retry_on_conflict;
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{self, Precondition, Transaction, Write};
 use protocol::{Space, SpaceLimits};
 
-use crate::accounts::{ATTEMPTS_MAX, parse, rewritten, value};
+use crate::accounts::{parse, rewritten, value};
 use crate::records::space::{self, Events, SpaceSettings};
 use crate::{Accounts, Error, Role};
 
@@ -40,14 +41,14 @@ impl Accounts {
     /// Changes the settings of a space, despite concurrent changes, and returns the new settings.
     ///
     /// # Errors
-    /// [`Error::Conflict`], [`Error::Store`].
+    /// [`Error::Contended`], [`Error::Store`].
     pub async fn change_space(
         &self,
         space: &Space,
         change: impl Fn(&mut SpaceSettings),
     ) -> Result<SpaceSettings, Error> {
         let key = space::record_key(space);
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(format!("space {space}"), {
             let entry = self.read(&key).await?;
             let mut settings = match &entry {
                 Some(entry) => parse(entry)?,
@@ -70,8 +71,7 @@ impl Accounts {
             if self.commit(transaction).await? {
                 return Ok(settings);
             }
-        }
-        Err(Error::Conflict)
+        })
     }
 
     /// The limits of a space, by this node's replica. Runs on every invocation, so it must be cheap.

@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 
+use config::retry_on_conflict;
 use config::settings::{Secret, SignUp};
 use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::{Space, UserLimits};
 use support::clock::now_ms;
 
-use crate::accounts::{ATTEMPTS_MAX, parse, rewritten, value};
+use crate::accounts::{parse, rewritten, value};
 use crate::login::LoginSubjects;
 use crate::password::check_new_password;
 use crate::records::user::{self, Email, Record, Role, User, UserId, UserState};
@@ -308,7 +309,7 @@ impl Accounts {
         deleted_prefixes: &[String],
         change: impl Fn(&mut Record),
     ) -> Result<User, Error> {
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!("the user", {
             let (entry, mut record) = self.user_record(id).await?;
             if record.state == UserState::Deleting {
                 return Err(Error::Deleting);
@@ -331,7 +332,6 @@ impl Accounts {
             if self.commit(transaction).await? {
                 return Ok(record.public(id));
             }
-        }
-        Err(Error::Conflict)
+        })
     }
 }

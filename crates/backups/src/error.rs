@@ -1,5 +1,6 @@
 //! Why a backup was not scheduled, taken or read.
 
+use config::store::retry::Contended;
 use protocol::{Component, Effect, ErrorCode, Failure};
 
 use crate::manifest::FORMAT;
@@ -83,6 +84,12 @@ impl Error {
             Self::Store(error) => error.effect(),
             _ => Effect::Refused,
         }
+    }
+}
+
+impl From<Contended> for Error {
+    fn from(error: Contended) -> Self {
+        Self::Unavailable(error.to_string())
     }
 }
 

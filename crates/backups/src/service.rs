@@ -8,8 +8,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
 use config::store::{Entry, Error as StoreError, Precondition};
+use config::{Store, retry_on_conflict};
 use protocol::NodeId;
 use protocol::api::{BackupSchedule, BackupStatus};
 use serde::de::DeserializeOwned;
@@ -35,8 +35,6 @@ const KEEP_DEFAULT: u32 = 7;
 const KEEP: RangeInclusive<u32> = 1..=1000;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a change is tried while others change the record.
-const ATTEMPTS_MAX: usize = 8;
 
 /// Schedules and takes the backups of a cluster; cheap to clone.
 #[derive(Debug, Clone)]
@@ -220,7 +218,7 @@ impl Backups {
     /// The cluster's directory in a destination. A restored cluster gets a new one, so that it removes no backup of the original.
     async fn series(&self, destination: &Location) -> Result<(Series, Lineage), Error> {
         let store = &self.0.store;
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!("the series of backups", {
             let entry = store.get(SERIES_KEY).await?;
             let etcd_id = self.0.source.etcd_id().await?;
             let (mut ancestors, mut unchanged) = (Vec::new(), Precondition::Absent);
@@ -247,8 +245,7 @@ impl Backups {
                 Ok(_) | Err(StoreError::Precondition { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
-        }
-        Err(contended(SERIES_KEY))
+        })
     }
 
     /// Replaces the record, at the revision that `change` saw.
@@ -256,14 +253,13 @@ impl Backups {
         &self,
         change: impl Fn(Option<Record>) -> Result<Record, Error>,
     ) -> Result<Record, Error> {
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!("the status of backups", {
             let entry = self.0.store.get(STATUS_KEY).await?;
             let record = change(entry.as_ref().map(decode::<Record>).transpose()?)?;
             if self.replace(entry.as_ref(), &record).await? {
                 return Ok(record);
             }
-        }
-        Err(contended(STATUS_KEY))
+        })
     }
 
     /// Returns false if the record has changed since it was read.
@@ -287,8 +283,4 @@ fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, StoreError> {
     serde_json::from_slice(&entry.value).map_err(|error| StoreError::Damaged {
         why: format!("record {}: {error}", entry.key),
     })
-}
-
-fn contended(key: &str) -> Error {
-    Error::Unavailable(format!("the record {key} keeps changing: try again"))
 }

@@ -1,16 +1,13 @@
 //! Aliases. A change writes one record, so that no node ever sees a part of it.
 
-use config::Revision;
-use config::store::retry::pause_after_conflict;
 use config::store::{Entry, Error as StoreError, Precondition};
+use config::{Revision, retry_on_conflict};
 use protocol::version::{Canary, Target};
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 
 use crate::registry::Registry;
-use crate::versions::{contended, encode, keys_of};
-use crate::{
-    ATTEMPTS_MAX, Catalog, Change, Error, Guarded, VersionError, Versioned, Written, guards,
-};
+use crate::versions::{describe_versions, encode, keys_of};
+use crate::{Catalog, Change, Error, Guarded, VersionError, Versioned, Written, guards};
 
 /// The precondition for setting an alias.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +40,7 @@ impl Catalog {
             .map_err(VersionError::Invalid)?;
         let (space, id) = (alias.space.as_str(), alias.function_id.as_str());
         let name = alias.name.as_str();
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe_versions(id), {
             let (before, entry, change) = self.alias_before(space, id, name).await?;
             match (&before, expected) {
                 (Some(_), Expected::Absent) => {
@@ -80,9 +77,7 @@ impl Catalog {
                     is_new: before.is_none(),
                 });
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended(id))
+        })
     }
 
     /// Sends all calls of an alias to the version that had them before; a second time undoes the first. With `at`, only if the
@@ -97,7 +92,7 @@ impl Catalog {
         name: &str,
         at: Option<Revision>,
     ) -> Result<Versioned<Alias>, Error> {
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe_versions(id), {
             let (before, entry, change) = self.alias_before(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             let mut next = Alias::clone(&before.record);
@@ -113,9 +108,7 @@ impl Catalog {
             if let Some(stored) = self.put_alias(next, entry, change, gone).await? {
                 return Ok(stored);
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended(id))
+        })
     }
 
     /// Deletes an alias that no record names. With `at`, only if the record is at that revision.
@@ -129,7 +122,7 @@ impl Catalog {
         name: &str,
         at: Option<Revision>,
     ) -> Result<(), Error> {
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe_versions(id), {
             let (before, _, mut change) = self.alias_before(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             self.check_alias_unused(&before.record).await?;
@@ -143,9 +136,7 @@ impl Catalog {
                 self.applied_as(revision, is_known).await;
                 return Ok(());
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended(id))
+        })
     }
 
     /// Reads an alias from the store, or from this node's registry while the store is unreachable.

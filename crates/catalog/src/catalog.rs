@@ -24,9 +24,6 @@ use crate::registry::Registry;
 use crate::snapshot::Reader;
 use crate::{Capabilities, Rules};
 
-/// How often a change is tried when concurrent changes conflict with it.
-pub(crate) const ATTEMPTS_MAX: u32 = 24;
-
 /// How long to wait until this node's registry reaches the revision of a guard. After that, the guarded records are read from the
 /// store.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);

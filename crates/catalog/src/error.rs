@@ -1,6 +1,7 @@
 //! Why a record was not read or changed.
 
 use config::store::Error as StoreError;
+use config::store::retry::Contended;
 use protocol::path::PathConflict;
 use protocol::{ErrorCode, Failure, Function, Record, Space};
 
@@ -123,8 +124,8 @@ pub enum Error {
     #[error(transparent)]
     Vault(#[from] vault::Error),
     /// Concurrent changes came first in every attempt.
-    #[error("too many concurrent changes of {0}")]
-    Contended(String),
+    #[error(transparent)]
+    Contended(#[from] Contended),
     /// Some nodes lack a feature that the record uses.
     #[error(transparent)]
     Unsupported(#[from] crate::Unsupported),

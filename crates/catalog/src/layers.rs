@@ -1,15 +1,14 @@
 //! Versions of layers. A function has its own copy of what it needs of them, so they are in no registry.
 
-use config::Revision;
-use config::store::retry::pause_after_conflict;
+use config::{Revision, retry_on_conflict};
 use protocol::Record;
 use protocol::package::LayerVersion;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::records::contended;
+use crate::records::describe;
 use crate::versioned::{damaged, parse};
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Versioned};
+use crate::{Catalog, Change, Error, Guarded, Versioned};
 
 /// The prefix of the entries with the highest number that each layer ever had, so that no number is used twice.
 pub(crate) const NUMBERS_PREFIX: &str = "layernumbers/";
@@ -28,7 +27,7 @@ impl Catalog {
     /// [`Error`]; nothing is stored then.
     pub async fn publish_layer(&self, mut layer: LayerVersion) -> Result<LayerVersion, Error> {
         let numbers_key = format!("{NUMBERS_PREFIX}{}/{}", layer.space, layer.name);
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe::<LayerVersion>(&layer.name), {
             let numbers = self.store.get(&numbers_key).await?;
             layer.version = match &numbers {
                 None => 1,
@@ -57,9 +56,7 @@ impl Catalog {
             if self.commit(change).await?.is_some() {
                 return Ok(layer);
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<LayerVersion>(&layer.name))
+        })
     }
 
     /// Reads a version of a layer.

@@ -2,14 +2,13 @@
 
 use std::borrow::Borrow;
 
-use config::Revision;
-use config::store::retry::pause_after_conflict;
 use config::store::{Error as StoreError, Precondition};
+use config::{Revision, retry_on_conflict};
 use protocol::{Record, Space};
 
 use crate::registry::{Indexed, Registry, Table};
 use crate::rules::{Previous, Rules};
-use crate::{ATTEMPTS_MAX, CATCH_UP, Catalog, Change, Error, Versioned, guards};
+use crate::{CATCH_UP, Catalog, Change, Error, Versioned, guards};
 
 impl Catalog {
     /// Stores a new record.
@@ -25,11 +24,12 @@ impl Catalog {
             true => self.exclusive_changes.acquire().await.ok(),
             false => None,
         };
-        for attempt in 0..ATTEMPTS_MAX {
+        let mut is_unprepared = true;
+        retry_on_conflict!(describe::<R>(record.id().borrow()), {
             if let Some(existing) = self.store.get(&key).await? {
                 return Err(record.refuse_existing(&existing));
             }
-            if attempt == 0 {
+            if std::mem::take(&mut is_unprepared) {
                 record.prepare(self).await?;
             }
             let mut change = Change::default();
@@ -41,9 +41,7 @@ impl Catalog {
                 drop(permit);
                 return Ok(self.written(record, revision).await);
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<R>(record.id().borrow()))
+        })
     }
 
     /// Replaces a record. With `at`, only if it is at that revision.
@@ -73,13 +71,14 @@ impl Catalog {
         needs_prepare: bool,
     ) -> Result<Versioned<R>, Error> {
         let (key, id) = (record.key(), record.id());
-        for attempt in 0..ATTEMPTS_MAX {
+        let mut is_unprepared = needs_prepare;
+        retry_on_conflict!(describe::<R>(id.borrow()), {
             let previous = self.previous::<R>(&key, id.borrow(), at).await;
             if matches!(previous, Err(Error::NotFound { .. })) {
                 self.authorize(&record, None)?;
             }
             let previous = previous?;
-            if attempt == 0 && needs_prepare {
+            if std::mem::take(&mut is_unprepared) {
                 record.prepare(self).await?;
             }
             // After `prepare`, which may have resolved a tag to another image.
@@ -104,9 +103,7 @@ impl Catalog {
             if let Some(revision) = self.commit(change).await? {
                 return Ok(self.written(record, revision).await);
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<R>(id.borrow()))
+        })
     }
 
     /// Deletes a record that no other one needs. With `at`, only if it is at that revision.
@@ -120,7 +117,7 @@ impl Catalog {
         at: Option<Revision>,
     ) -> Result<(), Error> {
         let key = R::key_of(space, id);
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe::<R>(id), {
             let previous = self.previous::<R>(&key, id, at).await?;
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&previous.entry));
@@ -136,9 +133,7 @@ impl Catalog {
                 }
                 return Ok(());
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<R>(id))
+        })
     }
 
     /// Reads one record from the store, or from this node's registry while the store is unreachable.
@@ -290,8 +285,9 @@ impl Catalog {
     }
 }
 
-pub(crate) fn contended<R: Record>(id: &str) -> Error {
-    Error::Contended(format!("{} {id}", R::NOUN))
+/// Names a record in an error.
+pub(crate) fn describe<R: Record>(id: &str) -> String {
+    format!("{} {id}", R::NOUN)
 }
 
 /// The previous record, for a change that must know it; an error when it is unreadable.

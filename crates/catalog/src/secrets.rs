@@ -1,17 +1,14 @@
 //! Secrets. They are sealed before they are stored, and cannot be deleted while a function or a version of one names them.
 
-use config::Revision;
 use config::store::Entry;
-use config::store::retry::pause_after_conflict;
+use config::{Revision, retry_on_conflict};
 use protocol::{Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space};
 use support::clock::now_ms;
 use vault::Plaintext;
 
-use crate::records::contended;
+use crate::records::describe;
 use crate::registry::Registry;
-use crate::{
-    ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Index, Rules, Versioned, Written, guards,
-};
+use crate::{Catalog, Change, Error, Guarded, Index, Rules, Versioned, Written, guards};
 
 /// The most functions that an error names.
 const NAMED_MAX: usize = 5;
@@ -66,7 +63,7 @@ impl Catalog {
         }
         let key = SecretRecord::key_of(space.as_str(), name.as_str());
         let data_key = self.vault.key().await?;
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe::<SecretRecord>(name.as_str()), {
             let before = self.store.get(&key).await?;
             let now_ms = now_ms();
             let previous = before.as_ref().and_then(Versioned::<SecretRecord>::read);
@@ -94,9 +91,7 @@ impl Catalog {
                     is_new: before.is_none(),
                 });
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<SecretRecord>(name.as_str()))
+        })
     }
 
     /// The functions that use a secret, by this node's registry.

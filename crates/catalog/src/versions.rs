@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use config::Revision;
-use config::store::retry::pause_after_conflict;
+use config::store::retry::Contended;
 use config::store::{Entry, Precondition, Write};
+use config::{Revision, retry_on_conflict};
 use protocol::workflow::version_prefix;
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::attached::without_attached;
 use crate::registry::Registry;
 use crate::versioned::{damaged, parse};
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Guarded, Rules, Versioned, Written, guards};
+use crate::{Catalog, Change, Error, Guarded, Rules, Versioned, Written, guards};
 
 mod refused;
 
@@ -58,7 +58,7 @@ impl Catalog {
         protocol::version::check_description(description.as_deref())
             .map_err(VersionError::Invalid)?;
         let (key, numbers_key) = (Function::key_of(space, id), guards::numbers(space, id));
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe_versions(id), {
             let (function, numbers) =
                 tokio::try_join!(self.store.get(&key), self.store.get(&numbers_key))?;
             let entry = function.ok_or_else(|| Error::not_found::<Function>(id))?;
@@ -92,9 +92,7 @@ impl Catalog {
                     is_new: true,
                 });
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended(id))
+        })
     }
 
     /// Publishes a record as the next version of its function for a release, without changing the current record. For a staged
@@ -121,7 +119,8 @@ impl Catalog {
         published.release = Some(release);
         change.add_version(&published, encode(&published), numbers.as_ref());
         let committed = self.commit(change).await?;
-        committed.map(|_| next).ok_or_else(|| contended(id))
+        committed.ok_or_else(|| Contended(describe_versions(id)))?;
+        Ok(next)
     }
 
     /// The number after `last`, if the function has room for one more version.
@@ -217,7 +216,7 @@ impl Catalog {
         version: Version,
     ) -> Result<(), Error> {
         let numbers_key = guards::numbers(space, id);
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe_versions(id), {
             let numbers = self.store.get(&numbers_key).await?;
             let published = self.version(space, id, version).await?.record;
             let listing = self.store.list(&keys_of::<Alias>(space, id)).await?;
@@ -250,9 +249,7 @@ impl Catalog {
                 self.applied_as(revision, is_known).await;
                 return Ok(());
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended(id))
+        })
     }
 
     /// Whether a workflow runs that has this prefix. Starts move no guard, so that they can share commits.
@@ -429,8 +426,8 @@ pub(crate) fn keys_of<R: Record>(space: &str, function_id: &str) -> String {
     R::key_of(space, &format!("{function_id}/"))
 }
 
-pub(crate) fn contended(id: &str) -> Error {
-    Error::Contended(format!("the versions and aliases of function {id}"))
+pub(crate) fn describe_versions(id: &str) -> String {
+    format!("the versions and aliases of function {id}")
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {

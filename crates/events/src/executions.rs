@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::ExecutionsSettings;
-use config::store::retry::{OUTAGE_BACKOFF, pause_after_conflict};
+use config::store::retry::{Contended, OUTAGE_BACKOFF};
 use config::store::{Entry, Error as StoreError, GroupCommit, Precondition, Transaction, Write};
-use config::{Revision, Store};
+use config::{Revision, Store, retry_on_conflict};
 use parking_lot::Mutex;
 use protocol::execution::Status;
 use protocol::{
@@ -51,9 +51,6 @@ const EXECUTIONS: &str = "executions/";
 const RESULTS: &str = "results/";
 const KEYS: &str = "idempotency/";
 const CANCELLED: &str = "cancelled/";
-
-/// How many times a change is retried when the same record is changed concurrently.
-const ATTEMPTS_MAX: u32 = 24;
 
 /// Records per page read from the store.
 const PAGE: usize = 200;
@@ -161,8 +158,8 @@ pub enum Error {
     )]
     KeyReused(ExecutionId),
     /// Concurrent changes of the same record exhausted the retries.
-    #[error("too many concurrent changes of the same execution")]
-    Contended,
+    #[error(transparent)]
+    Contended(#[from] Contended),
     /// It was queued, but meanwhile another node considered it lost.
     #[error("queueing execution {0} timed out")]
     GivenUp(ExecutionId),
@@ -181,7 +178,7 @@ impl Error {
             Self::NotFound { .. } => ErrorCode::NotFound,
             Self::Ended { .. } | Self::NotRetryable { .. } => ErrorCode::Conflict,
             Self::KeyReused(_) => ErrorCode::InvalidRequest,
-            Self::Contended | Self::GivenUp(_) => ErrorCode::Overloaded,
+            Self::Contended(_) | Self::GivenUp(_) => ErrorCode::Overloaded,
             Self::Failed(failure) => failure.code,
             Self::Store(error) => error.code(),
         }
@@ -196,7 +193,7 @@ impl Error {
             | Self::Ended { .. }
             | Self::NotRetryable { .. }
             | Self::KeyReused(_)
-            | Self::Contended
+            | Self::Contended(_)
             | Self::GivenUp(_) => Effect::Refused,
         }
     }
@@ -206,7 +203,7 @@ impl From<&Error> for Failure {
     fn from(error: &Error) -> Self {
         let component = match error {
             Error::Failed(failure) => return failure.clone(),
-            Error::Store(_) | Error::Contended | Error::GivenUp(_) => Component::Store,
+            Error::Store(_) | Error::Contended(_) | Error::GivenUp(_) => Component::Store,
             _ => Component::Gateway,
         };
         Self::new(error.code(), component, error.effect(), error.to_string())
@@ -369,25 +366,23 @@ impl Executions {
         mut decide: impl FnMut(&mut Record) -> Option<Vec<Write>>,
     ) -> Result<Option<(Record, bool)>, Error> {
         let until = Instant::now() + retry_for;
-        let (mut attempt, mut outage_backoff) = (0, OUTAGE_BACKOFF);
-        loop {
-            match self.change_once(space, id, &mut decide).await {
-                Ok(changed) => return Ok(changed),
-                Err(StoreError::Precondition { .. }) if attempt < ATTEMPTS_MAX => {
-                    pause_after_conflict(attempt).await;
-                    attempt += 1;
-                }
-                Err(StoreError::Precondition { .. }) => return Err(Error::Contended),
-                Err(error @ StoreError::Unavailable { .. }) => {
-                    let retry_at = Instant::now() + outage_backoff.next_pause();
-                    if retry_at >= until {
-                        return Err(error.into());
+        let mut outage_backoff = OUTAGE_BACKOFF;
+        retry_on_conflict!(format!("execution {id}"), {
+            loop {
+                match self.change_once(space, id, &mut decide).await {
+                    Ok(changed) => return Ok(changed),
+                    Err(StoreError::Precondition { .. }) => break,
+                    Err(error @ StoreError::Unavailable { .. }) => {
+                        let retry_at = Instant::now() + outage_backoff.next_pause();
+                        if retry_at >= until {
+                            return Err(error.into());
+                        }
+                        tokio::time::sleep_until(retry_at).await;
                     }
-                    tokio::time::sleep_until(retry_at).await;
+                    Err(error) => return Err(error.into()),
                 }
-                Err(error) => return Err(error.into()),
             }
-        }
+        })
     }
 
     /// Changes the record as this node last saw it, which saves a read. Reads it if it has changed since, or if `decide` leaves it as

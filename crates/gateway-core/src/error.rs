@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use actors::invoker::Failed;
 use axum::response::IntoResponse;
+use config::store::retry::Contended;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use limits::{Exceeded, RateLimitStatus};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, api};
@@ -548,6 +549,12 @@ fn call_failed(failure: &Failure) -> &'static str {
         .iter()
         .find(|(known, _)| is_refusal && is_code(known));
     known.map_or(CALL_FAILED, |(_, message)| message)
+}
+
+impl From<Contended> for Error {
+    fn from(error: Contended) -> Self {
+        Self::refused(StatusCode::CONFLICT, ErrorCode::Conflict, error.to_string())
+    }
 }
 
 /// The status of a failed invocation.

@@ -7,7 +7,8 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use catalog::{Expected, VersionError, Versioned};
-use gateway_core::{AwsKind, Error, Query, Segments};
+use config::retry_on_conflict;
+use gateway_core::{Error, Query, Segments};
 use http::StatusCode;
 use protocol::version::{LATEST, Target};
 use protocol::{Alias, AliasName, Qualifier, Version};
@@ -19,7 +20,7 @@ use crate::context::Context;
 use crate::name::{Named, invalid};
 use crate::page::Page;
 use crate::qualified::refused;
-use crate::record::{TRIES, changed_meanwhile};
+use crate::record::changed_meanwhile;
 use crate::sent::{Sent, mismatch, refuse};
 
 const VERSIONS: &str = "the number of a version, or $LATEST";
@@ -205,7 +206,7 @@ pub(crate) async fn update(
     sent.finish("")?;
     let catalog = context.catalog();
     let (space, id) = (context.space.as_str(), named.id.as_str());
-    for _ in 0..TRIES {
+    retry_on_conflict!(format!("alias {name}"), {
         let stored = catalog.alias(space, id, name.as_str()).await;
         let stored = stored.map_err(|error| refused(error, &context, &qualified(&named, &name)))?;
         if let Some(expected) = &revision_id
@@ -226,13 +227,7 @@ pub(crate) async fn update(
             Err(catalog::Error::Version(VersionError::AliasChanged { .. })) => {}
             Err(error) => return Err(refused(error, &context, &named)),
         }
-    }
-    Err(Error::aws(
-        AwsKind::ResourceConflict,
-        format!(
-            "The operation cannot be performed at this time. Other requests keep changing alias {name}."
-        ),
-    ))
+    })
 }
 
 /// Read an alias of a function (AWS Lambda's `GetAlias`).

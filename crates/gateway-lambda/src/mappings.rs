@@ -6,6 +6,7 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use catalog::Versioned;
+use config::retry_on_conflict;
 use events::sources::{Queue, SqsError};
 use gateway_core::{AwsKind, Error, Query, Segments};
 use http::StatusCode;
@@ -19,7 +20,6 @@ use crate::context::Context;
 use crate::name::Named;
 use crate::page::Page;
 use crate::qualified;
-use crate::record::TRIES;
 use crate::sent::Sent;
 
 mod fields;
@@ -208,7 +208,7 @@ pub(crate) async fn change(
     uuid: &str,
     edit: impl Fn(&mut EventSourceMapping) -> Result<(), Error>,
 ) -> Result<Versioned<EventSourceMapping>, Error> {
-    for _ in 0..TRIES {
+    retry_on_conflict!(format!("event source mapping {uuid}"), {
         let Versioned {
             record: before,
             revision,
@@ -227,9 +227,7 @@ pub(crate) async fn change(
             Err(catalog::Error::Changed { .. }) => {}
             outcome => return Ok(outcome?),
         }
-    }
-    let message = format!("too many concurrent changes of event source mapping {uuid}");
-    Err(Error::aws(AwsKind::ResourceConflict, message))
+    })
 }
 
 /// Checks that both exist, and that the queue hides a message for as long as the function may run.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use accounts::Scope;
 use catalog::Versioned;
+use config::retry_on_conflict;
 use gateway_core::{AwsKind, Error};
 use protocol::Function;
 use serde_json::Value;
@@ -11,9 +12,6 @@ use serde_json::Value;
 use crate::configuration::{self, revision_id};
 use crate::context::Context;
 use crate::name::Named;
-
-/// How often a change is tried when others change the record at the same time.
-pub(crate) const TRIES: usize = 5;
 
 /// What a change does to the image of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +52,7 @@ pub(crate) async fn change(
     edit: impl Fn(&mut Function) -> Result<(), Error>,
 ) -> Result<Versioned<Function>, Error> {
     context.may(Scope::Write)?;
-    for _ in 0..TRIES {
+    retry_on_conflict!(format!("function {}", named.id), {
         let stored = read(context, named).await?;
         if expected_id.is_some_and(|id| id != revision_id(&stored)) {
             return Err(changed_meanwhile());
@@ -77,14 +75,7 @@ pub(crate) async fn change(
             Err(catalog::Error::Changed { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-    }
-    Err(Error::aws(
-        AwsKind::ResourceConflict,
-        format!(
-            "The operation cannot be performed at this time. Other requests keep changing function {}.",
-            named.id
-        ),
-    ))
+    })
 }
 
 pub(crate) fn changed_meanwhile() -> Error {

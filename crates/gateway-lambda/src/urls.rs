@@ -3,7 +3,8 @@
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use gateway_core::{AwsKind, Error, Query, Shared};
+use config::retry_on_conflict;
+use gateway_core::{Error, Query, Shared};
 use http::StatusCode;
 use protocol::event::rfc3339;
 use protocol::function_url::{AuthType, InvokeMode};
@@ -19,7 +20,6 @@ use crate::function_request::{FunctionRequest, Qualified};
 use crate::name::{Named, invalid};
 use crate::page::Page;
 use crate::qualified::{find, refused};
-use crate::record::TRIES;
 
 /// Give a function or alias a URL (AWS Lambda's `CreateFunctionUrlConfig`).
 #[utoipa::path(
@@ -100,7 +100,7 @@ pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Jso
     let (context, named) = function.authorize_qualified(Scope::Write)?;
     let (space, id) = (context.space.as_str(), record_id(&named)?);
     let requested = RequestedUrl::read(&body, &context.shared.lambda)?;
-    for _ in 0..TRIES {
+    retry_on_conflict!(format!("the URL of {id}"), {
         let stored = context.catalog().get::<FunctionUrl>(space, &id).await?;
         let url = requested.apply(FunctionUrl {
             modified_at_ms: now_ms(),
@@ -110,9 +110,7 @@ pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Jso
             Err(catalog::Error::Changed { .. }) => {}
             written => return Ok(Json(to_json(&context, &written?.record))),
         }
-    }
-    let message = format!("Other requests keep changing the URL of {id}.");
-    Err(Error::aws(AwsKind::ResourceConflict, message))
+    })
 }
 
 /// Delete the URL of a function or alias (AWS Lambda's `DeleteFunctionUrlConfig`).

@@ -5,6 +5,8 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use catalog::{VersionError, Versioned};
+use config::retry_on_conflict;
+use config::store::retry::Contended;
 use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
 use protocol::version::LATEST;
@@ -16,7 +18,7 @@ use crate::function_request::FunctionRequest;
 use crate::name::Named;
 use crate::page::Page;
 use crate::qualified::{QualifiedFunction, find, refused};
-use crate::record::{TRIES, changed_meanwhile, read};
+use crate::record::{changed_meanwhile, read};
 use crate::sent::Sent;
 use crate::{attached, configuration};
 
@@ -31,7 +33,7 @@ pub(crate) async fn publish_if(
     check: impl Fn(&Versioned<Function>) -> Result<(), Error>,
 ) -> Result<Map<String, Value>, Error> {
     let catalog = context.catalog();
-    for _ in 0..TRIES {
+    retry_on_conflict!(format!("function {}", named.id), {
         let stored = read(context, named).await?;
         check(&stored)?;
         let (space, id) = (context.space.as_str(), named.id.as_str());
@@ -43,8 +45,8 @@ pub(crate) async fn publish_if(
             Err(catalog::Error::Changed { .. }) => {}
             Err(error) => return Err(refused(error, context, named)),
         }
-    }
-    Err(changed_meanwhile())
+    })
+    .map_err(|Contended(_)| changed_meanwhile())
 }
 
 /// Publish a version of a function (AWS Lambda's `PublishVersion`).

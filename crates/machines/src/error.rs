@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
+use config::store::retry::Contended;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +71,12 @@ impl From<config::store::Error> for Error {
         let remedy =
             "try again; `hearth doctor` on a machine of the cluster shows the state of etcd";
         Self::new(ErrorCode::StoreUnavailable, error, remedy)
+    }
+}
+
+impl From<Contended> for Error {
+    fn from(error: Contended) -> Self {
+        Self::new(ErrorCode::StoreUnavailable, error, "try again")
     }
 }
 

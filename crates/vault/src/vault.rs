@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use config::store::retry::STORE_TIMEOUT;
+use config::store::retry::{Contended, STORE_TIMEOUT};
 use config::store::{self, Entry, Epoch, Precondition};
-use config::{Keyring, Store};
+use config::{Keyring, Store, retry_on_conflict};
 use parking_lot::RwLock;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
@@ -28,9 +28,6 @@ mod tests;
 
 /// The key of the record with the wrapped data key.
 pub const RECORD: &str = "vault/key";
-
-/// How often a change of the record is tried while other nodes change it too.
-const ATTEMPTS_MAX: usize = 8;
 
 /// Access to the key that seals the cluster's records, which is read when it is needed; cheap to clone.
 #[derive(Debug, Clone)]
@@ -77,6 +74,12 @@ pub enum Error {
         "the backup's {RECORD} is sealed with a secret that this cluster does not have: add the secret of the exported cluster as a further line to cluster.secret_file of each node, import, and remove the line again"
     )]
     UnknownBackupSecret,
+}
+
+impl From<Contended> for Error {
+    fn from(Contended(key): Contended) -> Self {
+        Self::Store(store::Error::Precondition { key })
+    }
 }
 
 impl Error {
@@ -221,7 +224,7 @@ impl Vault {
     /// stay valid, or else a new one.
     async fn load(&self) -> Result<(DataKey, Entry), Error> {
         let (store, _loading) = (&self.0.store, self.0.loading.lock().await);
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(RECORD, {
             let epoch = store.history().epoch();
             let entry = match self.known() {
                 Some(_) => store.get_within(RECORD, STORE_TIMEOUT).await?,
@@ -237,9 +240,7 @@ impl Vault {
             };
             *self.0.known.write() = Some((key.clone(), epoch));
             return Ok((key, entry));
-        }
-        let key = RECORD.to_owned();
-        Err(store::Error::Precondition { key }.into())
+        })
     }
 
     async fn create_record(&self) -> Result<(), Error> {

@@ -1,6 +1,7 @@
 //! Why a workflow was not started, read or changed.
 
 use config::store::Error as StoreError;
+use config::store::retry::Contended;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 
 use crate::Status;
@@ -45,8 +46,8 @@ pub enum Error {
     #[error("{0}")]
     Full(String),
     /// Concurrent changes of the same execution exhausted the retries.
-    #[error("too many concurrent changes of the same execution")]
-    Contended,
+    #[error(transparent)]
+    Contended(#[from] Contended),
     /// The state machine refused.
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -67,7 +68,7 @@ impl Error {
             | Self::Refused(Refusal::CallbackEnded(_) | Refusal::Ended(_)) => ErrorCode::Conflict,
             Self::Refused(Refusal::Invalid(_) | Refusal::StaleToken) => ErrorCode::InvalidRequest,
             Self::Full(_) => ErrorCode::RateLimited,
-            Self::Contended => ErrorCode::Overloaded,
+            Self::Contended(_) => ErrorCode::Overloaded,
             Self::Failed(failure) => failure.code,
             Self::Store(error) => error.code(),
         }
@@ -87,7 +88,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let component = match error {
             Error::Failed(failure) => return failure,
-            Error::Store(_) | Error::Contended | Error::Full(_) => Component::Store,
+            Error::Store(_) | Error::Contended(_) | Error::Full(_) => Component::Store,
             _ => Component::Gateway,
         };
         Self::new(error.code(), component, error.effect(), error.to_string())

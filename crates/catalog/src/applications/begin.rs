@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::store::retry::pause_after_conflict;
+use config::retry_on_conflict;
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
@@ -18,9 +18,9 @@ use super::plan::{
     Owners, bounded, dropped_functions, has_new_check, has_new_command, record_change,
 };
 use super::{in_field, refused};
-use crate::records::contended;
+use crate::records::describe;
 use crate::versions::{encode, is_unchanged};
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Rules};
+use crate::{Catalog, Change, Error, Rules};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
 
@@ -97,7 +97,7 @@ impl Catalog {
             recovered.boxed().await?;
         }
         let replace = matches!(&request.source, ReleaseSource::Spec(spec) if spec.replace);
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe::<Application>(name.as_str()), {
             let owners = Owners::read(self, (space, name), replace).await?;
             let application = &owners.application;
             if request.mode == ReleaseMode::Apply || self.is_leased(application).await? {
@@ -115,7 +115,6 @@ impl Catalog {
             let prepared = self.prepare_release(&owners, &mut release).boxed().await;
             // Probably another release has begun meanwhile, which the next attempt names.
             if matches!(prepared, Err(Error::Contended(_))) {
-                pause_after_conflict(attempt).await;
                 continue;
             }
             let prepared = prepared?;
@@ -149,9 +148,7 @@ impl Catalog {
                 };
                 return Ok((plan, Some(deploy)));
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<Application>(name.as_str()))
+        })
     }
 
     /// Reads a spec, and resolves its images.

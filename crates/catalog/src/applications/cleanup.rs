@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use config::retry_on_conflict;
 use config::store::Error as StoreError;
-use config::store::retry::pause_after_conflict;
+use config::store::retry::Contended;
 use futures_util::FutureExt;
 use protocol::application::{Application, ApplicationClaim, LIVE_ALIAS, Release};
 use protocol::{
@@ -13,8 +14,8 @@ use protocol::{
 use super::begin::require_unclaimed;
 use super::lease::{Lease, lease_key};
 use super::plan::{Owners, Trigger};
-use crate::records::contended;
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, VersionError, Versioned};
+use crate::records::describe;
+use crate::{Catalog, Change, Error, VersionError, Versioned};
 
 /// How many releases that were in service are kept, with their versions.
 const SERVED_KEPT: usize = 10;
@@ -55,7 +56,7 @@ impl Catalog {
     ) -> Result<(), Error> {
         let recovered = self.recover_application(space.as_str(), name.as_str());
         recovered.await?;
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe::<Application>(name.as_str()), {
             let owners = Owners::read(self, (space, name), false).await?;
             if owners.entry.is_none() {
                 return Err(Error::not_found::<Application>(name));
@@ -79,9 +80,7 @@ impl Catalog {
             if self.commit(change).await?.is_some() {
                 return lease.end().boxed().await;
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<Application>(name.as_str()))
+        })
     }
 
     /// Deletes the applications and releases of a space, but not the records that they made. A release under way stores nothing more.
@@ -196,7 +195,7 @@ impl Lease {
         if catalog.commit_applied(change).await? {
             return Ok(());
         }
-        Err(contended::<Application>(name))
+        Err(Contended(describe::<Application>(name)).into())
     }
 
     async fn clean_up(&self, application: &mut Application) -> Result<(), Error> {

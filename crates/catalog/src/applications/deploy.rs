@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use config::store::retry::pause_after_conflict;
+use config::retry_on_conflict;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use protocol::application::{Application, LIVE_ALIAS, Release, VersionCheck};
@@ -14,9 +14,9 @@ use protocol::{
 
 use super::lease::{Lease, lost_lease};
 use super::plan::{Owners, bounded, dropped_functions, ids_of};
-use crate::records::contended;
+use crate::records::describe;
 use crate::registry::Registry;
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Rules};
+use crate::{Catalog, Change, Error, Rules};
 
 /// How long functions stay after the switch that removed their routes, for nodes that see it later.
 const REMOVAL_DELAY: Duration = Duration::from_secs(1);
@@ -156,7 +156,7 @@ impl Deploy {
     /// Publishes the new versions, and returns the release with them.
     async fn publish(&self) -> Result<Release, Error> {
         let catalog = &self.lease.catalog;
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe::<Application>(self.lease.name.as_str()), {
             let mut release = self.release.clone();
             let (staged, staging) = catalog.stage();
             staged.stage_versions(&mut release).await?;
@@ -164,9 +164,7 @@ impl Deploy {
             if change.transaction.writes.is_empty() || catalog.commit_applied(change).await? {
                 return Ok(release);
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<Application>(self.lease.name.as_str()))
+        })
     }
 
     /// The versions with a check that are not in service, or whose command or check has changed.
@@ -213,7 +211,7 @@ impl Deploy {
             has_served: true,
             ..release.clone()
         };
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe::<Application>(self.lease.name.as_str()), {
             let owners = Owners::read(catalog, place, self.replace).await?;
             let entry = catalog.store.get(&release.key()).await?;
             let entry = entry.ok_or_else(lost_lease)?;
@@ -225,9 +223,7 @@ impl Deploy {
             if catalog.commit_applied(change).await? {
                 return Ok(!dropped_functions(&owners.application, release).is_empty());
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<Application>(self.lease.name.as_str()))
+        })
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::retry::pause_after_conflict;
+use config::retry_on_conflict;
 use config::store::{Entry, Error as StoreError, Precondition};
 use parking_lot::Mutex;
 use protocol::application::Application;
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
 use super::refused;
-use crate::records::contended;
+use crate::records::describe;
 use crate::versioned::parse;
 use crate::versions::encode;
-use crate::{ATTEMPTS_MAX, Catalog, Change, Error, Versioned};
+use crate::{Catalog, Change, Error, Versioned};
 
 const LIFETIME_MS: u64 = 15_000;
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
@@ -90,7 +90,7 @@ impl Lease {
         edit: impl Fn(&mut R) + Send,
     ) -> Result<(), Error> {
         let key = R::key_of(self.space.as_str(), id);
-        for attempt in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(describe::<R>(id), {
             let entry = self.catalog.store.get(&key).await?;
             let entry = entry.ok_or_else(|| Error::not_found::<R>(id))?;
             let mut record = Arc::unwrap_or_clone(Versioned::<R>::expect(&entry)?.record);
@@ -100,9 +100,7 @@ impl Lease {
             if self.catalog.commit(change).await?.is_some() {
                 return Ok(());
             }
-            pause_after_conflict(attempt).await;
-        }
-        Err(contended::<R>(id))
+        })
     }
 
     async fn renew_until_lost(&self) {

@@ -8,20 +8,21 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::retry::pause_after_conflict;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use config::{Revision, retry_on_conflict};
 use protocol::execution::Status;
 use protocol::time::unix_ms;
 use protocol::{Execution, ExecutionId, FunctionId, Qualifier, Space};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use support::Backoff;
 use tokio::time::{Duration, Instant};
 
 use super::{Error, Executions, KEYS, Record, VersionedRecord, count, execution_key};
 
-/// How long a call retries beyond `executions.claim_after` under contention.
-const CONTENDED_MAX: Duration = Duration::from_secs(5);
+/// The pauses of a call while another one with its key queues the execution.
+const QUEUEING_BACKOFF: Backoff =
+    Backoff::capped(Duration::from_micros(500), Duration::from_millis(50));
 
 /// An asynchronous invocation that a client requests.
 #[derive(Debug)]
@@ -108,47 +109,45 @@ impl Executions {
     /// # Cancel safety
     /// Dropping the future may leave a record that no client knows of; the next call with its key claims it, or it is swept.
     pub async fn accept(&self, new: &NewExecution<'_>) -> Result<Accepted, Error> {
-        let begun = Instant::now();
+        let claim_at = Instant::now() + self.settings.claim_after;
         let key = new.key.as_ref().map(|key| key_of(new, key));
         let payload = new
             .key
             .as_ref()
             .map(|key| hex::encode(Sha256::digest(key.payload)));
-        let mut attempt = 0;
-        loop {
+        let mut backoff = QUEUEING_BACKOFF;
+        retry_on_conflict!("the execution with this Idempotency-Key", {
             let lookup = match (&key, &payload) {
-                (Some(key), Some(payload)) => self.look_up_key(new, key, payload).await?,
+                (Some(key), Some(payload)) => loop {
+                    match self.look_up_key(new, key, payload).await? {
+                        KeyLookup::BeingQueued(_) if Instant::now() < claim_at => {}
+                        lookup => break lookup,
+                    }
+                    backoff.sleep().await;
+                },
                 _ => KeyLookup::Free(Precondition::Absent),
             };
             let outcome = match lookup {
                 KeyLookup::Resolved(accepted) => return Ok(accepted),
                 KeyLookup::Free(precondition) => {
                     let key = key.as_ref().zip(payload.as_ref());
-                    self.record(new, key, precondition).await.map(Some)
+                    self.record(new, key, precondition).await
                 }
-                KeyLookup::Removed => Ok(None),
-                KeyLookup::BeingQueued(_) if begun.elapsed() < self.settings.claim_after => {
-                    Ok(None)
-                }
-                KeyLookup::BeingQueued(stored) => self.claim(new.space, *stored).await.map(Some),
+                KeyLookup::Removed => continue,
+                KeyLookup::BeingQueued(stored) => self.claim(new.space, *stored).await,
             };
             match outcome {
-                Ok(Some(claim)) => {
+                Ok(claim) => {
                     let (record, revision) = (claim.record.clone(), claim.revision);
                     self.recent
                         .insert(VersionedRecord { record, revision })
                         .await;
                     return Ok(Accepted::New(Box::new(claim)));
                 }
-                Ok(None) | Err(StoreError::Precondition { .. }) => {}
+                Err(StoreError::Precondition { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
-            if begun.elapsed() > self.settings.claim_after + CONTENDED_MAX {
-                return Err(Error::Contended);
-            }
-            pause_after_conflict(attempt).await;
-            attempt += 1;
-        }
+        })
     }
 
     /// Records that an execution is queued. After that its client may be told that it is accepted.

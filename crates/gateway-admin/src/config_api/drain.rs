@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use config::etcd::MemberHealth;
+use config::retry_on_conflict;
 use gateway_core::{Error, Query, Segments, Shared};
 use http::{StatusCode, Uri};
 use protocol::api::{ClusterNode, DrainRequested, Errors};
@@ -21,8 +22,6 @@ mod tests;
 
 /// How long a member of etcd may take to report, and its host name to resolve.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a drain is tried while other nodes are being drained.
-const ATTEMPTS_MAX: usize = 3;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -63,7 +62,7 @@ pub(super) async fn drain(
     require_node(&nodes, &name)?;
     shared.catalog().require_features([Feature::NodeDrain])?;
     let drains = shared.catalog().drains();
-    for _ in 0..ATTEMPTS_MAX {
+    retry_on_conflict!("the list of drained nodes", {
         let marks = drains.marks().await?;
         let warning = match read_voters(&shared).await {
             Ok(voters) => objection(&name, &nodes, &marks.names, &voters),
@@ -85,10 +84,7 @@ pub(super) async fn drain(
                 warning,
             }));
         }
-    }
-    Err(conflict(
-        "other nodes are being drained at the same time: try again".to_owned(),
-    ))
+    })
 }
 
 /// Let a drained node take work again.

@@ -3,6 +3,7 @@
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
+use config::retry_on_conflict;
 use gateway_core::{AwsKind, Error, Query, Segments};
 use http::StatusCode;
 use protocol::package::LayerVersion;
@@ -14,7 +15,7 @@ use crate::layer_name;
 use crate::permissions::{
     ExpectedRevision, add_statement, document, remove_statement, take_statement,
 };
-use crate::record::{TRIES, changed_meanwhile};
+use crate::record::changed_meanwhile;
 use crate::sent::Sent;
 
 /// Add a statement to the policy of a layer version (AWS Lambda's `AddLayerVersionPermission`).
@@ -142,7 +143,7 @@ async fn change(
     expected: &ExpectedRevision,
     edit: impl Fn(&mut Vec<Value>) -> Result<(), Error>,
 ) -> Result<String, Error> {
-    for _ in 0..TRIES {
+    retry_on_conflict!(format!("the policy of layer {name}"), {
         let stored = read_stored(context, name, version).await?;
         if let Some(id) = &expected.revision_id
             && *id != stored.revision.0.to_string()
@@ -155,7 +156,5 @@ async fn change(
         if let Some(revision) = context.catalog().set_layer_policy(&stored, policy).await? {
             return Ok(revision.0.to_string());
         }
-    }
-    let message = format!("too many concurrent changes of the policy of layer {name}");
-    Err(Error::aws(AwsKind::ResourceConflict, message))
+    })
 }

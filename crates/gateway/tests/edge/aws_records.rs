@@ -1,5 +1,8 @@
-//! AWS Lambda's API on versions and aliases: ARNs, statuses and empty members.
+//! AWS Lambda's API on versions and aliases: ARNs, statuses, empty members and concurrent changes.
 
+use std::sync::atomic::Ordering;
+
+use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use crate::support::{Call, Sandbox};
@@ -134,4 +137,61 @@ async fn placement_survives_updates_and_is_published() {
         let body: Value = serde_json::from_str(sandbox.admin(call).await.text()).unwrap();
         assert_eq!(body.pointer(pointer), Some(&placement), "{body}");
     }
+}
+
+/// Terraform makes ten changes at a time by default.
+#[tokio::test]
+async fn parallel_changes_of_one_function_are_all_stored() {
+    let sandbox = &start().await;
+    assert_eq!(send(sandbox, "POST", "f/versions", &json!({})).await.0, 201);
+    sandbox.node.store.is_slow.store(true, Ordering::SeqCst);
+    let tags = format!("/2017-03-31/tags/{ARN}");
+    let changes = (0..20).flat_map(|number| {
+        let name = format!("n{number}");
+        let statement = json!({"StatementId": name, "Action": "lambda:InvokeFunction", "Principal": "events.amazonaws.com"});
+        let alias = json!({"Name": name, "FunctionVersion": "1"});
+        [
+            (tags.as_str(), json!({"Tags": {name: "value"}})),
+            ("/2015-03-31/functions/f/policy", statement),
+            ("/2015-03-31/functions/f/aliases", alias),
+        ]
+    });
+    stream::iter(changes)
+        .for_each_concurrent(10, |(path, change)| async move {
+            let (status, body) = sandbox.lambda("POST", path, &change).await;
+            assert!(matches!(status, 201 | 204), "{path}: {status} {body}");
+        })
+        .await;
+
+    let function = get(sandbox, "f").await;
+    assert_eq!(function["Tags"].as_object().unwrap().len(), 20);
+    let policy = get(sandbox, "f/policy").await;
+    let policy: Value = serde_json::from_str(policy["Policy"].as_str().unwrap()).unwrap();
+    assert_eq!(policy["Statement"].as_array().unwrap().len(), 20);
+    let aliases = get(sandbox, "f/aliases").await;
+    assert_eq!(aliases["Aliases"].as_array().unwrap().len(), 20);
+}
+
+#[tokio::test]
+async fn change_that_always_conflicts_gets_resource_conflict() {
+    let sandbox = start().await;
+    let store = &sandbox.node.store;
+    store.is_contended.store(true, Ordering::SeqCst);
+    let call = Call::post(&format!("/2017-03-31/tags/{ARN}"), r#"{"Tags":{"a":"b"}}"#);
+    let answer = call.send(sandbox.addresses.functions).await;
+    assert_eq!(answer.status, 409, "{}", answer.text());
+    let kind = answer.header("x-amzn-errortype");
+    assert_eq!(kind, Some("ResourceConflictException"));
+}
+
+#[tokio::test]
+async fn change_whose_answer_was_lost_is_not_repeated() {
+    let sandbox = start().await;
+    let store = &sandbox.node.store;
+    store.loses_answers.store(true, Ordering::SeqCst);
+    // A second attempt would find the alias, and answer 409.
+    let alias = json!({"Name": "dev", "FunctionVersion": "$LATEST"});
+    let (status, body) = send(&sandbox, "POST", "f/aliases", &alias).await;
+    assert_eq!(status, 503, "{body}");
+    assert_eq!(get(&sandbox, "f/aliases/dev").await["Name"], "dev");
 }

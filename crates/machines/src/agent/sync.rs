@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use protocol::ErrorCode;
+use config::retry_on_conflict;
 use protocol::api::EtcdRole;
 use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep};
@@ -16,9 +16,6 @@ use crate::messages::{Request, Response};
 use crate::roster::{Machine, Roster};
 use crate::state::Membership;
 
-/// How often a change is tried while other machines change the roster too.
-const ATTEMPTS_MAX: u32 = 20;
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(20);
 const VOTERS_INTERVAL: Duration = Duration::from_secs(10);
 /// How many machines are asked in one round, besides those with a member of etcd.
 const OTHERS_ASKED_MAX: usize = 3;
@@ -62,7 +59,7 @@ impl Agent {
 
     /// Reads the roster. If etcd has none or an older one, as at the first start or after a restore, it gets this machine's.
     async fn read_roster(&self) -> Result<Stored, Error> {
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!("the list of machines", {
             let state = self.state();
             let own = state.roster();
             match self.store.read().await? {
@@ -79,8 +76,7 @@ impl Agent {
                         .await?
                 }
             };
-        }
-        Err(contended())
+        })
     }
 
     /// Changes the roster in etcd. `change` may be called several times, also with a roster that has its change already.
@@ -88,21 +84,19 @@ impl Agent {
         &self,
         change: impl Fn(&mut Roster) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        for attempt in 1..=ATTEMPTS_MAX {
+        retry_on_conflict!("the list of machines", {
             let stored = self.read_roster().await?;
             let mut roster = stored.roster.clone();
             let outcome = change(&mut roster)?;
             if roster != stored.roster {
                 roster.version += 1;
                 if !self.store.write(&roster, stored.revision).await? {
-                    sleep(support::with_jitter(ATTEMPT_PAUSE * attempt)).await;
                     continue;
                 }
             }
             self.adopt(roster).await?;
             return Ok(outcome);
-        }
-        Err(contended())
+        })
     }
 
     /// Takes over a roster of etcd, with the credentials that it names.
@@ -204,12 +198,4 @@ impl Agent {
         }
         self.change_state(|state| state.is_removed = true).await
     }
-}
-
-fn contended() -> Error {
-    Error::new(
-        ErrorCode::StoreUnavailable,
-        "other machines change the list of machines all the time",
-        "try again",
-    )
 }

@@ -3,11 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use config::retry_on_conflict;
 use config::store::{self, Follower, Precondition, WatchEvent};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
-use super::{ATTEMPTS_MAX, Error, RECORD, Vault, Wrapped, read};
+use super::{Error, RECORD, Vault, Wrapped, read};
 
 /// How long to wait after a failed change of the wraps.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -62,7 +63,7 @@ impl Vault {
     }
 
     pub(super) async fn rewrap(&self) -> Result<(), Error> {
-        for _ in 0..ATTEMPTS_MAX {
+        retry_on_conflict!(RECORD, {
             let (key, entry) = self.load().await?;
             let (wrapped, stored) = (self.wrap(&key), read(&entry)?);
             if stored.wraps.keys().eq(wrapped.wraps.keys()) {
@@ -79,9 +80,7 @@ impl Vault {
                 Err(store::Error::Precondition { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
-        }
-        let key = RECORD.to_owned();
-        Err(store::Error::Precondition { key }.into())
+        })
     }
 
     async fn write_copy(&self, wrapped: &Wrapped) {

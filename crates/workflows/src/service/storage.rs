@@ -1,9 +1,8 @@
 //! Loads executions from the store, and commits their changes: the head at the revision that was read, and one new entry of the log.
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::retry::pause_after_conflict;
 use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::{Revision, retry_on_conflict};
 use protocol::package::Archive;
 use protocol::{ExecutionId, Space};
 use serde::{Deserialize, Serialize};
@@ -15,9 +14,6 @@ use super::{Workflows, keys};
 use crate::event::Event;
 use crate::head::Log;
 use crate::{Error, Head, Refusal, State, Status};
-
-/// How many times a change is tried when the same execution is changed concurrently.
-const ATTEMPTS_MAX: u32 = 24;
 
 /// Larger entries of the log go to the archives.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -79,12 +75,13 @@ impl Workflows {
     ) -> Result<T, Error> {
         let slot = self.cache.slot(space, id);
         let mut cached = slot.loaded.lock().await;
-        let mut conflicts = 0;
-        for attempt in 0..ATTEMPTS_MAX {
+        let mut trusts_cache = read == Read::IfNeeded;
+        retry_on_conflict!(format!("execution {id}"), {
             let (mut loaded, is_current) = match cached.take() {
-                Some(loaded) if attempt == 0 && read == Read::IfNeeded => (loaded, false),
+                Some(loaded) if trusts_cache => (loaded, false),
                 known => (self.load((space, id), known).await?, true),
             };
+            trusts_cache = false;
             let (state, now_ms) = (&mut loaded.state, now_ms());
             let (before, events_len) = (state.head.clone(), state.events.len());
             state.advance(self.rules, now_ms);
@@ -118,12 +115,7 @@ impl Workflows {
             if !matches!(written, Err(Error::Store(StoreError::Precondition { .. }))) {
                 written?;
             }
-            if is_current {
-                pause_after_conflict(conflicts).await;
-                conflicts += 1;
-            }
-        }
-        Err(Error::Contended)
+        })
     }
 
     /// Stores a new execution, unless its id or its name is taken.

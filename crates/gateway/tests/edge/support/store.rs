@@ -13,6 +13,12 @@ use protocol::Effect;
 pub(crate) struct OutageStore {
     store: MemoryStore,
     pub(crate) is_down: AtomicBool,
+    /// Whether commits take time, as on a disk, so that concurrent changes overlap.
+    pub(crate) is_slow: AtomicBool,
+    /// Whether a concurrent change of its records comes before every commit.
+    pub(crate) is_contended: AtomicBool,
+    /// Whether commits are stored, but their answers lost.
+    pub(crate) loses_answers: AtomicBool,
 }
 
 impl OutageStore {
@@ -51,7 +57,24 @@ impl Store for OutageStore {
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
         self.check()?;
-        self.store.commit(transaction).await
+        if self.is_slow.load(Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        if self.is_contended.load(Ordering::SeqCst) {
+            for write in &transaction.writes {
+                if let Some(entry) = self.store.get(write.key()).await? {
+                    self.store.put(&entry.key, entry.value, None).await?;
+                }
+            }
+        }
+        let revision = self.store.commit(transaction).await?;
+        if self.loses_answers.load(Ordering::SeqCst) {
+            return Err(Error::Unavailable {
+                why: "etcd did not answer".to_owned(),
+                effect: Effect::Interrupted,
+            });
+        }
+        Ok(revision)
     }
 
     fn watch(&self, prefix: &str, after: Revision) -> Watch {

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Revision;
 use config::store::{self, Precondition, Store};
+use config::{Revision, retry_on_conflict};
 use protocol::stored::rewrite;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
@@ -15,9 +15,6 @@ use crate::bucket::Timeline;
 use crate::error::Error;
 use crate::record;
 use crate::shares::{Share, Shares};
-
-/// How often a settlement is tried when others change the record meanwhile.
-const TRIES_MAX: usize = 8;
 
 /// How long after a job has stopped waiting its node still counts as having a backlog: the next job follows within this time.
 const BACKLOG_GAP: Duration = Duration::from_millis(20);
@@ -188,7 +185,7 @@ impl ConcurrencyLimit {
         let used = self.usage().used;
         let peak = self.peak.swap(used, Ordering::Relaxed).max(used);
         let max = u64::from(self.max.load(Ordering::Relaxed));
-        for _ in 0..TRIES_MAX {
+        retry_on_conflict!(&self.key, {
             let (mut shares, entry) = self.read(store).await?;
             // Read after the answer, as for a bucket.
             let time = now();
@@ -205,7 +202,12 @@ impl ConcurrencyLimit {
                 true => max,
                 false => self.external_usage() + u64::from(used) + u64::from(waiting),
             };
-            let allowed = shares.fair_share(&self.own_id, max, demand);
+            // Without demand this node leaves the record, so no call may enter by its share while that is written.
+            let allowed = if demand == 0 {
+                0
+            } else {
+                shares.fair_share(&self.own_id, max, demand)
+            };
             // Lowered before the write, so that what is used can only become less meanwhile; raised after it.
             let held = allowed.max(self.external_usage() + u64::from(self.lower_allowed(allowed)));
             let share = Share {
@@ -213,7 +215,7 @@ impl ConcurrencyLimit {
                 demand,
                 at_micros: shares.at_micros,
             };
-            let is_at_rest = demand == 0 && held == allowed;
+            let is_at_rest = demand == 0 && held == 0;
             match is_at_rest {
                 true => shares.nodes.remove(&self.own_id),
                 false => shares.nodes.insert(self.own_id.clone(), share),
@@ -231,13 +233,8 @@ impl ConcurrencyLimit {
                 }
             }
             settling.settled_at = Some(time);
-            let allowed = if is_at_rest { 0 } else { allowed };
             self.set_allowed(allowed, shares.others_need_more(&self.own_id));
             return Ok(is_at_rest);
-        }
-        Err(Error::Contended {
-            key: self.key.clone(),
-            tries: TRIES_MAX,
         })
     }
 

@@ -9,15 +9,8 @@ pub(crate) enum Error {
     #[error(transparent)]
     Store(#[from] store::Error),
     /// Other nodes changed the record at each try.
-    #[error(
-        "the limit {key} could not be settled in {tries} tries: other nodes changed it meanwhile"
-    )]
-    Contended {
-        /// The record's key.
-        key: String,
-        /// How often it was tried.
-        tries: usize,
-    },
+    #[error(transparent)]
+    Contended(#[from] store::retry::Contended),
     /// The record is not what a limit writes.
     #[error("the record {key} is not a limit's")]
     Damaged {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::retry_on_conflict;
 use config::store::{self, Precondition, Store};
 use protocol::stored::rewrite;
 use tokio::sync::Mutex;
@@ -13,9 +14,6 @@ use crate::bucket::{Bucket, Rate, TOKEN, Timeline};
 use crate::error::Error;
 use crate::local_tokens::LocalTokens;
 use crate::record;
-
-/// How often a settlement is tried when others change the bucket meanwhile.
-const TRIES_MAX: usize = 8;
 
 /// The decision of a limit about a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,7 +130,7 @@ impl RateLimit {
         let mut settling = self.settling.lock().await;
         let demand = self.tokens.take_demand();
         let wanted = self.expected(demand, settling.settled_at, now());
-        for _ in 0..TRIES_MAX {
+        retry_on_conflict!(&self.key, {
             let (mut bucket, entry) = self.read(store).await?;
             // Read after the answer, so that this node never takes the bucket's time for later than it is.
             let time = now();
@@ -164,10 +162,6 @@ impl RateLimit {
                     return Err(error.into());
                 }
             }
-        }
-        Err(Error::Contended {
-            key: self.key.clone(),
-            tries: TRIES_MAX,
         })
     }
 

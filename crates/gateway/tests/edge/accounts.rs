@@ -177,6 +177,22 @@ async fn members_reach_own_spaces_and_admins_everything() {
 }
 
 #[tokio::test]
+async fn findings_are_for_admins_only() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let (config, path) = (scene.sandbox.addresses.config, "/v1/cluster/findings");
+    for (token, expected) in [
+        ("", 401),
+        (scene.member.1.token.expose(), 403),
+        (scene.stranger.1.token.expose(), 403),
+        // These reach the handler, which finds no monitor in the sandbox.
+        (scene.admin.1.token.expose(), 404),
+        (OPERATOR, 404),
+    ] {
+        check(config, Call::get(path), token, expected, path).await;
+    }
+}
+
+#[tokio::test]
 async fn foreign_credentials_are_refused_on_every_port() {
     let scene = Scene::start(AuthMode::Required).await;
     let good = scene.member.1.token.expose();

@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
+use support::Disk;
+
 use crate::store::Args;
 
-/// The default of `containers.disk_reserve` is this part of the disk, up to a maximum.
-const RESERVE_PART: u64 = 10;
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
 /// What the records may take on any disk, so that a node that is short of space still has its newest ones.
 const LIMIT_BYTES_MIN: u64 = 4 << 20;
 
@@ -37,12 +36,9 @@ impl SizeLimit {
 
 /// The free space beyond the reserve; `None` if there is no reserve, or the file system reports no size.
 fn room_bytes(file: &Path, reserve_bytes: Option<u64>) -> Option<u64> {
-    let disk = rustix::fs::statvfs(file).ok()?;
-    let size = disk.f_blocks.saturating_mul(disk.f_frsize);
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    let default = (size / RESERVE_PART).min(RESERVE_BYTES_MAX);
-    let reserve = reserve_bytes.unwrap_or(default);
-    (size > 0 && reserve > 0).then_some(free.saturating_sub(reserve))
+    let disk = Disk::of(file).ok()?;
+    let reserve = disk.reserve_bytes(reserve_bytes);
+    (disk.size_bytes > 0 && reserve > 0).then_some(disk.free_bytes.saturating_sub(reserve))
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 
 mod backoff;
 pub mod clock;
+mod disk;
 pub mod failure_log;
 pub mod files;
 
 pub use backoff::{Backoff, with_jitter};
+pub use disk::Disk;

@@ -10,8 +10,8 @@ use futures_util::stream::{self, BoxStream};
 use protocol::image::{Blob, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
-use rustix::fs::{StatVfs, fstatvfs, statvfs};
 use sha2::{Digest as _, Sha256};
+use support::Disk;
 use tokio::io::AsyncReadExt;
 
 use super::peers::{Item, PIECE_BYTES_MAX};
@@ -20,9 +20,6 @@ use crate::Error;
 use crate::directory::{Scratch, entry_name};
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// The default of `containers.disk_reserve` is this part of the disk, up to a maximum.
-const RESERVE_PART: u64 = 10;
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 /// The largest size of a blob in bytes, by the setting that it follows from.
 #[derive(Debug, Clone, Copy)]
@@ -109,11 +106,7 @@ impl BlobWriter {
     fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.size += bytes.len() as u64;
         self.limit.check(self.size)?;
-        check_reserve(
-            &fstatvfs(&self.file).map_err(io::Error::from)?,
-            self.reserve_bytes,
-            0,
-        )?;
+        check_reserve(Disk::of(&self.scratch.path)?, self.reserve_bytes, 0)?;
         self.hasher.update(bytes);
         Ok(self.file.write_all(bytes)?)
     }
@@ -127,21 +120,20 @@ impl Packages {
     pub fn check_room_for_image(&self, bytes: u64) -> Result<(), Error> {
         let args = &self.0.args;
         // The first blob creates the directory.
-        let disk = statvfs(&args.dir).or_else(|_| statvfs(args.dir.parent().unwrap_or(&args.dir)));
+        let disk =
+            Disk::of(&args.dir).or_else(|_| Disk::of(args.dir.parent().unwrap_or(&args.dir)));
         Ok(check_reserve(
-            &disk.map_err(io::Error::from)?,
+            disk?,
             args.disk_reserve_bytes,
             bytes.saturating_mul(2),
         )?)
     }
 }
 
-fn check_reserve(disk: &StatVfs, reserve_bytes: Option<u64>, needed: u64) -> io::Result<()> {
-    let size = disk.f_blocks.saturating_mul(disk.f_frsize);
-    let default = (size / RESERVE_PART).min(RESERVE_BYTES_MAX);
-    let free_min = reserve_bytes.unwrap_or(default).saturating_add(needed);
+fn check_reserve(disk: Disk, reserve_bytes: Option<u64>, needed: u64) -> io::Result<()> {
+    let free_min = disk.reserve_bytes(reserve_bytes).saturating_add(needed);
     // Some file systems report no size.
-    if size > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < free_min {
+    if disk.size_bytes > 0 && disk.free_bytes < free_min {
         let more = if needed > 0 {
             " and twice the image"
         } else {

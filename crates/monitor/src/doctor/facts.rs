@@ -10,6 +10,7 @@ use config::etcd::MemberHealth;
 use protocol::Space;
 use protocol::certificate::CertificateStatus;
 use serde::Deserialize;
+use support::Disk;
 
 #[derive(Debug)]
 pub(super) struct Facts<'a> {
@@ -88,14 +89,6 @@ pub(super) struct DeadPeer {
     pub(super) has_drained: bool,
     /// Whether its peer port was probed and accepted a TCP connection.
     pub(super) accepts_tcp: bool,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Disk {
-    pub(super) size_bytes: u64,
-    pub(super) free_bytes: u64,
-    /// `None` if the file system creates inodes as it needs them.
-    pub(super) free_inodes: Option<u64>,
 }
 
 #[derive(Debug)]

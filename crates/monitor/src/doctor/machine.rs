@@ -7,11 +7,12 @@ use std::sync::Arc;
 use config::Settings;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use support::Disk;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::TIME_MAX;
-use super::facts::{Certificate, Disk};
+use super::facts::Certificate;
 
 /// Measures the disk of the data directory, and reads the certificates that the settings name.
 pub(super) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<Certificate>) {
@@ -24,12 +25,7 @@ pub(super) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<
 }
 
 fn disk(dir: &Path) -> Result<Disk, String> {
-    let disk = rustix::fs::statvfs(dir).map_err(|error| error.to_string())?;
-    Ok(Disk {
-        size_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
-        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
-        free_inodes: (disk.f_files > 0).then_some(disk.f_favail),
-    })
+    Disk::of(dir).map_err(|error| error.to_string())
 }
 
 fn certificates(settings: &Settings) -> Vec<Certificate> {

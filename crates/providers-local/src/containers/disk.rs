@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytesize::ByteSize;
 use futures_util::future::join_all;
-use nix::sys::statvfs::statvfs;
+use support::Disk;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::contract::exit::out_of_disk;
@@ -30,13 +30,6 @@ pub(crate) trait DiskUser: Send + Sync {
     async fn is_removed(&self) -> bool;
 }
 
-/// The disk of the containers.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Disk {
-    size_bytes: u64,
-    free_bytes: u64,
-}
-
 /// How often the free space is read, which is one system call.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The least time between two measurements of the containers, and the time while the free space does not change.
@@ -49,9 +42,6 @@ const SHORT_PAUSE_FACTOR: u32 = 2;
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// How long to wait for the space of killed containers before others are killed too.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The default reserve is this part of the disk, up to a maximum.
-const RESERVE_PART: u64 = 10;
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
 /// A container that wrote less is not why the disk is short.
 const CULPRIT_BYTES_MIN: u64 = 4 << 20;
 /// With less free space, a container may find no room for its own directories.
@@ -59,36 +49,18 @@ const FULL_BYTES: u64 = 1 << 20;
 /// A free inode counts as this much space, the usual ratio of ext4.
 const INODE_BYTES: u64 = 16 << 10;
 
-impl Disk {
-    /// The disk that has this directory.
-    #[allow(
-        clippy::useless_conversion,
-        reason = "the types differ between systems"
-    )]
-    pub(crate) fn of(dir: &Path) -> Option<Self> {
-        let disk = statvfs(dir).ok()?;
-        let block_bytes = u64::from(disk.fragment_size());
-        let by_inodes = match disk.files() {
-            // The file system creates inodes as it needs them.
-            0 => u64::MAX,
-            _ => u64::from(disk.files_available()).saturating_mul(INODE_BYTES),
-        };
-        Some(Self {
-            size_bytes: u64::from(disk.blocks()).saturating_mul(block_bytes),
-            free_bytes: by_inodes
-                .min(u64::from(disk.blocks_available()).saturating_mul(block_bytes)),
-        })
+/// Measures the disk that has this directory. A lack of inodes counts as a lack of space.
+pub(crate) fn measure(dir: &Path) -> Option<Disk> {
+    let mut disk = Disk::of(dir).ok()?;
+    if let Some(inodes) = disk.free_inodes {
+        disk.free_bytes = disk.free_bytes.min(inodes.saturating_mul(INODE_BYTES));
     }
+    Some(disk)
+}
 
-    /// Whether it has too little space or too few inodes for another container.
-    pub(crate) fn is_full(self) -> bool {
-        self.size_bytes > 0 && self.free_bytes < FULL_BYTES
-    }
-
-    fn reserve_bytes(self, setting: Option<ByteSize>) -> u64 {
-        let default = (self.size_bytes / RESERVE_PART).min(RESERVE_BYTES_MAX);
-        setting.map_or(default, |size| size.as_u64())
-    }
+/// Whether the disk of this directory has too little space or too few inodes for another container.
+pub(crate) fn is_full(dir: &Path) -> bool {
+    measure(dir).is_some_and(|disk| disk.size_bytes > 0 && disk.free_bytes < FULL_BYTES)
 }
 
 /// Enforces the limits and the reserve for ever. `disk` gives `None` if the node cannot see the disk; then only the limits hold.
@@ -97,6 +69,7 @@ pub(crate) async fn enforce<C: DiskUser>(
     disk: impl Fn() -> Option<Disk>,
     containers: impl Fn() -> Vec<C>,
 ) {
+    let reserve = reserve.map(|size| size.as_u64());
     let (mut measured_at, mut free_before) = (Instant::now(), None);
     let mut last_durations = [Duration::ZERO; 2];
     loop {
@@ -230,6 +203,7 @@ mod tests {
             Some(Disk {
                 size_bytes: 1000 << 20,
                 free_bytes: (1000 - used_mb) << 20,
+                free_inodes: None,
             })
         };
         let enforced = timeout(PAUSE_MAX, enforce(None, disk, running)).await;

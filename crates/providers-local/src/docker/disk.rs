@@ -11,7 +11,7 @@ use protocol::InstanceId;
 
 use super::Docker;
 use super::engine::CallError;
-use crate::containers::disk::{self, Disk, DiskUser};
+use crate::containers::disk::{self, DiskUser};
 
 struct DiskUse {
     docker: Docker,
@@ -25,7 +25,7 @@ pub(super) async fn enforce(docker: Docker) {
     let current_disk = || {
         // A node in a container does not see the engine's directory, but its own is usually a volume in it.
         let dir = shared.engine.local_dir()?;
-        Disk::of(dir).or_else(|| Disk::of(&shared.setup.data_dir))
+        disk::measure(dir).or_else(|| disk::measure(&shared.setup.data_dir))
     };
     let containers = || {
         let limits = shared.instances.disk_limits().into_iter();

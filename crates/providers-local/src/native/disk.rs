@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 
 use super::Native;
 use super::background::blocking;
-use crate::containers::disk::{self, Disk, DiskUser};
+use crate::containers::disk::{self, DiskUser};
 
 /// The containers whose program runs.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ pub(super) async fn enforce(native: Native) {
     let shared = &native.0;
     let enforcing = disk::enforce(
         shared.setup.containers.disk_reserve,
-        || Disk::of(shared.runtime.dir()),
+        || disk::measure(shared.runtime.dir()),
         || {
             shared
                 .disk_users

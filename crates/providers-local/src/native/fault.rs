@@ -4,12 +4,12 @@ use container::Runtime;
 
 use super::start_error;
 use crate::Error;
-use crate::containers::disk::Disk;
+use crate::containers::disk;
 
 /// Blames the node only if its disk is full or it cannot build an empty container either. The kernel's error does not tell: an image
 /// can cause most of them, such as "read-only file system" with a link into a read-only mount. Blocks for milliseconds.
 pub(super) fn classify(runtime: &Runtime, error: &container::Error) -> Error {
-    let is_disk_full = || Disk::of(runtime.dir()).is_some_and(Disk::is_full);
+    let is_disk_full = || disk::is_full(runtime.dir());
     classify_with(error, is_disk_full, || runtime.check())
 }
 

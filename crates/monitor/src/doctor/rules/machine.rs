@@ -9,8 +9,6 @@ use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::{Certificate, Facts};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// The default of `containers.disk_reserve` is a tenth of the disk, and at most this.
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
 /// Less than this counts as full, whatever the reserve.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 const FREE_INODES_MIN: u64 = 1_000;
@@ -33,9 +31,8 @@ pub(super) fn disk(facts: &Facts<'_>) -> Outcome {
         let state = format!("has fewer than {FREE_INODES_MIN} free inodes");
         return found(Error, state, remedy);
     }
-    let default = (disk.size_bytes / 10).min(RESERVE_BYTES_MAX);
     let setting = facts.settings.containers.disk_reserve;
-    let reserve = setting.map_or(default, |size| size.as_u64());
+    let reserve = disk.reserve_bytes(setting.map(|size| size.as_u64()));
     let needed = reserve.max(FREE_BYTES_MIN);
     if disk.free_bytes >= needed.saturating_mul(2) {
         return Some(Vec::new());

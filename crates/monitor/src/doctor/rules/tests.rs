@@ -6,10 +6,11 @@ use config::Settings;
 use config::etcd::{MemberHealth, MemberStatus};
 use config::settings::{AuthMode, SignUp};
 use protocol::certificate::{CertificateSource, CertificateState, CertificateStatus};
+use support::Disk;
 
 use super::*;
 use crate::doctor::facts::Reach::{Open, Refused, Silent};
-use crate::doctor::facts::{Backup, Certificate, DeadPeer, Disk, Etcd, LivePeer, WorkflowQuota};
+use crate::doctor::facts::{Backup, Certificate, DeadPeer, Etcd, LivePeer, WorkflowQuota};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const NOW_MS: u64 = 20_000 * DAY_MS;

@@ -1,13 +1,14 @@
 //! Checks the dependencies of our crates with `cargo metadata`: they only point left, and certain third-party crates may only be
-//! used by their owners.
+//! used by their owners. Also checks that one crate builds all HTTP clients.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 /// Our crates from left to right: each may depend on those in earlier groups, but not on those in its own.
 const GROUPS: &[&[&str]] = &[
-    &["protocol", "sigv4", "test-servers"],
+    &["protocol", "sigv4", "http-client", "test-servers"],
     &["support"],
     &["config", "http1"],
     &[
@@ -59,7 +60,7 @@ const NEVER: &[(&str, &str)] = &[
 
 /// The allowed dependencies of our crates outside that order.
 const BESIDE: &[(&str, &[&str])] = &[
-    ("cli", &["protocol", "scaling", "support"]),
+    ("cli", &["protocol", "scaling", "support", "http-client"]),
     (
         "providers-local",
         &[
@@ -76,7 +77,14 @@ const BESIDE: &[(&str, &[&str])] = &[
     ),
     (
         "providers-remote",
-        &["protocol", "support", "config", "http1", "providers"],
+        &[
+            "protocol",
+            "support",
+            "config",
+            "http1",
+            "http-client",
+            "providers",
+        ],
     ),
     (
         "cluster-tests",
@@ -114,6 +122,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         "seccompiler",
         &["container-runtime", "fuzz", "cluster-tests"],
     ),
+    ("webpki-root-certs", &["http-client"]),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
     ("etcd-client", &["config", "queue", "machines"]),
@@ -249,6 +258,42 @@ fn only_node_enables_backend_features() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Any other client would have its own rules for the proxy, for users' URLs and for root certificates.
+#[test]
+fn only_http_client_builds_clients() {
+    let constructors = [
+        "Client::builder",
+        "Client::new()",
+        "Client::default",
+        "ClientBuilder::new",
+        "ClientBuilder::default",
+        "reqwest::get",
+        "blocking::get",
+        "oci_client::Client",
+        "oci_client::client",
+    ];
+    let exempt = ["http-client", "cluster-tests", "benchmark"];
+    let metadata = metadata();
+    let mut paths: Vec<_> = workspace(&metadata)
+        .filter(|package| !exempt.contains(&package.name.as_str()))
+        .filter(|package| package.dependencies.iter().any(|it| it.name == "reqwest"))
+        .map(|package| package.manifest_path.with_file_name("src"))
+        .collect();
+    assert!(!paths.is_empty());
+    while let Some(path) = paths.pop() {
+        if matches!(path.file_stem(), Some("tests" | "system")) {
+            continue;
+        }
+        if let Ok(entries) = path.read_dir_utf8() {
+            paths.extend(entries.map(|entry| entry.unwrap().into_path()));
+        } else if path.extension() == Some("rs") {
+            let text = fs::read_to_string(&path).unwrap();
+            let found = constructors.iter().find(|name| text.contains(**name));
+            assert_eq!(found, None, "{path} must use http_client::build");
+        }
+    }
 }
 
 fn may_name(name: &str, dependency: &str) -> bool {

@@ -32,6 +32,7 @@ mod membership;
 mod misbehaving;
 mod move_to_etcd;
 mod node_loss;
+mod outgoing_proxy;
 mod queue_etcd;
 mod queue_nats;
 mod routing;

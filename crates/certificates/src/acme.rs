@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
+use http_client::{ChosenBy, proxy_for};
 use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeStatus, ChallengeType,
     Error, HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
@@ -136,7 +137,12 @@ fn other(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
 
 /// An error with its causes, since only the last one says what to correct.
 fn failed_request(error: reqwest::Error) -> Error {
-    let mut text = format!("the authority cannot be reached: {error}");
+    let mut text = match error.url().and_then(proxy_for) {
+        Some(proxy) => {
+            format!("the authority cannot be reached through the proxy {proxy}: {error}")
+        }
+        None => format!("the authority cannot be reached: {error}"),
+    };
     let mut source = error.source();
     while let Some(cause) = source {
         text = format!("{text}: {cause}");
@@ -150,24 +156,14 @@ struct Client(reqwest::Client);
 
 impl Client {
     fn new(settings: &AcmeSettings) -> Result<Self, reqwest::Error> {
-        let builder = || {
-            reqwest::Client::builder()
-                .no_proxy()
-                .https_only(true)
-                .redirect(reqwest::redirect::Policy::none())
-                .timeout(REQUEST_TIMEOUT)
-        };
-        if let Some(pem) = &settings.directory_ca {
-            let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes())?;
-            return builder().tls_certs_only(roots).build().map(Self);
-        }
-        // The first fails on a machine without a certificate store.
-        let client = builder().build().or_else(|_| {
-            let roots = webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter();
-            let roots = roots.filter_map(|root| reqwest::Certificate::from_der(root).ok());
-            builder().tls_certs_only(roots).build()
-        });
-        client.map(Self)
+        http_client::build(&ChosenBy::Operator, |mut builder| {
+            if let Some(pem) = &settings.directory_ca {
+                let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes())?;
+                builder = builder.tls_certs_only(roots);
+            }
+            let builder = builder.https_only(true).timeout(REQUEST_TIMEOUT);
+            builder.build().map(Self)
+        })
     }
 }
 

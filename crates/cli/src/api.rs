@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use http_client::{ChosenBy, proxy_for};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, Response};
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,8 @@ const WARNING: &str = "x-hearth-warning";
 
 /// hyper's message for a response that does not begin with `HTTP/`, such as the alert of a TLS server.
 const NOT_HTTP: &str = "invalid HTTP version parsed";
+
+const PROXY_HINT: &str = "check the proxy in HTTPS_PROXY, HTTP_PROXY or ALL_PROXY, or list the node's host in NO_PROXY to connect directly";
 
 /// A client for one API of a cluster.
 #[derive(Debug)]
@@ -204,7 +207,7 @@ impl Api {
     /// A client for the config API of the options.
     ///
     /// # Errors
-    /// When the options name another cluster, the token file or the certificates cannot be used, or the system's trust roots cannot be loaded for an `https` URL.
+    /// When the options name another cluster, or the token file or the certificates cannot be used.
     pub(crate) fn config(options: &Options) -> Result<Self, Failure> {
         address::check(options, Endpoint::Config)?;
         Self::new(options, Endpoint::Config, &options.api)
@@ -268,29 +271,28 @@ impl Api {
             (_, Some(limit)) => FAILOVER_TIMEOUT.min(limit / 2),
             (_, None) => FAILOVER_TIMEOUT,
         };
-        let mut builder = reqwest::Client::builder()
-            .user_agent(concat!("hearth/", env!("CARGO_PKG_VERSION")))
-            .default_headers(headers)
-            .connect_timeout(connect_timeout)
-            // An invocation may run for hours. Only keepalive detects that the node's machine has gone.
-            .tcp_keepalive(Duration::from_secs(15))
-            // The APIs never redirect, and a token must not be sent to the target of another server's redirect.
-            .redirect(reqwest::redirect::Policy::none());
-        builder = match (&options.ca_file, &options.trust) {
-            (Some(path), _) => Certificates::read(path)?.trust(builder),
-            // Otherwise reqwest loads the trust roots for `http` too, and fails on a system that has none.
-            _ if bases.iter().all(|base| base.scheme() == "http") => builder.tls_certs_only([]),
-            (None, Trust::System) => builder,
-            (None, Trust::Authority(authority)) => authority.trust(builder),
-            (None, Trust::Pinned(own)) => {
-                builder.tls_backend_preconfigured(pinned::client_config(own))
-            }
-            (None, Trust::Unverified) => builder.tls_danger_accept_invalid_certs(true),
-        };
-        if is_loopback(base) {
-            builder = builder.no_proxy();
-        }
-        let http = builder.build().map_err(|error| {
+        let ca_file = options.ca_file.as_deref();
+        let authorities = ca_file.map(Certificates::read).transpose()?;
+        let http = http_client::build(&ChosenBy::Operator, |builder| {
+            let builder = match (&authorities, &options.trust) {
+                (Some(authorities), _) => authorities.trust(builder),
+                // Otherwise reqwest takes the time to load the system's roots for `http` too.
+                _ if bases.iter().all(|base| base.scheme() == "http") => builder.tls_certs_only([]),
+                (None, Trust::System) => builder,
+                (None, Trust::Authority(authority)) => authority.trust(builder),
+                (None, Trust::Pinned(own)) => {
+                    builder.tls_backend_preconfigured(pinned::client_config(own))
+                }
+                (None, Trust::Unverified) => builder.tls_danger_accept_invalid_certs(true),
+            };
+            builder
+                .default_headers(headers.clone())
+                .connect_timeout(connect_timeout)
+                // An invocation may run for hours. Only keepalive detects that the node's machine has gone.
+                .tcp_keepalive(Duration::from_secs(15))
+                .build()
+        });
+        let http = http.map_err(|error| {
             Failure::new(
                 Exit::Unreachable,
                 format!("cannot set up a connection to {base}: {}", cause(&error)),
@@ -379,7 +381,7 @@ impl Api {
 
     /// The failure of a connection that broke during a response.
     fn lost(&self, base: &Url, error: &reqwest::Error) -> Failure {
-        let name = self.endpoint.name();
+        let (name, base) = (self.endpoint.name(), with_proxy(base));
         Failure::new(
             Exit::Unreachable,
             format!(
@@ -391,7 +393,7 @@ impl Api {
 
     /// The failure of an API that did not respond in time.
     pub(crate) fn no_answer(&self) -> Failure {
-        let (name, base) = (self.endpoint.name(), self.base());
+        let (name, base) = (self.endpoint.name(), with_proxy(&self.base()));
         Failure::new(
             Exit::Unreachable,
             format!("no response from the {name} at {base}"),
@@ -411,7 +413,7 @@ impl Api {
     }
 
     async fn read(&self, mut response: Response, method: &Method) -> Result<Answer, Failure> {
-        let asked = format!("{method} {}", response.url());
+        let asked = format!("{method} {}", with_proxy(response.url()));
         let status = response.status();
         let headers = std::mem::take(response.headers_mut());
         let mut body = Vec::new();
@@ -440,7 +442,7 @@ impl Api {
 
     fn unreachable(&self, base: &Url, error: &reqwest::Error) -> Failure {
         if cause(error) == NOT_HTTP {
-            let name = self.endpoint.name();
+            let (name, base) = (self.endpoint.name(), with_proxy(base));
             let message = format!("{base} does not respond with HTTP, so it is not the {name}");
             return Failure::new(Exit::Unreachable, message)
                 .hint("it may be a node's port for peers, or a proxy that needs an https:// URL")
@@ -452,12 +454,23 @@ impl Api {
                 .hint("the request may have been carried out; check before you send it again");
         }
         let (name, option) = (self.endpoint.name(), self.endpoint.option());
-        Failure::new(
-            Exit::Unreachable,
-            format!("cannot reach the {name} at {base}: {}", cause(error)),
-        )
-        .hint(self.endpoint.connect_hint(base, &cause(error)))
-        .hint(format!("select another node with {option}"))
+        let (target, cause) = (with_proxy(base), cause(error));
+        let message = format!("cannot reach the {name} at {target}: {cause}");
+        let mut failure = Failure::new(Exit::Unreachable, message);
+        if proxy_for(base).is_some() {
+            failure = failure.hint(PROXY_HINT);
+        }
+        failure
+            .hint(self.endpoint.connect_hint(base, &cause))
+            .hint(format!("select another node with {option}"))
+    }
+}
+
+/// A URL for a message, with the proxy if there is one: the fault may be the proxy's.
+fn with_proxy(url: &Url) -> String {
+    match proxy_for(url) {
+        Some(proxy) => format!("{url} through the proxy {proxy}"),
+        None => url.to_string(),
     }
 }
 
@@ -470,7 +483,7 @@ fn cause(error: &reqwest::Error) -> String {
     deepest.to_string()
 }
 
-/// Whether the host is a loopback name or address, for which no proxy is used.
+/// Whether the host is a loopback name or address.
 pub(crate) fn is_loopback(url: &Url) -> bool {
     match url.host() {
         Some(url::Host::Domain(name)) => name == "localhost" || name.ends_with(".localhost"),

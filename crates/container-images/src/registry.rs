@@ -2,22 +2,27 @@
 
 mod client;
 mod download;
+mod response;
 mod retries;
 mod token;
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
-use oci_client::errors::{OciDistributionError, OciErrorCode};
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Reference, RegistryOperation};
+use oci_client::Reference;
+use parking_lot::Mutex;
+use reqwest::Response;
+use reqwest::header::{ACCEPT, RANGE};
+use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
-use self::client::Clients;
+use self::client::Client;
+use self::response::RequestError;
 use self::retries::Retries;
+use self::token::Authorization;
 use crate::Error;
 use crate::blob::blocking;
 use crate::digest::Digest;
@@ -32,9 +37,10 @@ const MANIFEST_TYPES: [&str; 4] = [
 
 /// An authenticated client for one image. It repeats requests that fail for a temporary reason.
 pub struct Registry {
-    clients: Clients,
+    client: Client,
     reference: Reference,
     credentials: Credentials,
+    authorization: Mutex<Authorization>,
     timeout: Duration,
 }
 
@@ -75,28 +81,29 @@ impl Registry {
             .map(|text| Digest::try_from(text.to_owned()))
             .transpose()?;
         let (image, timeout, options) = (image.to_owned(), options.timeout, options.clone());
-        let (reference, clients) = blocking(move || {
+        let (reference, client) = blocking(move || {
             let mut reference = manifest::parse_reference(&image)?;
             if let Some(digest) = digest {
                 reference = reference.clone_with_digest(digest.to_string());
             }
-            let clients = client::build(&reference, &options)?;
-            Ok((reference, clients))
+            let client = client::build(&reference, &options)?;
+            Ok((reference, client))
         })
         .await?;
         let registry = Self {
-            clients,
+            client,
             reference,
             credentials,
+            authorization: Mutex::new(Authorization::None),
             timeout,
         };
         let mut retries = Retries::of_lookup();
         while let Err(error) = registry.renew_token().await {
             // Like Docker, this does not wait for a host that cannot be reached at all. The caller may have another source.
-            if matches!(&error, OciDistributionError::RequestError(error) if error.is_connect()) {
-                return Err(classify(&error));
+            if matches!(&error, RequestError::Transport(error) if error.is_connect()) {
+                return Err(error.classify());
             }
-            retries.pause(classify(&error)).await?;
+            retries.pause(error.classify()).await?;
         }
         Ok(registry)
     }
@@ -138,54 +145,65 @@ impl Registry {
     }
 
     async fn manifest(&self, reference: &Reference) -> Result<(Digest, Manifest), Error> {
-        let (client, auth) = (&self.clients.oci, self.auth());
         let mut retries = Retries::of_lookup();
         let json = loop {
-            // The client verifies a manifest that was requested by its digest.
-            let request = client.pull_manifest_raw(reference, &auth, &MANIFEST_TYPES);
-            match call(self.timeout, request).await {
-                Ok((json, _)) => break json,
+            match call(self.timeout, self.request_manifest(reference)).await {
+                Ok(json) => break json,
                 Err(error) => retries.recover(self, error).await?,
             }
         };
-        manifest::check_size("the manifest", json.len() as u64)?;
         Ok((Digest::of(&json), manifest::parse("the manifest", &json)?))
+    }
+
+    /// Verifies the manifest against the digest that was requested, and the one that the registry states.
+    async fn request_manifest(&self, reference: &Reference) -> Result<Vec<u8>, RequestError> {
+        let name = reference.digest().or_else(|| reference.tag());
+        let response = self.get("manifests", name.unwrap_or("latest"), 0).await?;
+        let header = response.headers().get("docker-content-digest").cloned();
+        let json = response::read("the manifest", response).await?;
+        let stated = header.as_ref().and_then(|value| value.to_str().ok());
+        let stated = stated.filter(|digest| !digest.is_empty());
+        let mut digests = reference.digest().into_iter().chain(stated);
+        if let Some(digest) = digests.find(|digest| !has_digest(&json, digest)) {
+            let why = format!("the manifest does not match its digest {digest:.140}");
+            return Err(Error::Invalid(why).into());
+        }
+        Ok(json)
+    }
+
+    /// Requests one of the repository's `manifests` or `blobs`, from the byte at `offset`.
+    async fn get(&self, kind: &str, name: &str, offset: usize) -> Result<Response, RequestError> {
+        let (Client { http, origin }, repository) = (&self.client, self.reference.repository());
+        let mut request = http.get(format!("{origin}/v2/{repository}/{kind}/{name}"));
+        request = match &*self.authorization.lock() {
+            Authorization::None => request,
+            Authorization::Basic(user, password) => request.basic_auth(user, Some(password)),
+            Authorization::Bearer(token) => request.bearer_auth(token),
+        };
+        if offset > 0 {
+            request = request.header(RANGE, format!("bytes={offset}-"));
+        }
+        let request = request.header(ACCEPT, MANIFEST_TYPES.join(", "));
+        let response = request.send().await?;
+        if !matches!(response.status().as_u16(), 200 | 206) {
+            return Err(response::failure(response).await);
+        }
+        Ok(response)
     }
 
     async fn log_in(&self) -> Result<(), Error> {
         let mut retries = Retries::of_lookup();
         while let Err(error) = self.renew_token().await {
-            retries.pause(classify(&error)).await?;
+            retries.pause(error.classify()).await?;
         }
         Ok(())
     }
 
-    /// Gives the client a new token, if the registry uses tokens.
-    async fn renew_token(&self) -> Result<(), OciDistributionError> {
-        let (client, reference) = (&self.clients.oci, &self.reference);
-        let request = token::request(&self.clients, reference, &self.credentials);
-        let Some(token) = call(self.timeout, request).await? else {
-            return Ok(());
-        };
-        // Once it takes the token for expired, the client logs in with what it stored first. It cannot use an identity token.
-        if !matches!(self.credentials, Credentials::IdentityToken(_)) {
-            let auth = self.auth();
-            client
-                .store_auth_if_needed(reference.resolve_registry(), &auth)
-                .await;
-        }
-        let bearer = RegistryAuth::Bearer(token);
-        let stored = client.auth(reference, &bearer, RegistryOperation::Pull);
-        call(self.timeout, stored).await.map(drop)
-    }
-
-    fn auth(&self) -> RegistryAuth {
-        match &self.credentials {
-            Credentials::Password(user, password) => {
-                RegistryAuth::Basic(user.clone(), password.clone())
-            }
-            Credentials::Anonymous | Credentials::IdentityToken(_) => RegistryAuth::Anonymous,
-        }
+    async fn renew_token(&self) -> Result<(), RequestError> {
+        let request = token::request(&self.client, &self.reference, &self.credentials);
+        let authorization = call(self.timeout, request).await?;
+        *self.authorization.lock() = authorization;
+        Ok(())
     }
 }
 
@@ -203,56 +221,20 @@ impl fmt::Debug for Credentials {
 
 async fn call<T>(
     timeout: Duration,
-    request: impl Future<Output = Result<T, OciDistributionError>>,
-) -> Result<T, OciDistributionError> {
+    request: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, RequestError> {
     let answered = tokio::time::timeout(timeout, Box::pin(request)).await;
     answered.unwrap_or_else(|_| {
-        let why = format!("it did not answer within {timeout:?} (docker.resolve_timeout)");
-        Err(io::Error::new(io::ErrorKind::TimedOut, why).into())
+        let why = format!("the request to the registry failed: it did not answer within {timeout:?} (docker.resolve_timeout)");
+        Err(Error::Unavailable(why).into())
     })
 }
 
-/// Whether a later request may get another status. 416 refuses only the continuation of a download.
-fn is_temporary(status: u16) -> bool {
-    matches!(status, 408 | 416 | 429 | 500..)
-}
-
-/// Quotes no body but a registry's own errors: a user chooses the host, and must not read other services through the node.
-fn classify(error: &OciDistributionError) -> Error {
-    use OciDistributionError as Oci;
-    match error {
-        Oci::AuthenticationFailure(_) | Oci::UnauthorizedError { .. } => Error::NotFound(
-            "the registry denied access (unauthorized); check the name, and the credentials in docker.registries or docker.credentials_file".into(),
-        ),
-        Oci::RegistryError { envelope, .. } => {
-            let first = envelope.errors.first();
-            let message = first.map_or("an error", |error| &error.message);
-            let why = format!("the registry answered: {message:.300}");
-            match first.map(|error| &error.code) {
-                Some(OciErrorCode::Other(code)) if code == "FORBIDDEN" => Error::NotFound(why),
-                // The client drops the status, so a code outside the specification may stand for a rate limit.
-                None | Some(OciErrorCode::Toomanyrequests | OciErrorCode::Other(_)) => Error::Unavailable(why),
-                _ => Error::NotFound(why),
-            }
-        }
-        Oci::ServerError { code, .. } => {
-            let why = format!("the registry answered with status {code}");
-            if is_temporary(*code) {
-                Error::Unavailable(why)
-            } else {
-                Error::NotFound(why)
-            }
-        }
-        Oci::DigestError(error) => Error::Invalid(format!("the download does not match its digest ({error})")),
-        Oci::RegistryTokenDecodeError(_) => Error::Unavailable("the registry's token is malformed".into()),
-        error => Error::Unavailable(format!("the request to the registry failed: {}", root_cause(error))),
+fn has_digest(bytes: &[u8], digest: &str) -> bool {
+    match digest.split_once(':') {
+        Some(("sha256", hash)) => hex::encode(Sha256::digest(bytes)) == hash,
+        Some(("sha384", hash)) => hex::encode(Sha384::digest(bytes)) == hash,
+        Some(("sha512", hash)) => hex::encode(Sha512::digest(bytes)) == hash,
+        _ => false,
     }
-}
-
-/// The outer errors only repeat the URL, which may be signed.
-fn root_cause(mut error: &dyn std::error::Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }

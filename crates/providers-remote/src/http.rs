@@ -3,7 +3,6 @@
 
 pub(crate) mod client;
 pub(crate) mod endpoints;
-mod outbound;
 mod outlier;
 mod plain;
 mod post;
@@ -20,6 +19,7 @@ use bytes::Bytes;
 use config::settings::CloudSettings;
 use config::settings::HttpSettings;
 use futures_util::FutureExt;
+use http_client::{Forbidden, USER_AGENT};
 use http1::{AnswerOptions, Bounds, RetryHints};
 use protocol::function::Provider;
 use protocol::invocation::{AnswerRule, Body, Call, Headers, RedirectRule};
@@ -40,11 +40,8 @@ use providers::headers::{EventHeaders, status_failure, timeout_error};
 use providers::{HeaderSecrets, Start};
 
 pub use self::client::BuildError;
-pub use self::outbound::{OutboundPolicy, OwnAddresses};
 pub use self::post::{Notification, Poster};
-
-/// The `User-Agent` of requests that have no other.
-const USER_AGENT: &str = concat!("hearth/", env!("CARGO_PKG_VERSION"));
+pub use http_client::OutboundPolicy;
 
 /// Authenticates calls of a platform's webhooks, and recognizes the platform's refusals.
 #[async_trait]
@@ -427,6 +424,11 @@ fn url_of(function: &Function) -> Result<Url, Error> {
     };
     let parsed = Url::parse(url);
     parsed.map_err(|error| unreachable(format!("its url is invalid: {error}")))
+}
+
+fn forbidden(refusal: &Forbidden) -> Error {
+    let why = refusal.to_string();
+    Error::Forbidden { why }
 }
 
 /// The error of a call that was not sent.

@@ -12,13 +12,13 @@ use log_store::{FunctionKey, Line, LineBatch, LineSink};
 use metrics::Counter;
 use opentelemetry::InstrumentationScope;
 use opentelemetry::logs::{AnyValue, LogRecord, Logger, LoggerProvider};
-use opentelemetry_otlp::{Protocol, WithExportConfig};
+use opentelemetry_otlp::{Protocol, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::logs::{LogBatch, LogExporter, SdkLogRecord, SdkLogger, SdkLoggerProvider};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::otlp::{origin, resource, standard_endpoint};
+use super::otlp::{client, origin, resource, standard_endpoint};
 
 /// The size of the queue up to which it takes any batch, and a small one. The reserve is for functions that write little.
 const ANY_BYTES_MAX: usize = 12 << 20;
@@ -90,6 +90,7 @@ fn start_worker(settings: &Settings, endpoint: &str) -> anyhow::Result<LogQueue>
     let collector = origin(endpoint).context("the endpoint is not an http or https URL")?;
     let mut exporter = opentelemetry_otlp::LogExporter::builder()
         .with_http()
+        .with_http_client(client("logs")?)
         .with_protocol(Protocol::HttpBinary)
         .with_endpoint(endpoint)
         .build()?;

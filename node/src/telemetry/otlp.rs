@@ -1,10 +1,16 @@
-//! What the exports of traces and of logs share: the address of the collector, and the description of the node.
+//! What the exports of traces and of logs share: the address of the collector, the client, and the description of the node.
+
+use std::time::Duration;
 
 use config::Settings;
+use http_client::ChosenBy;
 use opentelemetry::{Key, KeyValue, Value};
+use opentelemetry_otlp::OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::resource::{ResourceDetector, SdkProvidedResourceDetector};
 use reqwest::Url;
+use reqwest::blocking::{Client, ClientBuilder};
+use reqwest::redirect::Policy;
 
 /// The URL for `traces` or `logs` that the standard variables give, unless they turn the export off.
 pub(super) fn standard_endpoint(
@@ -34,6 +40,25 @@ pub(super) fn origin(endpoint: &str) -> Option<String> {
     let is_valid =
         matches!(url.scheme(), "http" | "https") && endpoint.parse::<http::Uri>().is_ok();
     is_valid.then(|| url.origin().ascii_serialization())
+}
+
+/// The client for `traces` or `logs`. The exporter applies the standard timeout only to a client of its own.
+pub(super) fn client(signal: &str) -> reqwest::Result<Client> {
+    let millis = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
+    let upper = signal.to_ascii_uppercase();
+    let timeout = millis(&format!("OTEL_EXPORTER_OTLP_{upper}_TIMEOUT"))
+        .or_else(|| millis("OTEL_EXPORTER_OTLP_TIMEOUT"))
+        .map_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, Duration::from_millis);
+    let subscriber = tracing::dispatcher::get_default(Clone::clone);
+    // A blocking client cannot be built on a thread of the runtime.
+    let thread = std::thread::spawn(move || {
+        let _logging = tracing::dispatcher::set_default(&subscriber);
+        http_client::build(&ChosenBy::Operator, |builder| {
+            let builder = ClientBuilder::from(builder).redirect(Policy::default());
+            builder.timeout(timeout).build()
+        })
+    });
+    thread.join().expect("main has installed the TLS provider")
 }
 
 /// Describes this node to the collector.

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use config::Settings;
-use opentelemetry_otlp::{Protocol, WithExportConfig};
+use opentelemetry_otlp::{Protocol, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, SpanData, SpanExporter};
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
-use super::otlp::{origin, resource, standard_endpoint};
+use super::otlp::{client, origin, resource, standard_endpoint};
 
 /// Sends spans to a collector, and logs failures once a minute.
 #[derive(Debug)]
@@ -46,6 +46,7 @@ fn build_provider(settings: &Settings, endpoint: &str) -> anyhow::Result<SdkTrac
     let exporter = LoggingExporter {
         inner: opentelemetry_otlp::SpanExporter::builder()
             .with_http()
+            .with_http_client(client("traces")?)
             .with_protocol(Protocol::HttpBinary)
             .with_endpoint(endpoint)
             .build()?,

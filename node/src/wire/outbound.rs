@@ -6,12 +6,12 @@ use std::sync::Arc;
 use cluster::Membership;
 use config::Settings;
 use config::settings::AuthMode;
+pub(crate) use http_client::OutboundPolicy;
+use http_client::OwnAddresses;
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use providers_local::is_bridge;
-pub(crate) use providers_remote::http::OutboundPolicy;
-use providers_remote::http::OwnAddresses;
 
 /// The policy for webhooks, callbacks and destinations. `None` without authentication: then every caller may do everything.
 pub(crate) fn outbound(

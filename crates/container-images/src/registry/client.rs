@@ -1,75 +1,54 @@
-//! Builds the HTTP clients for a registry: with or without TLS, and with the certificates of private authorities.
+//! Builds the HTTP client for a registry: with or without TLS, and with the certificates of private authorities.
 
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use http_client::ChosenBy;
 use oci_client::Reference;
-use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
+use reqwest::Certificate;
+use reqwest::redirect::Policy;
 
-use super::{RegistryOptions, root_cause};
+use super::RegistryOptions;
+use super::response::root_cause;
 use crate::Error;
 
 /// A download that pauses for this long has failed.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct Clients {
-    pub(super) oci: oci_client::Client,
-    /// For the requests that `oci` cannot make.
+pub(super) struct Client {
     pub(super) http: reqwest::Client,
     /// Scheme, host and port of the registry.
     pub(super) origin: String,
 }
 
 /// Blocks while it reads certificates.
-pub(super) fn build(reference: &Reference, options: &RegistryOptions) -> Result<Clients, Error> {
+pub(super) fn build(reference: &Reference, options: &RegistryOptions) -> Result<Client, Error> {
     let registry = reference.registry();
     let dir = options.certificates_dir.join(registry);
     let unusable = |error: &dyn std::error::Error| {
         Error::Unavailable(format!(
-            "certificates cannot be loaded: {}; install the package ca-certificates, and check {}",
+            "certificates cannot be loaded: {}; check {}",
             root_cause(error),
             dir.display()
         ))
     };
     let authorities = read_authorities(&dir).map_err(|error| unusable(&error))?;
-    let (scheme, protocol) = match uses_tls(registry, &options.insecure, !authorities.is_empty()) {
-        true => ("https", ClientProtocol::Https),
-        false => ("http", ClientProtocol::Http),
-    };
+    let has_tls = uses_tls(registry, &options.insecure, !authorities.is_empty());
+    let scheme = if has_tls { "https" } else { "http" };
     let origin = format!("{scheme}://{}", reference.resolve_registry());
-    let user_agent = concat!("hearth/", env!("CARGO_PKG_VERSION"));
-    let mut http = reqwest::Client::builder().user_agent(user_agent);
-    let mut config = ClientConfig {
-        protocol,
-        read_timeout: Some(READ_TIMEOUT),
-        user_agent,
-        ..ClientConfig::default()
-    };
-    if is_loopback(registry) {
-        http = http.no_proxy();
-        // Only a proxy of its own turns off those of the environment. This one applies to no host.
-        config.http_proxy = Some(origin.clone());
-        config.no_proxy = Some("*,0.0.0.0/0,::/0".into());
-    }
-    if !authorities.is_empty() {
-        // oci-client panics on a machine without a certificate store. Without authorities, building `http` detects that.
-        reqwest::Client::builder()
-            .build()
-            .map_err(|error| unusable(&error))?;
-    }
-    for data in authorities {
-        let bundle = reqwest::Certificate::from_pem_bundle(&data);
-        http = http.tls_certs_merge(bundle.map_err(|error| unusable(&error))?);
-        let encoding = CertificateEncoding::Pem;
-        config
-            .extra_root_certificates
-            .push(Certificate { encoding, data });
-    }
-    let http = http.build().map_err(|error| unusable(&error))?;
-    let oci = oci_client::Client::try_from(config).map_err(|error| unusable(&error))?;
-    Ok(Clients { oci, http, origin })
+    // A user names the image, but registries are reached as a container engine reaches them: through the operator's proxy.
+    let http = http_client::build(&ChosenBy::Operator, |mut builder| {
+        for pem in &authorities {
+            builder = builder.tls_certs_merge(Certificate::from_pem_bundle(pem)?);
+        }
+        // Registries redirect to their storage. The client sends no credentials to another host.
+        let builder = builder.redirect(Policy::default());
+        builder.read_timeout(READ_TIMEOUT).build()
+    });
+    let http = http.map_err(|error| unusable(&error))?;
+    Ok(Client { http, origin })
 }
 
 fn read_authorities(dir: &Path) -> io::Result<Vec<Vec<u8>>> {

@@ -1,13 +1,11 @@
 //! Downloads a blob, and continues where it stopped after a temporary failure.
 
-use std::io;
-
 use bytes::{Buf, Bytes};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use oci_client::client::BlobResponse;
-use oci_client::errors::{DigestError, OciDistributionError};
+use reqwest::{Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 
+use super::response::RequestError;
 use super::retries::Retries;
 use super::{Registry, call};
 use crate::Error;
@@ -35,7 +33,7 @@ struct Download<'a> {
     digest: &'a Digest,
     retries: Retries,
     /// `None` before each attempt.
-    body: Option<BoxStream<'static, io::Result<Bytes>>>,
+    body: Option<Response>,
     /// The bytes that were passed on.
     received: usize,
     /// How many of those `body` still has, since the registry ignored the range.
@@ -52,7 +50,6 @@ impl Download<'_> {
                 Err(error) => self.retries.recover(self.registry, error).await?,
             }
         }
-        // `oci-client` does not verify a blob that arrives in parts.
         if hex::encode(self.hash.finalize()) != self.digest.hex() {
             return Err(Error::Invalid(
                 "the download does not match its digest".into(),
@@ -62,18 +59,14 @@ impl Download<'_> {
     }
 
     /// The next new bytes, which may be none; `None` at the end.
-    async fn read(&mut self) -> Result<Option<Bytes>, OciDistributionError> {
+    async fn read(&mut self) -> Result<Option<Bytes>, RequestError> {
         let mut body = match self.body.take() {
             Some(body) => body,
             None => self.request().await?,
         };
-        let Some(chunk) = body.next().await else {
+        let Some(mut chunk) = body.chunk().await? else {
             return Ok(None);
         };
-        let mut chunk = chunk.map_err(|error| match error.downcast::<DigestError>() {
-            Ok(mismatch) => OciDistributionError::from(mismatch),
-            Err(error) => OciDistributionError::from(error),
-        })?;
         self.body = Some(body);
         let repeated = self.repeated.min(chunk.len());
         chunk.advance(repeated);
@@ -83,26 +76,12 @@ impl Download<'_> {
         Ok(Some(chunk))
     }
 
-    async fn request(
-        &mut self,
-    ) -> Result<BoxStream<'static, io::Result<Bytes>>, OciDistributionError> {
+    async fn request(&mut self) -> Result<Response, RequestError> {
         let registry = self.registry;
-        let (client, reference) = (&registry.clients.oci, &registry.reference);
-        // Given only the digest, the client does not follow the `urls` of a descriptor to other hosts.
-        let digest = self.digest.as_str();
-        let response = if self.received == 0 {
-            let request = client.pull_blob_stream(reference, digest);
-            BlobResponse::Full(call(registry.timeout, request).await?)
-        } else {
-            let request =
-                client.pull_blob_stream_partial(reference, digest, self.received as u64, None);
-            call(registry.timeout, request).await?
-        };
-        let (body, repeated) = match response {
-            BlobResponse::Full(body) => (body, self.received),
-            BlobResponse::Partial(body) => (body, 0),
-        };
-        self.repeated = repeated;
-        Ok(body.stream)
+        let request = registry.get("blobs", self.digest.as_str(), self.received);
+        let response = call(registry.timeout, request).await?;
+        let is_partial = response.status() == StatusCode::PARTIAL_CONTENT;
+        self.repeated = if is_partial { 0 } else { self.received };
+        Ok(response)
     }
 }

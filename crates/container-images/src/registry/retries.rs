@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use oci_client::errors::OciDistributionError;
 use support::Backoff;
 
-use super::{Registry, classify};
+use super::Registry;
+use super::response::RequestError;
 use crate::Error;
 
 /// Docker's default for a download.
@@ -39,19 +39,18 @@ impl Retries {
         }
     }
 
-    /// Prepares the next attempt, or returns the error. A refusal counts only with a new token: the old one may have expired, and
-    /// `oci-client` sends a request without a token if it cannot get one.
+    /// Prepares the next attempt, or returns the error. A refusal counts only with a new token: the old one may have expired.
     pub(super) async fn recover(
         &mut self,
         registry: &Registry,
-        error: OciDistributionError,
+        error: RequestError,
     ) -> Result<(), Error> {
-        let needs_token = matches!(error, OciDistributionError::UnauthorizedError { .. });
+        let needs_token = matches!(error, RequestError::Unauthorized);
         self.has_new_token = needs_token && !self.has_new_token;
         if self.has_new_token {
             return Box::pin(registry.log_in()).await;
         }
-        self.pause(classify(&error)).await
+        self.pause(error.classify()).await
     }
 
     /// Waits for the next attempt, or returns the error if it is permanent or the last.

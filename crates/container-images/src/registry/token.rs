@@ -1,15 +1,21 @@
-//! Gets an access token from a registry's token service. `oci-client` could, but reports a busy service as a refused login.
+//! Gets an access token from a registry's token service.
 
 use oci_client::Reference;
-use oci_client::errors::OciDistributionError;
 use reqwest::Response;
 use reqwest::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use serde::Deserialize;
 
-use super::client::Clients;
-use super::{Credentials, is_temporary};
+use super::Credentials;
+use super::client::Client;
+use super::response::{RequestError, is_temporary, read};
+use crate::Error;
 
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+/// How requests to a registry are authenticated.
+pub(super) enum Authorization {
+    None,
+    Basic(String, String),
+    Bearer(String),
+}
 
 /// Services send either field, or both.
 #[derive(Deserialize)]
@@ -18,22 +24,24 @@ struct Answer {
     access_token: Option<String>,
 }
 
-/// `None` if the registry names no token service.
+/// Answers the challenge of the registry. One that has no token service gets the password itself.
 pub(super) async fn request(
-    clients: &Clients,
+    client: &Client,
     reference: &Reference,
     credentials: &Credentials,
-) -> Result<Option<String>, OciDistributionError> {
-    let http = &clients.http;
-    let response = http.get(format!("{}/v2/", clients.origin)).send().await?;
+) -> Result<Authorization, RequestError> {
+    let http = &client.http;
+    let response = http.get(format!("{}/v2/", client.origin)).send().await?;
     check_available(&response)?;
-    let challenge = response.headers().get(WWW_AUTHENTICATE);
-    let challenge = challenge
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
-    let is_bearer = challenge.to_ascii_lowercase().starts_with("bearer ");
-    let Some(realm) = parameter(challenge, "realm").filter(|_| is_bearer) else {
-        return Ok(None);
+    let Some(challenges) = response.headers().get(WWW_AUTHENTICATE) else {
+        return Ok(Authorization::None);
+    };
+    let challenge = after(challenges.to_str().unwrap_or_default(), "bearer ").unwrap_or_default();
+    let Some(realm) = parameter(challenge, "realm") else {
+        return Ok(match credentials.clone() {
+            Credentials::Password(user, password) => Authorization::Basic(user, password),
+            Credentials::Anonymous | Credentials::IdentityToken(_) => Authorization::None,
+        });
     };
     let scope = format!("repository:{}:pull", reference.repository());
     let mut fields = vec![("scope", scope.as_str())];
@@ -59,47 +67,59 @@ pub(super) async fn request(
         }
     };
     let response = request.send().await?;
-    read_token(response).await.map(Some)
+    read_token(response).await.map(Authorization::Bearer)
 }
 
-async fn read_token(mut response: Response) -> Result<String, OciDistributionError> {
+async fn read_token(response: Response) -> Result<String, RequestError> {
     check_available(&response)?;
     if !response.status().is_success() {
-        let why = "the token service refused the login".into();
-        return Err(OciDistributionError::AuthenticationFailure(why));
+        return Err(RequestError::Unauthorized);
     }
-    let malformed = OciDistributionError::RegistryTokenDecodeError;
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        body.extend_from_slice(&chunk);
-        if body.len() > ANSWER_BYTES_MAX {
-            return Err(malformed("too large".into()));
-        }
-    }
-    let answer: Answer =
-        serde_json::from_slice(&body).map_err(|error| malformed(error.to_string()))?;
-    // `oci-client` panics on a token that cannot be a header's value.
+    let malformed = || Error::Unavailable("the registry's token is malformed".into());
+    let body = read("the registry's token", response).await?;
+    let answer: Answer = serde_json::from_slice(&body).map_err(|_| malformed())?;
     let is_usable = |token: &String| !token.is_empty() && !token.contains(char::is_control);
     let mut tokens = answer.token.into_iter().chain(answer.access_token);
-    tokens
-        .find(is_usable)
-        .ok_or_else(|| malformed("no usable token".into()))
+    Ok(tokens.find(is_usable).ok_or_else(malformed)?)
 }
 
-fn check_available(response: &Response) -> Result<(), OciDistributionError> {
-    let code = response.status().as_u16();
-    if is_temporary(code) {
-        return Err(OciDistributionError::ServerError {
-            code,
-            url: String::new(),
-            message: String::new(),
-        });
+fn check_available(response: &Response) -> Result<(), Error> {
+    if is_temporary(response) {
+        let status = response.status().as_u16();
+        let why = format!("the registry answered with status {status}");
+        return Err(Error::Unavailable(why));
     }
     Ok(())
 }
 
-/// A value in `Bearer realm="…",service="…"`.
+/// A value in `realm="…",service=…`.
 fn parameter<'a>(challenge: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = challenge.split_once(&format!("{name}=\""))?;
-    Some(rest.split_once('"')?.0)
+    let rest = after(challenge, &format!("{name}="))?;
+    match rest.strip_prefix('"') {
+        Some(quoted) => quoted.split('"').next(),
+        None => rest.split([',', ' ']).next(),
+    }
+}
+
+/// The text after the first word that begins with `prefix`, in any case.
+fn after<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    let words = format!(" {text}").to_ascii_lowercase().replace(',', " ");
+    text.get(words.find(&format!(" {prefix}"))? + prefix.len()..)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bearer_challenge_is_found_in_any_spelling() {
+        for (header, expected) in [
+            (r#"Bearer realm="r?service=x",service="a b""#, Some("a b")),
+            (r#"Basic service="x", bearer Service=s, a=b"#, Some("s")),
+            (r#"Basic service="x""#, None),
+        ] {
+            let found = after(header, "bearer ").and_then(|it| parameter(it, "service"));
+            assert_eq!(found, expected, "{header}");
+        }
+    }
 }

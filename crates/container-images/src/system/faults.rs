@@ -87,7 +87,7 @@ fn answer(script: &Mutex<Script>, mut connection: &TcpStream) {
     let len = body.len();
     let challenge = format!("www-authenticate: Bearer realm=\"http://{HOST}/token\"");
     let response = format!(
-        "HTTP/1.1 {status} \r\n{challenge}\r\ncontent-length: {len}\r\nconnection: close\r\n\r\n"
+        "HTTP/1.1 {status} \r\n{challenge}\r\nlocation: {path}\r\ncontent-length: {len}\r\nconnection: close\r\n\r\n"
     );
     let sent = if fault == Some(Fault::Cut) {
         len / 2
@@ -118,7 +118,10 @@ fn pull_survives_temporary_faults_and_continues_downloads() {
             ("/token", &[Fault::Status(429)]),
             (TAG, &[Fault::Status(429), Fault::Status(401)]),
             (&blob_path(&a), &[Fault::Cut]),
-            (&blob_path(&b), &[Fault::Cut, Fault::Whole]),
+            (
+                &blob_path(&b),
+                &[Fault::Status(307), Fault::Cut, Fault::Whole],
+            ),
             (&blob_path(&c), &[Fault::Status(401), Fault::Status(502)]),
         ];
         let script = serve(&[&a, &b, &c], &faults).await;
@@ -126,6 +129,22 @@ fn pull_survives_temporary_faults_and_continues_downloads() {
         let files: Vec<_> = image.layers.iter().flat_map(list).collect();
         assert_eq!(files, ["a", "b", "c"]);
         assert_eq!(offsets(&script, &a), [0, a.len() / 2]);
+    });
+}
+
+#[test]
+fn manifest_with_another_digest_or_excessive_size_is_refused() {
+    isolated(async |dir| {
+        let (script, pinned) = (serve(&[], &[]).await, digest(b"other"));
+        for (body, expected) in [
+            (b"{}".to_vec(), "does not match its digest"),
+            (vec![b' '; 5 << 20], "expected at most"),
+        ] {
+            let path = format!("/v2/app/manifests/{pinned}");
+            script.lock().bodies.insert(path, body);
+            let registry = connect(dir, &format!("1@{pinned}"), Credentials::Anonymous).await;
+            check_error(registry.unwrap().resolve().await, expected);
+        }
     });
 }
 

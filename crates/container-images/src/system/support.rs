@@ -33,6 +33,8 @@ pub(crate) fn isolated(test: impl AsyncFnOnce(&Path)) {
     let is_root = rustix::process::geteuid().is_root();
     let output = Command::new(if is_root { "env" } else { "sudo" })
         .args(["unshare", "--mount", "--net", "env"])
+        // Pulls must work without a certificate store.
+        .args(["-u", "SSL_CERT_DIR", "SSL_CERT_FILE=/dev/null"])
         .arg(format!("{DIR_VARIABLE}={}", dir.path().display()))
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", std::thread::current().name().unwrap()])

@@ -18,7 +18,7 @@ use super::sign::{Unsigned, sign};
 use super::{default_endpoint, refusal};
 use crate::Error;
 use crate::http::BuildError;
-use crate::http::client::{ApiRequest, Client, Proxies};
+use crate::http::client::{ApiRequest, Client};
 
 /// The time limit for an upload or download of an object.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -162,7 +162,7 @@ impl AwsClient {
     /// # Panics
     /// When the process has not installed its rustls provider.
     pub fn new(http: &HttpSettings, aws: &AwsSettings, is_open: bool) -> Result<Self, BuildError> {
-        let http = Arc::new(Client::with_proxies(http, Proxies::from_environment())?);
+        let http = Arc::new(Client::for_operator(http)?);
         let settings = Arc::new(aws.clone());
         let credentials = Arc::new(NodeCredentials::new(&settings, is_open, &http));
         Ok(Self {

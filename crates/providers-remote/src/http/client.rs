@@ -1,12 +1,11 @@
 //! Calls webhooks by TLS, with a password in the URL or with headers of their own, through a library's client with connections of its own.
 
-mod proxy;
-
 use std::error::Error as _;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use config::settings::HttpSettings;
+use http_client::{ChosenBy, OutboundPolicy, find_forbidden};
 use http1::answer::BUFFERED_BYTES_MAX;
 use http1::{AnswerOptions, RetryHints};
 use protocol::Invocation;
@@ -17,11 +16,9 @@ use reqwest::header::{
 };
 use url::Url;
 
-pub(crate) use self::proxy::Proxies;
-use super::outbound::{OutboundPolicy, find_forbidden};
 use super::resetting_client::ResettingClient;
 use super::target::Target;
-use super::{Answer, Content, Rest, USER_AGENT, describe};
+use super::{Answer, Content, Rest, describe, forbidden};
 use crate::Error;
 use providers::headers::{EventHeaders, answer_content_type, answer_headers};
 
@@ -80,56 +77,19 @@ impl From<BuildError> for Error {
     }
 }
 
-/// Builds a client that follows no redirects; with `guard`, it resolves names to allowed addresses only.
-pub(super) fn build(
-    settings: &HttpSettings,
-    guard: Option<&Arc<OutboundPolicy>>,
-    proxies: &Proxies,
-) -> Result<reqwest::Client, BuildError> {
-    let builder = || {
-        let builder = reqwest::Client::builder()
-            .connect_timeout(settings.connect_timeout)
-            // The callers follow them.
-            .redirect(reqwest::redirect::Policy::none())
-            .pool_max_idle_per_host(settings.idle_connections_max)
-            .pool_idle_timeout(settings.idle_timeout)
-            .user_agent(USER_AGENT)
-            .tcp_nodelay(true);
-        let builder = proxies.apply(builder);
-        match guard {
-            Some(guard) => builder.dns_resolver(Arc::clone(guard)),
-            None => builder,
-        }
-    };
-    match builder().build() {
-        Ok(client) => Ok(client),
-        Err(error) => {
-            tracing::info!(%error, "this machine has no certificate store, using the built-in list");
-            let roots = webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter();
-            let roots = roots
-                .map(|root| reqwest::Certificate::from_der(root))
-                .collect::<Result<Vec<_>, _>>()?;
-            Ok(builder().tls_certs_only(roots).build()?)
-        }
-    }
-}
-
 impl Client {
     pub(crate) fn new(
         settings: &HttpSettings,
         guard: Option<Arc<OutboundPolicy>>,
     ) -> Result<Self, BuildError> {
-        let client = ResettingClient::new(settings, guard.clone())?;
+        let client = ResettingClient::new(settings, ChosenBy::User(guard.clone()))?;
         Ok(Self { client, guard })
     }
 
     /// Makes a client for hosts that no user chooses. It has no guard, which could not see the addresses that a proxy connects to.
-    pub(crate) fn with_proxies(
-        settings: &HttpSettings,
-        proxies: Proxies,
-    ) -> Result<Self, BuildError> {
+    pub(crate) fn for_operator(settings: &HttpSettings) -> Result<Self, BuildError> {
         Ok(Self {
-            client: ResettingClient::with_proxies(settings, proxies)?,
+            client: ResettingClient::new(settings, ChosenBy::Operator)?,
             guard: None,
         })
     }
@@ -229,7 +189,7 @@ impl Client {
 
     fn check(&self, url: &Url) -> Result<(), Error> {
         match &self.guard {
-            Some(guard) => Ok(guard.check_literal(url)?),
+            Some(guard) => guard.check_literal(url).map_err(|error| forbidden(&error)),
             None => Ok(()),
         }
     }
@@ -287,8 +247,8 @@ pub(super) async fn next(response: &mut Response) -> Result<Option<Bytes>, Error
 }
 
 fn classify(error: reqwest::Error) -> Error {
-    if let Some(forbidden) = find_forbidden(&error) {
-        return forbidden.clone().into();
+    if let Some(refusal) = find_forbidden(&error) {
+        return forbidden(refusal);
     }
     // The path and query of a URL may be a credential.
     let origin = error.url().map(|url| url.origin().ascii_serialization());

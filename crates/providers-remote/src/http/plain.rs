@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use config::settings::HttpSettings;
 use http::Uri;
+use http_client::{OutboundPolicy, find_forbidden};
 use http1::{
     AnswerOptions, Bounds, Connection, Exchanged, Pool, write_content_length, write_field,
 };
@@ -22,7 +23,6 @@ use tokio::net::{TcpStream, lookup_host};
 use tower_service::Service;
 use url::{Position, Url};
 
-use super::outbound::{OutboundPolicy, find_forbidden};
 use super::{Answer, Content, Rest, USER_AGENT, describe};
 use crate::Error;
 use providers::headers::{EventHeaders, timeout_error};
@@ -134,7 +134,7 @@ impl Host {
         match error {
             http1::Error::TimedOut => timeout_error(bounds.limit()),
             http1::Error::NotSent(error) => match find_forbidden(&error) {
-                Some(forbidden) => forbidden.clone().into(),
+                Some(refusal) => super::forbidden(refusal),
                 None => super::unreachable(format!(
                     "connecting to {}: {}",
                     self.authority,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::HttpSettings;
+use http_client::{ChosenBy, Forbidden, OutboundPolicy, find_forbidden};
 use http1::RetryHints;
 use protocol::{Answered, Component, Effect, ErrorCode, Failure, shown_origin};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
@@ -12,7 +13,6 @@ use url::Url;
 
 use super::client::{BuildError, retry_hints};
 use super::describe;
-use super::outbound::{Forbidden, OutboundPolicy, find_forbidden};
 use super::resetting_client::ResettingClient;
 use providers::headers::status_failure;
 
@@ -52,7 +52,7 @@ impl Poster {
         guard: Option<Arc<OutboundPolicy>>,
     ) -> Result<Self, BuildError> {
         Ok(Self {
-            client: ResettingClient::new(settings, guard.clone())?,
+            client: ResettingClient::new(settings, ChosenBy::User(guard.clone()))?,
             guard,
             timeout,
         })

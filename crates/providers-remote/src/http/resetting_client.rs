@@ -2,24 +2,22 @@
 //! a body after an answer that must have none can arrive later, and would then be read as the answer to the next call.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use config::settings::HttpSettings;
+use http_client::ChosenBy;
 use http1::answer::has_no_body;
 use parking_lot::Mutex;
 use reqwest::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING};
 use reqwest::{Client, Response};
 use url::{Origin, Url};
 
-use super::client::{BuildError, Proxies, build};
-use super::outbound::OutboundPolicy;
+use super::client::BuildError;
 
 /// A client that drops all its connections when it cannot trust one, as the library cannot close a single one.
 #[derive(Debug)]
 pub(super) struct ResettingClient {
     settings: HttpSettings,
-    guard: Option<Arc<OutboundPolicy>>,
-    proxies: Proxies,
+    chosen_by: ChosenBy,
     state: Mutex<State>,
 }
 
@@ -35,33 +33,14 @@ struct State {
 const DISTRUSTED_MAX: usize = 4096;
 
 impl ResettingClient {
-    pub(super) fn new(
-        settings: &HttpSettings,
-        guard: Option<Arc<OutboundPolicy>>,
-    ) -> Result<Self, BuildError> {
-        Self::create(settings, guard, Proxies::default())
-    }
-
-    pub(super) fn with_proxies(
-        settings: &HttpSettings,
-        proxies: Proxies,
-    ) -> Result<Self, BuildError> {
-        Self::create(settings, None, proxies)
-    }
-
-    fn create(
-        settings: &HttpSettings,
-        guard: Option<Arc<OutboundPolicy>>,
-        proxies: Proxies,
-    ) -> Result<Self, BuildError> {
+    pub(super) fn new(settings: &HttpSettings, chosen_by: ChosenBy) -> Result<Self, BuildError> {
         let state = State {
-            client: Some(build(settings, guard.as_ref(), &proxies)?),
+            client: Some(build(settings, &chosen_by)?),
             distrusted: HashSet::new(),
         };
         Ok(Self {
             settings: settings.clone(),
-            guard,
-            proxies,
+            chosen_by,
             state: Mutex::new(state),
         })
     }
@@ -78,7 +57,7 @@ impl ResettingClient {
         if let Some(client) = &state.client {
             return Ok(client.clone());
         }
-        let client = build(&self.settings, self.guard.as_ref(), &self.proxies)?;
+        let client = build(&self.settings, &self.chosen_by)?;
         Ok(state.client.insert(client).clone())
     }
 
@@ -100,4 +79,15 @@ impl ResettingClient {
             state.client = None;
         }
     }
+}
+
+fn build(settings: &HttpSettings, chosen_by: &ChosenBy) -> reqwest::Result<Client> {
+    http_client::build(chosen_by, |builder| {
+        builder
+            .connect_timeout(settings.connect_timeout)
+            .pool_max_idle_per_host(settings.idle_connections_max)
+            .pool_idle_timeout(settings.idle_timeout)
+            .tcp_nodelay(true)
+            .build()
+    })
 }

@@ -32,16 +32,9 @@ enum AllowedTarget {
 #[error(
     "{host} is at {address}, which is loopback, link-local, or of this machine or the cluster, and not in outbound.allow"
 )]
-pub(super) struct Forbidden {
+pub struct Forbidden {
     host: String,
     address: IpAddr,
-}
-
-impl From<Forbidden> for crate::Error {
-    fn from(forbidden: Forbidden) -> Self {
-        let why = forbidden.to_string();
-        Self::Forbidden { why }
-    }
 }
 
 impl OutboundPolicy {
@@ -56,7 +49,7 @@ impl OutboundPolicy {
     ///
     /// # Errors
     /// [`Forbidden`].
-    pub(super) fn check_literal(&self, url: &Url) -> Result<(), Forbidden> {
+    pub fn check_literal(&self, url: &Url) -> Result<(), Forbidden> {
         let address = match url.host() {
             Some(Host::Ipv4(address)) => IpAddr::V4(address),
             Some(Host::Ipv6(address)) => IpAddr::V6(address),
@@ -85,8 +78,8 @@ impl OutboundPolicy {
     /// Resolves a name to the addresses that may be connected to.
     ///
     /// # Errors
-    /// When it has none, or as [`OutboundPolicy::filter`].
-    pub(super) async fn lookup(
+    /// When it has none, or [`Forbidden`] when none is allowed.
+    pub async fn lookup(
         &self,
         host: &str,
     ) -> Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>> {
@@ -187,7 +180,7 @@ fn effective_address(address: IpAddr) -> IpAddr {
 }
 
 /// Finds the guard's error inside a library's error.
-pub(super) fn find_forbidden<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Forbidden> {
+pub fn find_forbidden<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Forbidden> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(forbidden) = error.downcast_ref::<Forbidden>() {

@@ -1,0 +1,73 @@
+//! Reads the responses of a registry, and classifies its failures.
+
+use reqwest::Response;
+use serde_json::Value;
+
+use crate::{Error, manifest};
+
+const DENIED: &str = "the registry denied access (unauthorized); check the name, and the credentials in docker.registries or docker.credentials_file";
+
+/// Why one attempt of a request failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    #[error("{DENIED}")]
+    Unauthorized,
+    #[error("the request to the registry failed: {}", root_cause(.0))]
+    Transport(#[from] reqwest::Error),
+    #[error(transparent)]
+    Other(#[from] Error),
+}
+
+impl RequestError {
+    pub(super) fn classify(self) -> Error {
+        match self {
+            Self::Unauthorized => Error::NotFound(self.to_string()),
+            Self::Transport(_) => Error::Unavailable(self.to_string()),
+            Self::Other(error) => error,
+        }
+    }
+}
+
+/// Whether a later request may get another status. 416 refuses only the continuation of a download.
+pub(super) fn is_temporary(response: &Response) -> bool {
+    matches!(response.status().as_u16(), 408 | 416 | 429 | 500..)
+}
+
+/// Quotes no body but a registry's own errors: a user chooses the host, and must not read other services through the node.
+pub(super) async fn failure(response: Response) -> RequestError {
+    let (status, is_temporary) = (response.status(), is_temporary(&response));
+    if status == 401 {
+        return RequestError::Unauthorized;
+    }
+    let body = read("the error", response).await.unwrap_or_default();
+    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let first = &body["errors"][0];
+    let why = match first["message"].as_str() {
+        Some(message) if status.is_client_error() && first["code"].is_string() => {
+            format!("the registry answered: {message:.300}")
+        }
+        _ => format!("the registry answered with status {}", status.as_u16()),
+    };
+    if is_temporary || first["code"] == "TOOMANYREQUESTS" {
+        return Error::Unavailable(why).into();
+    }
+    Error::NotFound(why).into()
+}
+
+/// Reads a body up to the size of a document.
+pub(super) async fn read(what: &str, mut response: Response) -> Result<Vec<u8>, RequestError> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        manifest::check_size(what, body.len() as u64)?;
+    }
+    Ok(body)
+}
+
+/// The outer errors only repeat the URL, which may be signed.
+pub(super) fn root_cause(mut error: &dyn std::error::Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}

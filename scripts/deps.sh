@@ -123,6 +123,8 @@ for group in "${groups[@]}"; do
       need libtool has libtoolize
       need python3-venv has_venv
       need chromium has chromium
+      # Counts the system calls of the warm path.
+      need strace has strace
       # What web servers behind a node are compared with.
       need nginx-light has nginx
       need prometheus has prometheus
@@ -134,7 +136,6 @@ for group in "${groups[@]}"; do
       need haproxy has haproxy
       need caddy has caddy
       need valgrind has valgrind vgdb
-      need strace has strace
       # What pingora builds its zlib with.
       need cmake has cmake
       need crun has crun

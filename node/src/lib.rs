@@ -13,6 +13,8 @@ pub mod open_files;
 mod processors;
 pub mod setup;
 pub mod shutdown;
+#[cfg(test)]
+mod system;
 pub mod telemetry;
 mod wire;
 

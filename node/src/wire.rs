@@ -409,6 +409,8 @@ impl Backends<'_> {
                 "the path of this program, which guards processes, is not known: {error}"
             ))
         })?;
+        #[cfg(test)]
+        let program = crate::system::hearth_beside(&program);
         Ok(Some(Arc::new(Process::new(process::Setup {
             guard: crate::open_files::guard_command(program),
             stop_grace: self.settings.executor.stop_grace,

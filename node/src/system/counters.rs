@@ -1,0 +1,145 @@
+//! Counts the allocations and system calls between one request and the next.
+
+use std::alloc::System;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
+use std::process::Command;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use test_servers::process::Process;
+use test_servers::wait::eventually;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_util::task::TaskTracker;
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+const CALLS: usize = 300;
+
+/// The call that counts, in order of cost. Gossip and other periodic work add to some calls, and to many on a busy machine.
+const RANK: usize = CALLS / 100;
+
+const WITHIN: Duration = Duration::from_secs(30);
+
+/// Without what depends on the machine: waits, a clock that is not in the vDSO, and the journal of busy instances, which is
+/// written for each call only while calls are slow or rare.
+const TRACED: &str = "--trace=!/^(epoll_p?wait|clock_gettime|pwrite64)";
+
+/// The work of one call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Cost {
+    pub(super) allocations: usize,
+    pub(super) system_calls: usize,
+}
+
+/// What one call did.
+pub(super) struct Counted {
+    allocations: usize,
+    system_calls: Vec<String>,
+}
+
+impl Counted {
+    /// A cost below the budget fails too, since the difference would hide later additions.
+    #[track_caller]
+    pub(super) fn assert_cost(&self, budget: Cost) {
+        let cost = Cost {
+            allocations: self.allocations,
+            system_calls: self.system_calls.len(),
+        };
+        let trace = self.system_calls.join("\n");
+        assert!(
+            cost == budget,
+            "a call has {cost:?}, and its budget is {budget:?}\n{trace}"
+        );
+    }
+}
+
+/// Repeats a request to nodes that run on this thread, once it succeeds.
+pub(super) async fn count(address: SocketAddr, request: String) -> Counted {
+    // A task, since waking the test's own future costs a system call.
+    let task = TaskTracker::new().spawn(async move {
+        let connect = || async {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            call(&mut stream, &request).await.map(|()| stream)
+        };
+        let mut stream = eventually("the function answers", WITHIN, connect).await;
+        Counted {
+            allocations: allocations(&mut stream, &request).await,
+            system_calls: system_calls(&mut stream, &request).await,
+        }
+    });
+    task.await.unwrap()
+}
+
+async fn allocations(stream: &mut TcpStream, request: &str) -> usize {
+    let mut counts = [0; CALLS];
+    for count in &mut counts {
+        let before = ALLOCATOR.stats();
+        call(stream, request).await.unwrap();
+        let added = ALLOCATOR.stats() - before;
+        *count = added.allocations + added.reallocations;
+    }
+    counts.sort_unstable();
+    println!("allocations of each call: {counts:?}");
+    counts[RANK]
+}
+
+async fn system_calls(stream: &mut TcpStream, request: &str) -> Vec<String> {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new("strace");
+    command.args([TRACED, &format!("--attach={}", nix::unistd::gettid())]);
+    // Not its log: reading that would be traced, and never reach the end.
+    let trace = dir.path().join("trace");
+    command.arg("--output").arg(&trace);
+    let strace = Process::spawn("strace", command, &dir.path().join("log"));
+    eventually("strace attaches", WITHIN, || async {
+        let log = strace.log();
+        log.contains(" attached").then_some(()).ok_or(log)
+    })
+    .await;
+    for _ in 0..=CALLS {
+        call(stream, request).await.unwrap();
+    }
+    strace.signal(Signal::SIGINT);
+    strace.exited(WITHIN).await;
+    let trace = std::fs::read_to_string(trace).unwrap();
+    let mut calls = split_trace(&trace, stream.as_raw_fd());
+    assert_eq!(calls.len(), CALLS, "requests in the trace");
+    calls.sort_by_key(Vec::len);
+    let counts: Vec<_> = calls.iter().map(Vec::len).collect();
+    println!("system calls of each call: {counts:?}");
+    calls.swap_remove(RANK)
+}
+
+/// The lines between each two requests of the client, without its own.
+fn split_trace(trace: &str, client: RawFd) -> Vec<Vec<String>> {
+    let (send, receive) = (format!("\nsendto({client},"), format!("recvfrom({client},"));
+    let lines_of_nodes = |part: &str| {
+        let lines = part.lines().skip(1);
+        let lines = lines.filter(|line| !line.starts_with(&receive));
+        lines.map(str::to_owned).collect()
+    };
+    let mut calls: Vec<_> = trace.split(&send).skip(1).map(lines_of_nodes).collect();
+    calls.pop();
+    calls
+}
+
+/// Makes one call, which allocates only if it fails.
+async fn call(stream: &mut TcpStream, request: &str) -> Result<(), String> {
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let (mut buffer, mut len) = ([0; 2048], 0);
+    loop {
+        let read = stream.read(&mut buffer[len..]).await.unwrap();
+        len += read;
+        let answer = &buffer[..len];
+        if read == 0 || !answer.starts_with(b"HTTP/1.1 200") {
+            return Err(String::from_utf8_lossy(answer).into_owned());
+        }
+        if answer.trim_ascii_end().ends_with(b"}") {
+            return Ok(());
+        }
+    }
+}

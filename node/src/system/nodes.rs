@@ -1,0 +1,116 @@
+//! Two nodes in this process, with the example `hello` as a function and as a site.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use config::Settings;
+use reqwest::Method;
+use serde_json::json;
+use tempfile::TempDir;
+use test_servers::etcd::Etcd;
+use test_servers::ports::Ports;
+use test_servers::wait::eventually;
+
+use crate::telemetry::Telemetry;
+use crate::{Node, NodeHandle};
+
+/// The domain of the site. It is only sent as `Host`.
+pub(super) const HOST: &str = "site.example.com";
+pub(super) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+
+const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/examples/bin/hello");
+
+pub(super) struct Nodes {
+    /// Runs the functions.
+    pub(super) home: NodeHandle,
+    /// May not run processes, and so forwards every call.
+    pub(super) other: NodeHandle,
+    _resources: (Etcd, Ports, TempDir),
+}
+
+impl Nodes {
+    pub(super) async fn start() -> Self {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let (etcd, ports) = (Etcd::temporary().await, Ports::reserve());
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("token"), TOKEN).unwrap();
+        std::fs::write(dir.path().join("secret"), TOKEN.repeat(2)).unwrap();
+        let address = || format!("127.0.0.1:{}", ports.take());
+        let seed = address();
+        let settings = |name: &str, peer: &str| {
+            let flags = json!({
+                "node.name": name,
+                "node.data_dir": dir.path().join(name),
+                "node.drain_delay": "0s",
+                // Other load of the machine must not change the routing.
+                "node.processors": 64.0,
+                "listen.functions": address(),
+                "listen.events": address(),
+                "listen.config": address(),
+                "listen.peer": peer,
+                "cluster.seeds": [seed],
+                "cluster.secret_file": dir.path().join("secret"),
+                // strace slows both nodes.
+                "cluster.phi_threshold": 20.0,
+                "cluster.probe_interval": "10s",
+                "auth.mode": "required",
+                "auth.admin_token_file": dir.path().join("token"),
+                "store.etcd.endpoints": [etcd.url()],
+                "docker.host": format!("unix://{}/none.sock", dir.path().display()),
+                "process.allow": name == "home",
+            });
+            Settings::load(None, &serde_json::from_value(flags).unwrap()).unwrap()
+        };
+        let (home, other) = (settings("home", &seed), settings("other", &address()));
+        let metrics = Telemetry::install(&home).unwrap().metrics;
+        let nodes = Self {
+            home: Box::pin(Node::new(home).start(&metrics)).await.unwrap(),
+            other: Box::pin(Node::new(other).start(&metrics)).await.unwrap(),
+            _resources: (etcd, ports, dir),
+        };
+        nodes.deploy().await;
+        nodes
+    }
+
+    pub(super) async fn stop(self) {
+        Box::pin(self.other.stop()).await;
+        Box::pin(self.home.stop()).await;
+    }
+
+    /// The site gets a version and an alias, as from `hearth up`.
+    async fn deploy(&self) {
+        assert!(Path::new(HELLO).exists(), "run scripts/examples.sh");
+        let function = |id: &str| {
+            let (provider, limits) = (json!({"command": [HELLO]}), json!({"concurrency": 16}));
+            json!({"functionId": id, "type": "process", "provider": provider, "limits": limits})
+        };
+        let mut site = function("site");
+        site["eventFormat"] = json!("raw");
+        let alias = json!({"version": 1});
+        let domain = json!({"name": HOST, "functionId": "site", "alias": "live"});
+        let client = reqwest::Client::builder().no_proxy().build().unwrap();
+        let space = format!("http://{}/v1/spaces/default", self.home.addresses().config);
+        for (method, path, body) in [
+            (Method::POST, "functions", function("hello")),
+            (Method::POST, "functions", site),
+            (Method::POST, "functions/site/versions", json!({})),
+            (Method::PUT, "functions/site/aliases/live", alias),
+            (Method::POST, "domains", domain),
+        ] {
+            // A node refuses changes until it has read the store.
+            eventually(path, Duration::from_secs(30), || async {
+                let request = client.request(method.clone(), format!("{space}/{path}"));
+                let answer = request.bearer_auth(TOKEN).json(&body).send().await.unwrap();
+                let is_stored = answer.status().is_success();
+                let text = answer.text().await.unwrap();
+                is_stored.then_some(()).ok_or(text)
+            })
+            .await;
+        }
+    }
+}
+
+/// The program that guards the processes of a node that runs in a test binary.
+pub(crate) fn hearth_beside(test_binary: &Path) -> PathBuf {
+    test_binary.ancestors().nth(2).unwrap().join("hearth")
+}

@@ -356,7 +356,8 @@ impl Layers {
             .map_err(|error| Error::new("settings", "not readable", error.to_string()))?;
         let tree = Value::from(merged.get(&Profile::Default).cloned().unwrap_or_default());
         self.check_shape(&tree, &Settings::KIND, "")?;
-        let mut settings: Settings = self.figment.extract().map_err(|error| {
+        // `Figment::extract` would compile the deserializer of each section six times.
+        let mut settings: Settings = tree.deserialize().map_err(|error| {
             // `check_shape` has succeeded, so this is a number that is out of range for its type.
             let value = error
                 .path

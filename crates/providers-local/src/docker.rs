@@ -21,6 +21,7 @@ mod leftovers;
 mod logs;
 mod name;
 mod network;
+mod oom;
 mod reach;
 mod run;
 mod sandbox;

@@ -16,7 +16,7 @@ use super::body::{ContainerParameters, body};
 use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
-use super::{Docker, diagnostics, fault, image, lambda, logs, name, sandbox, tmp};
+use super::{Docker, diagnostics, fault, image, lambda, logs, name, oom, sandbox, tmp};
 use crate::containers::user::{passwd_entry, passwd_file};
 use crate::containers::{
     PORT_DEFAULT, micros, package, port, prefer_image_variables, start_failed, start_timeout_error,
@@ -296,7 +296,7 @@ async fn wait_until_ready(
     until: Instant,
 ) -> Result<(SocketAddr, tokio::net::TcpStream), Error> {
     let id = &created.id;
-    let inspected = inspect(docker, id).await?;
+    let inspected = oom::inspect(docker, id).await?;
     if let Err(NotRunning(why)) = check_running(&inspected) {
         return Err(start_failed(function, &why, &logs::tail(docker, id).await));
     }
@@ -340,7 +340,7 @@ pub(super) async fn wait_for_exit(docker: &Docker, id: &InstanceId) -> String {
     let end = docker.shared.instances.end(id).unwrap_or_default();
     loop {
         tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
-        let Ok(inspected) = inspect(docker, id).await else {
+        let Ok(inspected) = oom::inspect(docker, id).await else {
             continue;
         };
         if let Err(NotRunning(why)) = check_running(&inspected) {

@@ -1,6 +1,7 @@
 //! The `stdio` contract: one container for one invocation.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bollard::container::{AttachContainerResults, LogOutput};
 use bollard::errors::Error as BollardError;
@@ -11,14 +12,18 @@ use protocol::{InstanceId, Invocation, Phases, Reply};
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-use super::Docker;
 use super::engine::CallError;
 use super::launch::{self, Created};
+use super::{Docker, oom};
 use crate::containers::{micros, start_timeout_error};
 use crate::contract::exit::out_of_memory;
 use crate::contract::stdio;
 use crate::output::{RunningInvocations, Writer};
 use crate::{Error, LaunchSpec};
+
+/// How long after the function's time limit the engine may report the exit of a container whose output ended in time. It removes
+/// the container's network and mounts first, which takes seconds on a busy machine.
+const EXIT_REPORT_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(
     docker: &Docker,
@@ -40,8 +45,8 @@ async fn run_container(
     let started = tokio::time::timeout_at(start_until, start(docker, spec, phases)).await;
     let (created, attached) = started.map_err(|_| start_timeout_error(phases))??;
     let began = Instant::now();
-    let until = (began + spec.function.limits().timeout)
-        .min(Instant::from_std(invocation.deadline.instant()));
+    let deadline = Instant::from_std(invocation.deadline.instant());
+    let until = (began + spec.function.limits().timeout).min(deadline);
     let running = Arc::new(RunningInvocations::default());
     let _run = running.enter_call(&invocation.id, &invocation.trace, until);
     docker.shared.instances.set_running(&created.id, &running);
@@ -49,8 +54,16 @@ async fn run_container(
     let short: String = created.id.as_str().chars().take(12).collect();
     let writer = Writer::new(&setup.outputs, &spec.function, &short, Arc::clone(&running));
     let mut run = stdio::Run::new(invocation, setup.answer_limits.whole, writer);
-    let exchange_stdio = exchange_stdio(docker, invocation, &created.id, attached, &mut run);
-    let outcome = match tokio::time::timeout_at(until, exchange_stdio).await {
+    let exchange_stdio = exchange_stdio(invocation, attached, &mut run);
+    let ended = match tokio::time::timeout_at(until, exchange_stdio).await {
+        Ok(Ok(())) => {
+            let report_until = (until + EXIT_REPORT_GRACE).min(deadline);
+            tokio::time::timeout_at(report_until, read_exit(docker, &created.id)).await
+        }
+        Ok(Err(error)) => Ok(Err(error)),
+        Err(elapsed) => Err(elapsed),
+    };
+    let outcome = match ended {
         Ok(ended) => ended.and_then(|(exit_code, is_out_of_memory)| {
             let note = is_out_of_memory.then(|| out_of_memory(spec.function.limits().memory_mb));
             run.finish(
@@ -98,15 +111,12 @@ async fn start(
     }
 }
 
-/// Writes the payload to the container's stdin and reads its output until it exits. Returns the exit code, and whether it was
-/// killed for its memory.
+/// Writes the payload to the container's stdin and reads its output until it exits.
 async fn exchange_stdio(
-    docker: &Docker,
     invocation: &Invocation,
-    id: &InstanceId,
     attached: AttachContainerResults,
     run: &mut stdio::Run,
-) -> Result<(i64, bool), Error> {
+) -> Result<(), Error> {
     let AttachContainerResults {
         mut output,
         mut input,
@@ -134,12 +144,16 @@ async fn exchange_stdio(
         Ok(())
     };
     let ((), read) = tokio::join!(write_input, read_output);
-    read?;
+    read
+}
+
+/// Returns the exit code of a container, and whether it was killed for its memory.
+async fn read_exit(docker: &Docker, id: &InstanceId) -> Result<(i64, bool), Error> {
     let exit_code = wait(docker, id).await?;
     if exit_code == 0 {
         return Ok((0, false));
     }
-    let inspected = launch::inspect(docker, id).await.ok();
+    let inspected = oom::inspect(docker, id).await.ok();
     let state = inspected
         .and_then(|inspected| inspected.state)
         .unwrap_or_default();

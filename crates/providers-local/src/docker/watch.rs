@@ -10,7 +10,7 @@ use protocol::InstanceId;
 
 use super::engine::{ProbeError, State};
 use super::name::labels;
-use super::{Docker, RunningContainer, launch, now_seconds};
+use super::{Docker, RunningContainer, now_seconds, oom};
 use crate::ProviderEvent;
 use crate::contract::exit::out_of_memory;
 use crate::output::{InstanceLog, now_us};
@@ -246,8 +246,7 @@ fn handle_loss(docker: &Docker, id: InstanceId, name: Option<&String>, loss: Los
         docker.shared.setup.tasks.clone(),
     );
     tasks.spawn(stop.run_until_cancelled_owned(async move {
-        // The event of the exit may arrive before the one about memory.
-        let inspected = launch::inspect(&docker, &id)
+        let inspected = oom::inspect(&docker, &id)
             .await
             .ok()
             .and_then(|inspected| inspected.state);

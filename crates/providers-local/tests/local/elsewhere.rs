@@ -253,3 +253,45 @@ async fn the_engine_can_read_any_password() {
     assert_eq!(sent["password"], password);
     assert_eq!(sent["serveraddress"], "https://index.docker.io/v1/");
 }
+
+/// Runs a `stdio` function with a time limit of a second, and returns its error.
+async fn failed_run(behaviour: Behaviour) -> String {
+    let engine = MockEngine::start(behaviour);
+    let node = node(&engine, DockerSettings::default());
+    let function = function(json!({
+        "functionId": "f",
+        "type": "container",
+        "provider": {"image": IMAGE, "contract": "stdio"},
+        "limits": {"timeoutMs": 1000},
+    }));
+    let call = invocation(&function, "");
+    let (_, outcome) = node.docker.run(spec(&function), &call).await;
+    outcome.unwrap_err().to_string()
+}
+
+#[tokio::test]
+async fn memory_kill_that_is_reported_after_the_exit_is_named() {
+    for has_oom_event in [true, false] {
+        let behaviour = Behaviour {
+            exit_code: 137,
+            has_oom_event,
+            ..Behaviour::default()
+        };
+        let error = failed_run(behaviour).await;
+        assert!(error.contains("exit code 137"), "{error}");
+        assert_eq!(error.contains("limits.memoryMb"), has_oom_event, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn late_report_of_an_exit_is_no_timeout() {
+    let behaviour = Behaviour {
+        exit_code: 7,
+        exit_delay: Duration::from_millis(1200),
+        ..Behaviour::default()
+    };
+    assert_eq!(
+        failed_run(behaviour).await,
+        "the function failed: exit code 7"
+    );
+}

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
@@ -29,6 +29,12 @@ pub(crate) struct Behaviour {
     pub(crate) address: String,
     /// Whether a connection to the output of a container lasts until [`MockEngine::end_attachments`]; it ends at once otherwise.
     pub(crate) stays_attached: bool,
+    /// The exit code of its containers.
+    pub(crate) exit_code: i64,
+    /// How long it takes to report an exit.
+    pub(crate) exit_delay: Duration,
+    /// Whether the events of a container have `oom`, although its state lacks `OOMKilled`.
+    pub(crate) has_oom_event: bool,
 }
 
 /// The engine's address on its networks. It is also one of this machine, since two engines may use the same address.
@@ -231,7 +237,10 @@ impl State {
                 (201, json!({"Id": id, "Warnings": []}))
             }
             ("POST", ["containers", id, "start"]) => self.start(id, &behaviour).await,
-            ("POST", ["containers", _, "wait"]) => (200, json!({"StatusCode": 0})),
+            ("POST", ["containers", _, "wait"]) => {
+                tokio::time::sleep(behaviour.exit_delay).await;
+                (200, json!({"StatusCode": behaviour.exit_code}))
+            }
             ("GET", ["containers", id, "json"]) => self.inspect(id, &behaviour),
             ("DELETE", ["containers", name]) => {
                 let mut containers = self.containers.lock();
@@ -283,7 +292,7 @@ impl State {
         let answer = json!({
             "Id": container.id,
             "Image": "sha256:1",
-            "State": {"Running": true},
+            "State": {"Running": behaviour.exit_code == 0, "ExitCode": behaviour.exit_code},
             "Config": {"Env": container.body["Env"]},
             "NetworkSettings": {"Ports": ports, "Networks": {"n": endpoint}},
         });
@@ -321,7 +330,10 @@ async fn serve(state: Arc<State>, stream: UnixStream) {
     };
     if request.path.ends_with("/events") {
         let _ = stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
-        // There are no events; this ends when the client leaves.
+        if state.behaviour.lock().has_oom_event {
+            let _ = stream.write_all(b"{\"Action\":\"oom\"}\n").await;
+        }
+        // This ends when the client leaves.
         let _ = stream.read(&mut [0]).await;
         return;
     }

@@ -17,7 +17,8 @@ DEPTH = 100
 def polling(nodes):
     def polls(node):
         with urllib.request.urlopen(node["config"] + "/metrics") as metrics:
-            return b"\nhearth_event_source_pollers 1" in metrics.read()
+            (line,) = (line for line in metrics if line.startswith(b"hearth_event_source_pollers "))
+        return float(line.split()[1]) == 1
 
     found = [node for node in nodes if polls(node)]
     assert len(found) <= 1, found

@@ -380,18 +380,6 @@ impl Node {
             .await
     }
 
-    /// The sum of a metric over the series whose labels contain `label`.
-    pub async fn metric(&self, name: &str, label: &str) -> f64 {
-        let answer = self.config(Method::GET, "/metrics", None).await;
-        let series = answer
-            .body
-            .lines()
-            .filter(|line| line.starts_with(name) && line.contains(label));
-        series
-            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
-            .sum()
-    }
-
     /// The sorted names of the nodes that this one considers alive; empty while it does not respond.
     pub async fn alive(&self) -> Vec<String> {
         let Ok(cluster) = self.cluster().await else {

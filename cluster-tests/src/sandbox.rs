@@ -42,6 +42,20 @@ pub fn full_length() -> bool {
     std::env::var_os("HEARTH_TEST_FULL").is_some_and(|value| value == "1")
 }
 
+/// The seed of a test's random decisions. It is fixed, unless `HEARTH_TEST_SEED` names another.
+///
+/// # Panics
+/// When that variable is no number.
+#[expect(clippy::print_stdout, reason = "shown when the test fails")]
+pub fn seed() -> u64 {
+    let given = std::env::var("HEARTH_TEST_SEED");
+    let seed = given.map_or(5, |seed| {
+        seed.parse().expect("HEARTH_TEST_SEED is a number")
+    });
+    println!("repeat with HEARTH_TEST_SEED={seed}");
+    seed
+}
+
 /// A cluster of processes, with its etcd and its directory. Removed when this is dropped.
 #[derive(Debug)]
 pub struct Sandbox {

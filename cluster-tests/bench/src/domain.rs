@@ -240,9 +240,8 @@ fn load_label(load: Load) -> String {
 /// The records of successful and failed calls that the node has dropped since its start.
 async fn dropped_records(node: &Node) -> anyhow::Result<f64> {
     flush_records(node).await?;
-    Ok(node
-        .metric("hearth_log_records_dropped_total", "call\"")
-        .await)
+    let dropped = |kind| node.metric("hearth_log_records_dropped_total", kind);
+    Ok(dropped("call").await + dropped("failed_call").await)
 }
 
 /// Makes the node write its waiting records, as each search does. Fails if it lists no call.

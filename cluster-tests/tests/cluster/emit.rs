@@ -75,11 +75,9 @@ async fn event_emitted_on_any_node_reaches_every_subscriber() {
     let processed = node.metric("gateway_events_processed_total", "type=\"custom\"");
     assert_eq!((received.await, processed.await), (1.0, 1.0));
     assert_eq!(node.metric("gateway_events_backlog", "").await, 0.0);
-    let waited = node.metric(
-        "gateway_events_custom_processing_seconds_bucket",
-        "le=\"0.00001\"",
-    );
-    assert!(waited.await >= 0.0);
+    let metrics = node.config(Method::GET, "/metrics", None).await.body;
+    let first_bucket = r#"gateway_events_custom_processing_seconds_bucket{le="0.00001"}"#;
+    assert!(metrics.contains(first_bucket), "{metrics}");
 }
 
 /// A hanging and a failing subscriber beside a healthy one: the healthy one gets more events than there are permits, before the

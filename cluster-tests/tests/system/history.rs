@@ -1,21 +1,15 @@
 //! Accepted events are never lost and end once, and only accepted ones are delivered, in spite of faults. A short run of the
 //! scenarios of `make chaos`.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "the seed is needed to investigate a failure"
-)]
-
-use std::time::{SystemTime, UNIX_EPOCH};
+#![expect(clippy::print_stdout, reason = "it prints the reports")]
 
 use cluster_tests::history::{Report, Size, run, scenario};
-use cluster_tests::workflows;
+use cluster_tests::{seed, workflows};
 use futures_util::future::join_all;
 
 /// Runs scenarios concurrently: they need no idle machine, and a busy one finds more errors.
 async fn check<const N: usize>(names: [&str; N]) {
     let seed = seed();
-    println!("{names:?}: repeat with HEARTH_TEST_SEED={seed}");
     let outcomes = names.map(|name| async move {
         let scenario = scenario::named(name).expect("the scenario exists");
         run(&scenario, Size::SHORT, seed).await
@@ -29,18 +23,6 @@ async fn check<const N: usize>(names: [&str; N]) {
         report.all_promises_held(),
         "a promise was broken:\n{report}"
     );
-}
-
-/// The seed of the run: from the environment, or else the current time.
-fn seed() -> u64 {
-    let given = std::env::var("HEARTH_TEST_SEED");
-    given.map_or_else(
-        |_| {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH);
-            now.expect("the clock is later than 1970").as_secs()
-        },
-        |seed| seed.parse().expect("HEARTH_TEST_SEED is a number"),
-    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +73,6 @@ async fn long_calls_avoid_slow_nodes_and_full_disks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_workflows_survive_faults_of_nodes_and_etcd() {
     let (seed, count) = (seed(), workflows::scenario::WORKFLOWS);
-    println!("repeat with HEARTH_TEST_SEED={seed}");
     let program = env!("CARGO_BIN_EXE_workflow");
     let outcome = Box::pin(workflows::scenario::run(program, count, seed)).await;
     println!("{outcome}");

@@ -125,7 +125,7 @@ async fn schemathesis_finds_no_undocumented_response() {
             "--max-examples",
             "5",
             "--seed",
-            "5",
+            &cluster_tests::seed().to_string(),
             "--no-color",
         ]);
         fuzz.args(["--suppress-health-check", "all"]);

@@ -5,13 +5,15 @@ import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 const { PORT, DATABASE, DELAY_MS = 0, ECHO } = process.env;
+let calls = 0;
 
 createServer(async (request, response) => {
   const payload = await text(request);
   const isBroken = DATABASE === 'db-old';
   console.log(`received ${payload}`);
   if (isBroken) console.error(`cannot connect to ${DATABASE}: connection refused`);
-  await sleep(DELAY_MS * (1 + Math.random()));
+  // The durations vary for the charts, and are the same in each run.
+  await sleep(DELAY_MS * (1 + ((calls++ * 0.618) % 1)));
   response.statusCode = isBroken ? 500 : 200;
   response.end(isBroken && !ECHO ? 'database unavailable' : payload);
 }).listen(PORT, '127.0.0.1');

@@ -337,7 +337,10 @@ impl Limits {
                 let now = || self.0.begun.elapsed();
                 limit.settle(&*args.store, now, lost_after).await
             };
+            let is_contended = matches!(outcome, Err(Error::Contended(_)));
             match failures.record(key, outcome) {
+                // The other nodes reach the store and divide the whole limit, so an equal part would exceed it.
+                None if is_contended => {}
                 None => {
                     let (now, nodes) = (self.0.begun.elapsed(), (args.nodes)());
                     limit.continue_without_store(now, lost_after, nodes).await;

@@ -7,6 +7,14 @@ const http = require('node:http')
 const { Chromium } = require('./chromium')
 const { assert, nodes, step, eventually, startWebhook, main } = require('./cluster')
 
+/** Runs in the page: collapses all sections but one, since each change draws every visible operation again. */
+function showOnly (tag) {
+  for (const { dataset } of document.querySelectorAll('.opblock-tag')) {
+    const isWanted = dataset.tag === tag
+    if (dataset.isOpen !== `${isWanted}`) window.ui.layoutActions.show(['operations-tag', dataset.tag], isWanted)
+  }
+}
+
 /** Runs in the page: opens an operation, fills its body, executes it. */
 function execute (operation, body) {
   const block = document.getElementById(operation)
@@ -52,6 +60,8 @@ main(async () => {
   try {
     const page = await browser.open(`${base}/docs/`)
     const call = async (operation, body) => {
+      await page(showOnly, operation.split('-')[1])
+      await eventually(async () => assert.ok(await page(id => !!document.getElementById(id), operation)))
       await page(execute, operation, body)
       return await eventually(async () => {
         const answer = await page(shown, operation)
@@ -96,15 +106,15 @@ main(async () => {
       assert.equal(status, 200, body)
       assert.match(body, /hello from a page/)
     })
+    if (process.env.HEARTH_TEST_SCREENSHOT) {
+      await page(() => document.querySelector('#operations-functions-invoke .live-responses-table').scrollIntoView({ block: 'center' }))
+      fs.writeFileSync(process.env.HEARTH_TEST_SCREENSHOT, await browser.screenshot(page))
+    }
     await step('it reads the cluster at the other port', async () => {
       const { status, body } = await call('operations-config-show_cluster', null)
       assert.equal(status, 200, body)
       assert.match(body, /"n3"/)
     })
-    if (process.env.HEARTH_TEST_SCREENSHOT) {
-      await page(() => document.querySelector('#operations-functions-invoke .live-responses-table').scrollIntoView({ block: 'center' }))
-      fs.writeFileSync(process.env.HEARTH_TEST_SCREENSHOT, await browser.screenshot(page))
-    }
     await step('a page of another origin cannot register a function', async () => {
       const server = http.createServer((_, response) => {
         response.writeHead(200, { 'content-type': 'text/html' })

@@ -16,6 +16,9 @@ use crate::api::{Answer, Lost};
 use crate::node::Node;
 use crate::wait::eventually;
 
+/// The pause before each call of a client of [`Load::paced`].
+const PAUSE: Duration = Duration::from_millis(25);
+
 /// The nodes that the clients call.
 #[derive(Debug, Clone)]
 pub enum Targets {
@@ -76,6 +79,7 @@ pub struct Load {
 struct Shared {
     nodes: Vec<(Node, AtomicBool)>,
     is_balanced: bool,
+    is_paced: AtomicBool,
     function: String,
     payload: Box<dyn Fn(u64) -> Value + Send + Sync>,
     next: AtomicU64,
@@ -109,6 +113,7 @@ impl Load {
                 .map(|node| (node, AtomicBool::new(true)))
                 .collect(),
             is_balanced,
+            is_paced: AtomicBool::new(false),
             function: function.to_owned(),
             payload: Box::new(payload),
             next: AtomicU64::new(0),
@@ -131,6 +136,14 @@ impl Load {
             tracker,
             cancel,
         }
+    }
+
+    /// Makes the clients pause between their calls, which would otherwise take a whole core. This suits a test that waits through
+    /// an outage, but not one that looks for a race.
+    #[must_use]
+    pub fn paced(self) -> Self {
+        self.shared.is_paced.store(true, Ordering::Relaxed);
+        self
     }
 
     /// How many calls have ended.
@@ -197,6 +210,9 @@ impl Load {
 impl Shared {
     async fn call_on(self: Arc<Self>, client: usize, cancel: CancellationToken) {
         while !cancel.is_cancelled() {
+            if self.is_paced.load(Ordering::Relaxed) {
+                tokio::time::sleep(PAUSE).await;
+            }
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let begun = Instant::now();
             let (target, outcome) = self.call(client, number).await;

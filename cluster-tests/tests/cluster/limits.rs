@@ -22,8 +22,11 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a rate is measured.
 const MEASURED: Duration = Duration::from_secs(5);
 
-/// Concurrent clients of a function with a rate limit, which call without pauses.
+/// Concurrent clients of a function with a rate limit.
 const CALLERS: usize = 6;
+
+/// The interval between the calls of each client. Together they make three times the calls that the limit allows.
+const CALL_INTERVAL: Duration = Duration::from_millis(33);
 
 const PER_SECOND: usize = 60;
 const BURST: usize = 30;
@@ -45,12 +48,14 @@ struct Tally {
     took: Duration,
 }
 
-/// Calls the nodes in turn without pauses, and checks that only the limit refuses calls.
+/// Calls the nodes in turn, and checks that only the limit refuses calls.
 async fn call_for(how_long: Duration, nodes: &[Node]) -> Tally {
     let begun = Instant::now();
     let callers = (0..CALLERS).map(|caller| async move {
         let mut tally = (0, 0);
+        let mut ticks = tokio::time::interval(CALL_INTERVAL);
         for node in nodes.iter().cycle().skip(caller) {
+            ticks.tick().await;
             if begun.elapsed() >= how_long {
                 break;
             }
@@ -205,8 +210,8 @@ async fn concurrency_limit_holds_across_nodes() {
         let served = call_at_once(40, nodes).await;
         let most = busy.most.load(Ordering::SeqCst);
         println!("by {what}: {served} served, {most} at once");
-        assert!((9..=10).contains(&served), "by {what}: {served} served");
         assert!(most <= 10, "by {what}: {most} at once");
+        assert!((9..=10).contains(&served), "by {what}: {served} served");
     }
 }
 

@@ -89,7 +89,7 @@ async fn output_flood_is_limited_and_does_not_affect_others() {
         .await;
     let node = sandbox.node(0);
 
-    let load = Load::start(Targets::Each(vec![node.clone()]), 2, "hello", |_| json!({}));
+    let load = Load::start(Targets::Each(vec![node.clone()]), 2, "hello", |_| json!({})).paced();
     load.more_successes(20, Duration::from_secs(20)).await;
     let flood = node.invoke("crash", json!({ "how": "flood" })).await;
     load.more(20, Duration::from_secs(20)).await;

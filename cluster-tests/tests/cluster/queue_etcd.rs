@@ -34,18 +34,23 @@ async fn accepted_events_survive_kill_of_one_node() {
 async fn accepted_events_survive_kill_of_every_node() {
     let scene = scene().await;
     let nodes = scene.sandbox.nodes();
+    let step = if cluster_tests::full_length() {
+        300
+    } else {
+        100
+    };
     let kill = async {
         for (n, node) in nodes.iter().enumerate() {
-            scene.accepts(300 * (n + 1)).await;
+            scene.accepts(step * (n + 1)).await;
             node.kill9();
             node.restart();
             node.wait_ready(PATIENCE).await;
         }
-        scene.accepts(1_200).await;
+        scene.accepts(step * 4).await;
         nodes.iter().for_each(Node::kill9);
         nodes.iter().for_each(Node::restart);
     };
-    tokio::join!(scene.emit(&nodes, 1_500), kill);
+    tokio::join!(scene.emit(&nodes, step * 5), kill);
     scene.checks(&nodes).await;
 }
 

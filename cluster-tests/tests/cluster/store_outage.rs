@@ -30,7 +30,8 @@ async fn calls_succeed_while_store_is_down() {
         4,
         "hello",
         |_| json!({}),
-    );
+    )
+    .paced();
     load.more_successes(20, Duration::from_secs(20)).await;
     sandbox.etcd().kill9();
 
@@ -103,6 +104,7 @@ async fn events_are_delivered_while_store_is_down() {
     let flow = async |node: &Node| {
         while !is_over.get() {
             assert_events_flow(node, &hook).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     let scenario = async {
@@ -184,7 +186,7 @@ async fn calls_succeed_while_store_is_silent() {
         .await;
     let caller = sandbox.node(0);
 
-    let load = Load::start(Targets::Each(sandbox.nodes()), 4, "hello", |_| json!({}));
+    let load = Load::start(Targets::Each(sandbox.nodes()), 4, "hello", |_| json!({})).paced();
     load.more_successes(20, Duration::from_secs(20)).await;
     sandbox.etcd().stop();
     assert_write_fails(&sandbox, &caller).await;

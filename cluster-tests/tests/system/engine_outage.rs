@@ -32,7 +32,7 @@ async fn functions_run_again_after_engine_restart() {
         .await;
 
     // Local processes need no engine.
-    let load = Load::start(Targets::Each(sandbox.nodes()), 2, "local", |_| json!({}));
+    let load = Load::start(Targets::Each(sandbox.nodes()), 2, "local", |_| json!({})).paced();
     load.more_successes(20, Duration::from_secs(20)).await;
     private.end();
     load.more_successes(20, Duration::from_secs(20)).await;
@@ -92,7 +92,7 @@ async fn warm_containers_serve_while_the_engine_hangs() {
     sandbox.register(&Record::container("cold", "hello")).await;
     let node = sandbox.node(0);
 
-    let load = Load::start(Targets::Each(sandbox.nodes()), 4, "warm", |_| json!({}));
+    let load = Load::start(Targets::Each(sandbox.nodes()), 4, "warm", |_| json!({})).paced();
     load.more_successes(40, Duration::from_secs(20)).await;
     private.stop();
     let refused = node.invoke("cold", json!({})).await;

@@ -20,7 +20,7 @@ async fn container_over_memory_limit_fails_without_affecting_others() {
         .await;
     let node = sandbox.node(0);
 
-    let load = Load::start(Targets::Each(vec![node.clone()]), 2, "hello", |_| json!({}));
+    let load = Load::start(Targets::Each(vec![node.clone()]), 2, "hello", |_| json!({})).paced();
     load.more_successes(20, Duration::from_secs(20)).await;
     let answer = node.invoke("crash", json!({ "how": "oom" })).await;
     load.more(20, Duration::from_secs(20)).await;

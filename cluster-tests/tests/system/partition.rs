@@ -59,7 +59,7 @@ async fn check(choose: impl Fn(u8) -> u8) {
     }
 
     // Both sides run the functions they know, and only the side with the store accepts changes.
-    let load = Load::start(Targets::Each(sandbox.nodes()), 3, "hello", |_| json!({}));
+    let load = Load::start(Targets::Each(sandbox.nodes()), 3, "hello", |_| json!({})).paced();
     load.more_successes(30, Duration::from_secs(20)).await;
     cluster_tests::load::assert_all_ok(&load.stop().await);
     let later = sandbox.record(&Record::process("later", "hello"));

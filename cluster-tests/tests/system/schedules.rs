@@ -135,7 +135,8 @@ async fn no_slot_is_lost_whenever_a_node_is_killed() {
     let ids: Vec<String> = (0..6).map(|number| format!("tick{number}")).collect();
     let schedules: Vec<_> = ids.iter().map(|id| (id.as_str(), 1, "skip")).collect();
     schedule(&sandbox, &hook, &schedules).await;
-    for round in 0..6 {
+    let rounds = if cluster_tests::full_length() { 6 } else { 3 };
+    for round in 0..rounds {
         // All are due at the same time, so the first delivery shows that the nodes are processing them.
         wait_slots(&hook, &ids[0], slots(&hook, &ids[0]).len() + 1).await;
         let delivered = hook.envelopes().len();

@@ -114,7 +114,7 @@ async fn broken_version_does_not_replace_running_function() {
         (&short, sleeps, "last output of greet:\n  asleep\n"),
     ];
     // One client at a time needs one instance, which was started before the files changed.
-    let load = Load::start(Targets::Each(sandbox.nodes()), 1, "greet", |_| json!(1));
+    let load = Load::start(Targets::Each(sandbox.nodes()), 1, "greet", |_| json!(1)).paced();
     load.more_successes(5, CALLS_MAX).await;
     for (manifest, code, expected) in cases {
         project.write("hearth.toml", manifest);

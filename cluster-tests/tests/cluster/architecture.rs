@@ -117,7 +117,6 @@ const BESIDES: &[(&str, &str)] = &[
 
 /// Third-party crates, and our crates that may depend on them.
 const OWNERS: &[(&str, &[&str])] = &[
-    ("oci-client", &["container-images"]),
     (
         "seccompiler",
         &["container-runtime", "fuzz", "cluster-tests"],
@@ -271,8 +270,6 @@ fn only_http_client_builds_clients() {
         "ClientBuilder::default",
         "reqwest::get",
         "blocking::get",
-        "oci_client::Client",
-        "oci_client::client",
     ];
     let exempt = ["http-client", "cluster-tests", "benchmark"];
     let metadata = metadata();

@@ -178,7 +178,7 @@ impl Configuration {
 }
 
 /// Parses an image reference, with Docker's defaults for registry and tag.
-pub(crate) fn parse_reference(text: &str) -> Result<oci_client::Reference, Error> {
+pub(crate) fn parse_reference(text: &str) -> Result<oci_spec::distribution::Reference, Error> {
     text.parse().map_err(|_| {
         Error::Invalid(format!(
             "name is {text:?}, expected [REGISTRY/]NAME[:TAG] with a name in lower case"

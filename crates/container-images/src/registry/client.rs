@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use http_client::ChosenBy;
-use oci_client::Reference;
+use oci_spec::distribution::Reference;
 use reqwest::Certificate;
 use reqwest::redirect::Policy;
 

@@ -1,6 +1,6 @@
 //! Gets an access token from a registry's token service.
 
-use oci_client::Reference;
+use oci_spec::distribution::Reference;
 use reqwest::Response;
 use reqwest::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use serde::Deserialize;

@@ -2,11 +2,11 @@
 # Runs rustc for the instrumented build of scripts/pgo.sh, and leaves out work that changes no profile: link-time optimisation, and
 # any optimisation of large crates that calls do not run. Those get no profile, and are optimised as usual in the final build.
 #
-# usage: RUSTC_WRAPPER=scripts/pgo-rustc.sh cargo build --release
+# usage: RUSTC_WRAPPER=scripts/pgo-rustc.sh cargo build --profile dist --target TRIPLE
 set -euo pipefail
 
 # Build scripts and macros.
-[[ " $* " == *' opt-level=3 '* ]] || exec "$@"
+[[ " $* " == *' --target '* ]] || exec "$@"
 
 case ${CARGO_CRATE_NAME:-} in
   cranelift* | wasm* | pulley* | regalloc2 | gimli | object | aws_* | bollard* | oci_* | async_nats | etcd_client | tonic* | h2 | \

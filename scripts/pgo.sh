@@ -24,7 +24,7 @@ profdata=${LLVM_PROFDATA:-llvm-profdata}
 work=$PWD/target/pgo
 static='-C target-feature=+crt-static'
 # Both builds must give their functions the same symbols, so cargo gets the same profile and features for them.
-build=(cargo build --release --workspace --target "$triple" --bin hearth)
+build=(cargo build --profile dist --workspace --target "$triple" --bin hearth)
 
 # Standard output is for the path alone.
 {
@@ -32,7 +32,7 @@ build=(cargo build --release --workspace --target "$triple" --bin hearth)
   scripts/deps.sh build test
   RUSTFLAGS=$static RUSTC_WRAPPER=$PWD/scripts/pgo-rustc.sh "${build[@]}" --bin bench --target-dir "$work/training"
   rm -rf "$work/profiles" "$work/final/$triple"
-  programs=$work/training/$triple/release
+  programs=$work/training/$triple/dist
   scripts/with-engine.sh env HEARTH_BIN="$programs/hearth" LLVM_PROFILE_FILE="$work/profiles/%m.profraw" \
     "$programs/bench" --only "$rows" --rounds 3 --seconds 0.3 >"$work/training.log"
   "$profdata" merge --failure-mode=all --output "$work/hearth.profdata" "$work/profiles"
@@ -41,5 +41,5 @@ build=(cargo build --release --workspace --target "$triple" --bin hearth)
     "${build[@]}" --target-dir "$work/final"
 } >&2
 
-install "$work/final/$triple/release/hearth" "$work/hearth"
+install "$work/final/$triple/dist/hearth" "$work/hearth"
 echo "$work/hearth"

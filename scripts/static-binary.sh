@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds hearth as one static file without symbols, and prints its path.
 #
-# usage: scripts/static-binary.sh [--profile release|dev | --dev]      dev: without optimisation, in half the time
+# usage: scripts/static-binary.sh [--profile release|dev | --dev]      release: with full optimisation; dev: without any
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -24,7 +24,7 @@ while [ $# -gt 0 ]; do
   shift
 done
 case $profile in
-  release) folder=release ;;
+  release) profile=dist folder=dist ;;
   dev) folder=debug ;;
   *) usage ;;
 esac
@@ -35,7 +35,7 @@ target=${CARGO_TARGET_DIR:-target}
 triple=$(rustc --version --verbose | sed -n 's/^host: //p')
 # With the target named, build scripts and macros of dependencies are left out of the static link.
 RUSTFLAGS='-C target-feature=+crt-static' \
-  cargo build --workspace --bin hearth --profile "$profile" --target "$triple" --target-dir "$target/static" >&2
+  cargo build --locked --package hearth --profile "$profile" --target "$triple" --target-dir "$target/static" >&2
 
 install --strip "$target/static/$triple/$folder/hearth" "$target/static/hearth"
 realpath "$target/static/hearth"

@@ -15,14 +15,25 @@ install_packages() {
   npm ci --prefix "target/$2" --prefer-offline --ignore-scripts --loglevel=error
 }
 
+# wants PATTERN: whether a row with such a name is measured.
+arguments=$*
+wants() {
+  [[ $arguments != *--only* || $arguments =~ $1 ]]
+}
+
 scripts/deps.sh build test bench
 # Before the engine starts, since its network namespace has no way to a package registry.
 scripts/clients.sh
 scripts/workflow-clients.sh || echo 'bench: the rows steps_* will be missing' >&2
 install_packages jobs bullmq
 install_packages workflows restate
-# Only the programs that the benchmark runs: each is optimised at link time with all its dependencies.
-cargo build --release --workspace --bin hearth --bin bench --bin workflow --examples
-# A package outside the workspace. The benchmark looks for it in this directory.
-cargo build --release --locked --manifest-path cluster-tests/bench/pingora/Cargo.toml --target-dir target/pingora
+# The binary of `make build`. Built together with the examples, it would get the features that only tests use.
+cargo build --release --package hearth --package benchmark --package cluster-tests --bin hearth --bin bench --bin workflow
+if wants 'enqueue_|sim_'; then
+  cargo build --release --workspace --examples
+fi
+if wants pingora; then
+  # A package outside the workspace. The benchmark looks for it in this directory.
+  cargo build --release --locked --manifest-path cluster-tests/bench/pingora/Cargo.toml --target-dir target/pingora
+fi
 scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/release/bench" "$@"

@@ -19,5 +19,5 @@ for argument in "$@"; do
 done
 
 scripts/deps.sh build test
-cargo build --profile "$profile" --workspace --bin hearth --bin chaos --bin workflow
+cargo build --profile "$profile" --package hearth --package cluster-tests --bin hearth --bin chaos --bin workflow
 scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/$directory/chaos" "${arguments[@]}"

@@ -1,6 +1,6 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build pgo demo check test test-all test-new-etcd test-vm test-upgrade bench chaos fuzz lint audit shellcheck docs examples images image package
+.PHONY: help deps build pgo demo check test test-all test-new-etcd test-vm test-upgrade test-recipes bench chaos fuzz lint audit shellcheck docs examples images image package
 
 # Where scripts/deps.sh puts the tools that it does not install for the whole system.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -17,10 +17,14 @@ check: ## Checks format and lints, and runs the tests that need no root, Docker 
 test: ## Checks format and lints, and runs the whole suite on its own container engine; needs root or sudo
 	scripts/test.sh $(ARGS)
 
-test-all: ## Runs the suite with its long tests, then test-new-etcd and test-vm
+test-all: ## Runs the suite with its long tests, then test-new-etcd, test-vm and test-recipes
 	scripts/test.sh --all
-	scripts/test-new-etcd.sh
-	HEARTH_BIN=$${HEARTH_BIN:-$${CARGO_TARGET_DIR:-target}/debug/hearth} scripts/test-vm.sh
+	$(MAKE) test-new-etcd
+	HEARTH_BIN=$${HEARTH_BIN:-$${CARGO_TARGET_DIR:-target}/debug/hearth} $(MAKE) test-vm
+	$(MAKE) test-recipes
+
+test-recipes: ## Runs the other recipes and the documented builds, long ones in a short form: make test-recipes ARGS="docs chaos"
+	scripts/test-recipes.sh $(ARGS)
 
 test-vm: ## Installs the package in a virtual machine with systemd, cgroups v2 and firewalls: make test-vm HEARTH_BIN=FILE
 	scripts/test-vm.sh
@@ -57,12 +61,12 @@ docs: ## Builds the documentation site in target/site
 
 build: ## Builds target/release/hearth
 	scripts/deps.sh build
-	cargo build --release --workspace --bin hearth
+	cargo build --release --locked --package hearth
 
 pgo: ## Builds target/pgo/hearth: static, and optimised with a profile of the benchmark
 	scripts/pgo.sh
 
-package: ## Makes a tarball and a Debian package in target/package
+package: ## Makes a tarball and a Debian package in target/package, with full optimisation
 	scripts/package.sh $(ARGS)
 
 image: ## Builds the container image hearth:latest: make image ARGS="--program target/pgo/hearth"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the named checks, or all of them with the quick ones first.
 #
-# usage: scripts/lint.sh [format] [shell] [dependencies] [docs] [console] [scripts] [clippy] [rustdoc] [features] [examples]
+# usage: scripts/lint.sh [format] [shell] [recipes] [dependencies] [docs] [console] [scripts] [clippy] [rustdoc] [features] [examples]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH="$PWD/target/tools/bin:$PATH"
@@ -20,6 +20,10 @@ lint_shell() {
 # Advisories change without a commit and need the network: `make audit` checks them.
 lint_dependencies() {
   cargo deny --log-level error check bans licenses sources
+}
+
+lint_recipes() {
+  scripts/test-recipes.sh --check-list
 }
 
 lint_docs() {
@@ -59,7 +63,7 @@ lint_examples() {
   done
 }
 
-all=(format shell dependencies docs console scripts clippy rustdoc features examples)
+all=(format shell recipes dependencies docs console scripts clippy rustdoc features examples)
 if [ $# -eq 0 ]; then
   scripts/deps.sh build lint
   set -- "${all[@]}"

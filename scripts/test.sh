@@ -43,7 +43,7 @@ cargo build "${linted[@]}" --workspace --bins --tests --examples &
 build=$!
 trap 'kill "$build" 2>/dev/null || true' EXIT
 scripts/deps.sh "${groups[@]}"
-scripts/lint.sh format shell console scripts
+scripts/lint.sh format shell recipes console scripts
 # nextest reads the manifests of all crates, also of those that only other features need.
 cargo fetch --quiet --locked
 scripts/plugins.sh

@@ -29,7 +29,8 @@ done
 as_root=()
 if [ "$(id -u)" -ne 0 ] && [[ " ${targets[*]} " =~ \ (layer|zip-archive)\  ]]; then
   as_root=(unshare --map-root-user)
-  "${as_root[@]}" true || die 'the targets layer and zip-archive need root or a user namespace'
+  "${as_root[@]}" true || die 'the targets layer and zip-archive need root or a user namespace;' \
+    'on Ubuntu: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0'
 fi
 
 scripts/deps.sh build

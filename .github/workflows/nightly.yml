@@ -16,12 +16,21 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        recipe: [audit, fuzz, chaos, test ARGS=--all]
+        recipe: [audit, fuzz, chaos, test ARGS=--all, test-recipes]
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The test of an upgrade builds an earlier commit.
+          fetch-depth: 0
       - run: rustup update stable
+      - name: Allow the user namespaces that confine the fuzz targets
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Install micromamba, which fetches OpenTofu and the SDKs of workflows
+        if: startsWith(matrix.recipe, 'test')
+        run: |
+          "$CONDA/bin/conda" create --quiet --yes --override-channels --channel conda-forge --prefix "$RUNNER_TEMP/mamba" micromamba
+          sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
       - run: make ${{ matrix.recipe }}
       - name: Keep the inputs that the fuzzer found
         if: failure() && matrix.recipe == 'fuzz'

@@ -23,6 +23,7 @@ use protocol::peer::PROTOCOL_VERSION;
 use providers::{AnswerLimits, Launch, Outputs};
 use providers_local::process::{self, Process};
 use providers_local::{Callers, Lambda, SecretDirs};
+use support::error_chain;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -288,16 +289,6 @@ pub(crate) fn bytes(size: ByteSize) -> usize {
 
 pub(crate) fn cluster_error(error: impl std::error::Error) -> StartError {
     StartError::Cluster(error_chain(&error))
-}
-
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text = format!("{text}: {error}");
-        source = error.source();
-    }
-    text
 }
 
 impl Backends<'_> {

@@ -137,17 +137,13 @@ fn other(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
 
 /// An error with its causes, since only the last one says what to correct.
 fn failed_request(error: reqwest::Error) -> Error {
-    let mut text = match error.url().and_then(proxy_for) {
+    let causes = support::error_chain(&error);
+    let text = match error.url().and_then(proxy_for) {
         Some(proxy) => {
-            format!("the authority cannot be reached through the proxy {proxy}: {error}")
+            format!("the authority cannot be reached through the proxy {proxy}: {causes}")
         }
-        None => format!("the authority cannot be reached: {error}"),
+        None => format!("the authority cannot be reached: {causes}"),
     };
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
     other(text)
 }
 

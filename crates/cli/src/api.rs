@@ -7,6 +7,7 @@ use http_client::{ChosenBy, proxy_for};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, Response};
 use serde::{Deserialize, Serialize};
+use support::root_cause;
 use tokio::time::timeout;
 use url::Url;
 
@@ -295,7 +296,10 @@ impl Api {
         let http = http.map_err(|error| {
             Failure::new(
                 Exit::Unreachable,
-                format!("cannot set up a connection to {base}: {}", cause(&error)),
+                format!(
+                    "cannot set up a connection to {base}: {}",
+                    root_cause(&error)
+                ),
             )
             .hint("specify the certificates to trust with --ca-file FILE")
         })?;
@@ -386,7 +390,7 @@ impl Api {
             Exit::Unreachable,
             format!(
                 "lost the connection to the {name} at {base}: {}",
-                cause(error)
+                root_cause(error)
             ),
         )
     }
@@ -441,7 +445,7 @@ impl Api {
     }
 
     fn unreachable(&self, base: &Url, error: &reqwest::Error) -> Failure {
-        if cause(error) == NOT_HTTP {
+        if root_cause(error) == NOT_HTTP {
             let (name, base) = (self.endpoint.name(), with_proxy(base));
             let message = format!("{base} does not respond with HTTP, so it is not the {name}");
             return Failure::new(Exit::Unreachable, message)
@@ -454,7 +458,7 @@ impl Api {
                 .hint("the request may have been carried out; check before you send it again");
         }
         let (name, option) = (self.endpoint.name(), self.endpoint.option());
-        let (target, cause) = (with_proxy(base), cause(error));
+        let (target, cause) = (with_proxy(base), root_cause(error));
         let message = format!("cannot reach the {name} at {target}: {cause}");
         let mut failure = Failure::new(Exit::Unreachable, message);
         if proxy_for(base).is_some() {
@@ -472,15 +476,6 @@ fn with_proxy(url: &Url) -> String {
         Some(proxy) => format!("{url} through the proxy {proxy}"),
         None => url.to_string(),
     }
-}
-
-/// The innermost cause, because reqwest's own message only repeats the URL.
-fn cause(error: &reqwest::Error) -> String {
-    let mut deepest: &dyn std::error::Error = error;
-    while let Some(source) = deepest.source() {
-        deepest = source;
-    }
-    deepest.to_string()
 }
 
 /// Whether the host is a loopback name or address.

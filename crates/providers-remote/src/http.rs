@@ -439,17 +439,5 @@ pub(crate) fn unreachable(why: String) -> Error {
     }
 }
 
-/// Joins the error's message with those of its causes, which name the address and the system's error.
-fn describe(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        source = error.source();
-    }
-    text
-}
-
 #[cfg(test)]
 pub(crate) mod tests;

@@ -3,8 +3,10 @@
 mod backoff;
 pub mod clock;
 mod disk;
+mod error;
 pub mod failure_log;
 pub mod files;
 
 pub use backoff::{Backoff, with_jitter};
 pub use disk::Disk;
+pub use error::{error_chain, root_cause};

@@ -9,9 +9,9 @@ use http_client::ChosenBy;
 use oci_spec::distribution::Reference;
 use reqwest::Certificate;
 use reqwest::redirect::Policy;
+use support::root_cause;
 
 use super::RegistryOptions;
-use super::response::root_cause;
 use crate::Error;
 
 /// A download that pauses for this long has failed.

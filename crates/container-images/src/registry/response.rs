@@ -2,6 +2,7 @@
 
 use reqwest::Response;
 use serde_json::Value;
+use support::root_cause;
 
 use crate::{Error, manifest};
 
@@ -62,12 +63,4 @@ pub(super) async fn read(what: &str, mut response: Response) -> Result<Vec<u8>, 
         manifest::check_size(what, body.len() as u64)?;
     }
     Ok(body)
-}
-
-/// The outer errors only repeat the URL, which may be signed.
-pub(super) fn root_cause(mut error: &dyn std::error::Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }

@@ -14,11 +14,12 @@ use reqwest::Response;
 use reqwest::header::{
     CONNECTION, HeaderMap, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE,
 };
+use support::error_chain;
 use url::Url;
 
 use super::resetting_client::ResettingClient;
 use super::target::Target;
-use super::{Answer, Content, Rest, describe, forbidden};
+use super::{Answer, Content, Rest, forbidden};
 use crate::Error;
 use providers::headers::{EventHeaders, answer_content_type, answer_headers};
 
@@ -73,7 +74,7 @@ pub struct BuildError(#[from] reqwest::Error);
 
 impl From<BuildError> for Error {
     fn from(error: BuildError) -> Self {
-        super::unreachable(describe(&error))
+        super::unreachable(error_chain(&error))
     }
 }
 
@@ -254,8 +255,8 @@ fn classify(error: reqwest::Error) -> Error {
     let origin = error.url().map(|url| url.origin().ascii_serialization());
     let error = error.without_url();
     let why = match origin {
-        Some(origin) => format!("{origin}: {}", describe(&error)),
-        None => describe(&error),
+        Some(origin) => format!("{origin}: {}", error_chain(&error)),
+        None => error_chain(&error),
     };
     if error.is_builder() || error.is_connect() {
         return super::unreachable(why);

@@ -19,11 +19,12 @@ use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use protocol::Invocation;
+use support::error_chain;
 use tokio::net::{TcpStream, lookup_host};
 use tower_service::Service;
 use url::{Position, Url};
 
-use super::{Answer, Content, Rest, USER_AGENT, describe};
+use super::{Answer, Content, Rest, USER_AGENT};
 use crate::Error;
 use providers::headers::{EventHeaders, timeout_error};
 
@@ -138,7 +139,7 @@ impl Host {
                 None => super::unreachable(format!(
                     "connecting to {}: {}",
                     self.authority,
-                    describe(&error)
+                    error_chain(&error)
                 )),
             },
             http1::Error::TooLarge => Error::AnswerTooLarge {

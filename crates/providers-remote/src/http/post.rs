@@ -9,10 +9,10 @@ use http_client::{ChosenBy, Forbidden, OutboundPolicy, find_forbidden};
 use http1::RetryHints;
 use protocol::{Answered, Component, Effect, ErrorCode, Failure, shown_origin};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use support::error_chain;
 use url::Url;
 
 use super::client::{BuildError, retry_hints};
-use super::describe;
 use super::resetting_client::ResettingClient;
 use providers::headers::status_failure;
 
@@ -76,10 +76,9 @@ impl Poster {
                 .map_err(|error| forbidden(&error))?;
         }
         let mut headers = headers(&notification);
-        let client = self
-            .client
-            .client(&url, &mut headers)
-            .map_err(|error| failure(ErrorCode::Unreachable, Effect::Refused, describe(&error)))?;
+        let client = self.client.client(&url, &mut headers).map_err(|error| {
+            failure(ErrorCode::Unreachable, Effect::Refused, error_chain(&error))
+        })?;
         let request = client
             .post(url.clone())
             .headers(headers)
@@ -125,7 +124,7 @@ impl Poster {
         failure(
             code,
             effect,
-            format!("posting to {origin}: {}", describe(error)),
+            format!("posting to {origin}: {}", error_chain(error)),
         )
     }
 }

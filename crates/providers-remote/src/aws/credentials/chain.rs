@@ -5,7 +5,6 @@
     reason = "the new names of the types of profile files are in an internal crate of the SDK"
 )]
 
-use std::error::Error;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -92,12 +91,8 @@ impl Load for Chain {
 impl Chain {
     fn explain(&self, error: &CredentialsError) -> String {
         if !matches!(error, CredentialsError::CredentialsNotLoaded(_)) {
-            let causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
-            let causes: Vec<_> = causes.map(ToString::to_string).collect();
-            return format!(
-                "this node cannot load its credentials: {}",
-                causes.join(": ")
-            );
+            let causes = support::error_chain(error);
+            return format!("this node cannot load its credentials: {causes}");
         }
         match (&self.settings.credentials_file, self.settings.profile.as_str()) {
             (Some(path), profile) => format!(

@@ -2,13 +2,13 @@
 //! to the nodes of a context with these addresses.
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use protocol::Space;
-use protocol::time::unix_ms;
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use support::clock::now_ms;
 use url::Url;
 
 use crate::api::{Api, Call, LOG_IN_HINT, is_same_host};
@@ -248,10 +248,6 @@ pub(crate) fn path(options: &Options) -> Option<PathBuf> {
         let config = config.or_else(|| Some(PathBuf::from(of("HOME")?).join(".config")));
         Some(config?.join("hearth").join("credentials.json"))
     })
-}
-
-fn now_ms() -> u64 {
-    unix_ms(SystemTime::now())
 }
 
 #[cfg(test)]

@@ -5,9 +5,8 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use protocol::time::duration_ms;
 use protocol::{Generation, NodeId};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use sha2::{Digest, Sha256};
@@ -213,11 +212,7 @@ fn next_generation(data_dir: &Path) -> Result<Generation, Error> {
             .map_err(|_| malformed(&path, "a number", &text))?,
         None => 0,
     };
-    let since_epoch = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    let now_ms = duration_ms(since_epoch);
-    let generation = now_ms.max(stored.saturating_add(1));
+    let generation = support::clock::now_ms().max(stored.saturating_add(1));
     write(&path, &generation.to_string())?;
     Ok(Generation(generation))
 }

@@ -325,8 +325,5 @@ fn seconds(duration: Duration) -> i32 {
 }
 
 fn now_seconds() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs()
+    support::clock::now_ms() / 1000
 }

@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::id::Space;
+use crate::json::{read_fields, read_object};
 use crate::record::Record;
 use crate::subscription::{METHOD_TAG, Method, PATH_BYTES_MAX, escape_segment};
 
@@ -119,7 +119,8 @@ impl CorsRecord {
     /// # Errors
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
-        let sent = read(body)?;
+        let record = read_object(body, &["metadata"]).map_err(Invalid)?;
+        let sent: Sent = read_fields(record).map_err(Invalid)?;
         let mut lines = Vec::new();
         let mut add = |field: &str, tag: &str| {
             lines.push(format!(
@@ -165,24 +166,6 @@ impl CorsRecord {
 fn non_empty_or(list: Option<Vec<String>>, default: &[&str]) -> Vec<String> {
     list.filter(|list| !list.is_empty())
         .unwrap_or_else(|| default.iter().map(|&text| text.to_owned()).collect())
-}
-
-/// Parses the JSON as an object first: serde would accept arrays for structs.
-fn read(body: &[u8]) -> Result<Sent, Invalid> {
-    let invalid = |error: serde_json::Error| Invalid(error.to_string());
-    let record: serde_json::Map<String, Value> = serde_json::from_slice(body).map_err(invalid)?;
-    if let Some(metadata) = record.get("metadata")
-        && !metadata.is_object()
-        && !metadata.is_null()
-    {
-        return Err(Invalid(format!(
-            "metadata is {metadata}, expected an object"
-        )));
-    }
-    serde_path_to_error::deserialize(Value::Object(record)).map_err(|error| {
-        let path = error.path().to_string();
-        Invalid(format!("{path}: {}", error.into_inner()))
-    })
 }
 
 #[cfg(test)]

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
 use crate::feature::Feature;
 use crate::id::{FunctionId, Space};
+use crate::json::{read_fields, read_object};
 use crate::record::Record;
 use crate::subscription::EventType;
 
@@ -74,7 +74,8 @@ impl EventTypeRecord {
     /// # Errors
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, Invalid> {
-        let sent = read(body)?;
+        let record = read_object(body, &["metadata"]).map_err(Invalid::Validation)?;
+        let sent: Sent = read_fields(record).map_err(Invalid::Validation)?;
         let name = name.map_or_else(|| sent.name.unwrap_or_default(), str::to_owned);
         let mut lines = Vec::new();
         let mut add = |field: &str, tag: &str| {
@@ -125,23 +126,6 @@ impl EventTypeRecord {
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
         })
     }
-}
-
-/// Parses the JSON as an object first: serde would accept arrays for structs.
-fn read(body: &[u8]) -> Result<Sent, Invalid> {
-    let invalid = |error: serde_json::Error| Invalid::Validation(error.to_string());
-    let record: serde_json::Map<String, Value> = serde_json::from_slice(body).map_err(invalid)?;
-    if let Some(metadata) = record.get("metadata")
-        && !metadata.is_object()
-        && !metadata.is_null()
-    {
-        let why = format!("metadata is {metadata}, expected an object");
-        return Err(Invalid::Validation(why));
-    }
-    serde_path_to_error::deserialize(Value::Object(record)).map_err(|error| {
-        let path = error.path().to_string();
-        Invalid::Validation(format!("{path}: {}", error.into_inner()))
-    })
 }
 
 #[cfg(test)]

@@ -164,6 +164,29 @@ impl<'de> Deserializer<'de> for Fields<'_> {
     }
 }
 
+/// Parses a record as an object, since serde would accept arrays for structs. Each of `sections` must be an object too, or null.
+pub(crate) fn read_object(body: &[u8], sections: &[&str]) -> Result<Value, String> {
+    let record: serde_json::Map<String, Value> =
+        serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    for &section in sections {
+        if let Some(value) = record.get(section)
+            && !value.is_object()
+            && !value.is_null()
+        {
+            return Err(format!("{section} is {value}, expected an object"));
+        }
+    }
+    Ok(Value::Object(record))
+}
+
+/// Deserializes a record. An error starts with the path of the field.
+pub(crate) fn read_fields<'de, T: DeserializeOwned>(
+    record: impl Deserializer<'de>,
+) -> Result<T, String> {
+    serde_path_to_error::deserialize(record)
+        .map_err(|error| format!("{}: {}", error.path(), error.inner()))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -68,7 +68,8 @@ fn merge_items(stored: &[Value], known: &[Value], next: &mut [Value]) {
     }
 }
 
-fn encode(value: &impl Serialize) -> Vec<u8> {
+/// Encodes a record, whose maps have string keys only, as JSON.
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("a record has string keys only")
 }
 

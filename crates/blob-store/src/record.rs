@@ -44,9 +44,7 @@ impl ArchiveRecord {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        serde_json::to_vec(self)
-            .expect("a record has string keys only")
-            .into()
+        protocol::stored::encode(self).into()
     }
 }
 

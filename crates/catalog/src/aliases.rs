@@ -2,11 +2,12 @@
 
 use config::store::{Entry, Error as StoreError, Precondition};
 use config::{Revision, retry_on_conflict};
+use protocol::stored::encode;
 use protocol::version::{Canary, Target};
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 
 use crate::registry::Registry;
-use crate::versions::{describe_versions, encode, keys_of};
+use crate::versions::{describe_versions, keys_of};
 use crate::{Catalog, Change, Error, Guarded, VersionError, Versioned, Written, guards};
 
 /// The precondition for setting an alias.

@@ -56,7 +56,7 @@ impl Change {
     /// Stores a record in place of the entry that was read, if nobody has changed that since.
     pub(crate) fn replace<R: Record>(&mut self, before: Option<&Entry>, record: &R) {
         self.require_unchanged(record.key(), before);
-        self.rewrite::<R>(record.key(), before, crate::versions::encode(record));
+        self.rewrite::<R>(record.key(), before, protocol::stored::encode(record));
     }
 
     pub(crate) fn delete(&mut self, key: String) {

@@ -5,13 +5,13 @@ use accounts::SpaceSettings;
 use config::Settings;
 use protocol::domain::{hosted, pattern};
 use protocol::json::read_exported;
+use protocol::stored::encode;
 use protocol::{Alias, Domain, ErrorCode, Function, FunctionId, Record, Space};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::registry::{Indexed, Registry};
 use crate::versioned::{damaged, parse};
-use crate::versions::encode;
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
 
 /// The prefix of the claims of hosts.

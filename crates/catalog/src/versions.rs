@@ -7,6 +7,7 @@ use std::sync::Arc;
 use config::store::retry::Contended;
 use config::store::{Entry, Precondition, Write};
 use config::{Revision, retry_on_conflict};
+use protocol::stored::encode;
 use protocol::workflow::version_prefix;
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 use serde::{Deserialize, Serialize};
@@ -428,10 +429,6 @@ pub(crate) fn keys_of<R: Record>(space: &str, function_id: &str) -> String {
 
 pub(crate) fn describe_versions(id: &str) -> String {
     format!("the versions and aliases of function {id}")
-}
-
-pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("a record has string keys only")
 }
 
 /// Encodes a version with the fields of its function's entry that this node does not know.

@@ -219,6 +219,5 @@ pub(crate) fn challenge_key(host: &str) -> String {
 }
 
 pub(crate) fn encode(record: &impl Serialize) -> Bytes {
-    let value = serde_json::to_vec(record);
-    value.expect("a record has string keys only").into()
+    protocol::stored::encode(record).into()
 }

@@ -18,6 +18,7 @@ use queue::delivery::RetryOverride;
 use queue::{
     Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased, Origin, Outcome,
 };
+use serde::de::DeserializeOwned;
 use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;
@@ -497,8 +498,13 @@ impl StartGate for EventGate<'_> {
 }
 
 fn read(delivery: &Delivery) -> Result<Event, Failure> {
+    decode(delivery, "event")
+}
+
+/// Decodes the content of a delivery, which the error calls `kind`.
+pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Result<T, Failure> {
     rmp_serde::from_slice(&delivery.event).map_err(|error| {
-        let message = format!("the queued event cannot be decoded: {error}");
+        let message = format!("the queued {kind} cannot be decoded: {error}");
         let (code, queue) = (ErrorCode::Internal, Component::Queue);
         Failure::new(code, queue, Effect::Refused, message)
     })

@@ -19,8 +19,7 @@ use protocol::event::{AwsAccount, rfc3339};
 use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{
-    Component, Destination, Effect, ErrorCode, Event, Failure, Function, Qualifier, Space, Version,
-    api,
+    Destination, Effect, ErrorCode, Event, Failure, Function, Qualifier, Space, Version, api,
 };
 use queue::{Delivery, DeliveryId, Origin};
 use support::Backoff;
@@ -421,10 +420,6 @@ impl CompletionNotice {
     /// # Errors
     /// When this version cannot decode it.
     pub fn read(delivery: &Delivery) -> Result<Self, Failure> {
-        rmp_serde::from_slice(&delivery.event).map_err(|error| {
-            let message = format!("the queued notification cannot be decoded: {error}");
-            let (code, queue) = (ErrorCode::Internal, Component::Queue);
-            Failure::new(code, queue, Effect::Refused, message)
-        })
+        crate::deliver::decode(delivery, "notification")
     }
 }

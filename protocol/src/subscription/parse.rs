@@ -76,7 +76,9 @@ impl Subscription {
     /// # Errors
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
-        let sent = read(body)?;
+        let sections = ["cors", "metadata", "filter", "delivery"];
+        let record = json::read_object(body, &sections).map_err(Invalid::Validation)?;
+        let sent: Sent = json::read_fields(json::Sent(&record)).map_err(Invalid::Validation)?;
         let subscription = match (&sent.event_type, &sent.mode, &sent.event) {
             (Some(_), ..) | (None, Some(_), None) => Self::of_typed(space, sent),
             _ => Self::of_named(space, sent),
@@ -287,23 +289,4 @@ fn alias(name: &str) -> Result<AliasName, Invalid> {
 fn authorizer(sent: Option<String>) -> Result<Option<FunctionId>, Invalid> {
     let parsed = sent.map(|id| id.parse().map_err(|_| Invalid::UnknownAuthorizer(id)));
     parsed.transpose()
-}
-
-/// Parses the JSON as an object first: serde would accept arrays for structs.
-fn read(body: &[u8]) -> Result<Sent, Invalid> {
-    let invalid = |error: serde_json::Error| Invalid::Validation(error.to_string());
-    let record: serde_json::Map<String, Value> = serde_json::from_slice(body).map_err(invalid)?;
-    for field in ["cors", "metadata", "filter", "delivery"] {
-        if let Some(value) = record.get(field)
-            && !value.is_object()
-            && !value.is_null()
-        {
-            let why = format!("{field} is {value}, expected an object");
-            return Err(Invalid::Validation(why));
-        }
-    }
-    serde_path_to_error::deserialize(json::Sent(&Value::Object(record))).map_err(|error| {
-        let path = error.path().to_string();
-        Invalid::Validation(format!("{path}: {}", error.into_inner()))
-    })
 }

@@ -281,7 +281,5 @@ pub fn digests_of(image: &StoredImage) -> impl Iterator<Item = Digest> {
 }
 
 pub(super) fn encode(record: &impl Serialize) -> Bytes {
-    serde_json::to_vec(record)
-        .expect("a record has string keys only")
-        .into()
+    protocol::stored::encode(record).into()
 }

@@ -9,6 +9,7 @@ use protocol::application::{
     ReleasedFunction,
 };
 use protocol::function::Provider;
+use protocol::stored::encode;
 use protocol::{ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version};
 use support::clock::now_ms;
 
@@ -19,7 +20,7 @@ use super::plan::{
 };
 use super::{in_field, refused};
 use crate::records::describe;
-use crate::versions::{encode, is_unchanged};
+use crate::versions::is_unchanged;
 use crate::{Catalog, Change, Error, Rules};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;

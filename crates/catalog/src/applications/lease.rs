@@ -8,6 +8,7 @@ use config::retry_on_conflict;
 use config::store::{Entry, Error as StoreError, Precondition};
 use parking_lot::Mutex;
 use protocol::application::Application;
+use protocol::stored::encode;
 use protocol::{ApplicationName, ErrorCode, Record, Space};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
@@ -15,7 +16,6 @@ use support::clock::now_ms;
 use super::refused;
 use crate::records::describe;
 use crate::versioned::parse;
-use crate::versions::encode;
 use crate::{Catalog, Change, Error, Versioned};
 
 const LIFETIME_MS: u64 = 15_000;

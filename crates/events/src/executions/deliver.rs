@@ -321,15 +321,7 @@ pub(crate) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
 }
 
 fn read(delivery: &Delivery) -> Result<Submitted, Failure> {
-    rmp_serde::from_slice(&delivery.event).map_err(|error| {
-        let message = format!("the queued invocation cannot be decoded: {error}");
-        Failure::new(
-            ErrorCode::Internal,
-            Component::Queue,
-            Effect::Refused,
-            message,
-        )
-    })
+    crate::deliver::decode(delivery, "invocation")
 }
 
 /// The failure for the queue when the store is unreachable.

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use actors::invoker::Failed;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use limits::RateLimitStatus;
@@ -158,6 +159,20 @@ fn push_millis(text: &mut Vec<u8>, micros: u64) {
 /// Whether a request is a browser's preflight.
 pub fn is_preflight(method: &Method, fields: &HeaderMap) -> bool {
     method == Method::OPTIONS && fields.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+}
+
+/// Adds headers that say where a failed call went, how long it took, and how its rate limit stands.
+pub fn describe_failed(fields: &mut HeaderMap, failed: &Failed) {
+    // A call that was refused before it was routed, such as one of an unknown function, has no route.
+    if failed.is_forwarded || failed.phases.route.is_some() {
+        fields.insert(ROUTE, route(failed.is_forwarded));
+    }
+    if let Some(timing) = server_timing(&failed.phases) {
+        fields.insert(SERVER_TIMING, timing);
+    }
+    if let Some(rate_limit_status) = &failed.rate_limit_status {
+        rate_limit(fields, rate_limit_status);
+    }
 }
 
 #[cfg(test)]

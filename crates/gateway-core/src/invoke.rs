@@ -281,17 +281,7 @@ fn fail(shared: &Shared, id: &InvocationId, failed: &Failed, span: &Span) -> Res
     }
     let error = Error::from(failed.failure.clone());
     let mut response = error.answer(Shape::Functions, id, shared.node.name());
-    let fields = response.headers_mut();
-    // A call that was refused before it was routed, such as one of an unknown function, has no route.
-    if failed.is_forwarded || failed.phases.route.is_some() {
-        fields.insert(headers::ROUTE, headers::route(failed.is_forwarded));
-    }
-    if let Some(timing) = headers::server_timing(&failed.phases) {
-        fields.insert(headers::SERVER_TIMING, timing);
-    }
-    if let Some(rate_limit_status) = &failed.rate_limit_status {
-        headers::rate_limit(fields, rate_limit_status);
-    }
+    headers::describe_failed(response.headers_mut(), failed);
     response
 }
 

@@ -399,7 +399,7 @@ fn succeeded(shared: &Shared, completed: Completed) -> Response {
 fn failure(context: &Context, failed: Failed, is_lambda: bool) -> Result<Response, Error> {
     let shared: &Shared = &context.shared;
     let mut fields = HeaderMap::new();
-    describe_failed(&mut fields, &failed);
+    headers::describe_failed(&mut fields, &failed);
     let failure = failed.failure;
     let of_runtime =
         protocol::lambda_error::to_object(&(&failure).into(), &context.id).filter(|_| is_lambda);
@@ -422,19 +422,6 @@ fn failure(context: &Context, failed: Failed, is_lambda: bool) -> Result<Respons
 fn unhandled(mut fields: HeaderMap, error: String) -> Response {
     fields.insert(FUNCTION_ERROR, UNHANDLED);
     answer(fields, headers::JSON, Body::from(error))
-}
-
-/// Adds headers that say where a failed call went, how long it took, and how its rate limit stands.
-pub(crate) fn describe_failed(fields: &mut HeaderMap, failed: &Failed) {
-    if failed.is_forwarded || failed.phases.route.is_some() {
-        fields.insert(headers::ROUTE, headers::route(failed.is_forwarded));
-    }
-    if let Some(timing) = headers::server_timing(&failed.phases) {
-        fields.insert(headers::SERVER_TIMING, timing);
-    }
-    if let Some(rate_limit_status) = &failed.rate_limit_status {
-        headers::rate_limit(fields, rate_limit_status);
-    }
 }
 
 /// Whether the function itself failed: it ran, and is not known to have been interrupted from outside.

@@ -127,7 +127,7 @@ pub(crate) async fn invoke(
         }
         Err(failed) => {
             note_failure(&span, failed.failure.code);
-            invoke::describe_failed(&mut response_fields, &failed);
+            gateway_core::headers::describe_failed(&mut response_fields, &failed);
             let of_runtime = end.runtime_error(&failed.failure);
             if of_runtime.is_none() && !invoke::is_of_function(&failed.failure) {
                 return Err(Error::from(failed.failure).with_fields(response_fields));

@@ -90,7 +90,7 @@ pub(super) async fn run(
         Ok(ran) => answer(&shared, ran),
         Err(failed) => {
             let mut fields = HeaderMap::new();
-            describe_failure(&mut fields, &failed);
+            headers::describe_failed(&mut fields, &failed);
             let error = Error::from(failed.failure).with_fields(fields);
             error.into_response()
         }
@@ -299,17 +299,4 @@ fn answer(shared: &Shared, ran: RunResult) -> Response {
     *response.status_mut() = StatusCode::CREATED;
     *response.headers_mut() = fields;
     response
-}
-
-/// Adds the headers that say where a failed run went.
-fn describe_failure(fields: &mut HeaderMap, failed: &Failed) {
-    if failed.is_forwarded || failed.phases.route.is_some() {
-        fields.insert(headers::ROUTE, headers::route(failed.is_forwarded));
-    }
-    if let Some(timing) = headers::server_timing(&failed.phases) {
-        fields.insert(headers::SERVER_TIMING, timing);
-    }
-    if let Some(rate_limit_status) = &failed.rate_limit_status {
-        headers::rate_limit(fields, rate_limit_status);
-    }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::options::Options;
+use crate::options::{Options, function_and_alias};
 use crate::records::{self, List, text};
 
 /// Subcommands of `hearth domain`.
@@ -32,7 +32,7 @@ pub struct AddArgs {
     domain: DomainArgs,
 
     /// Function that gets the requests, or one of its aliases, such as `web:live`
-    #[arg(value_name = "FUNCTION[:ALIAS]", value_parser = target)]
+    #[arg(value_name = "FUNCTION[:ALIAS]", value_parser = function_and_alias)]
     target: (FunctionId, Option<AliasName>),
 
     /// Function that authorises each request by its method, path and headers
@@ -112,13 +112,6 @@ fn row(record: &Value) -> [String; 4] {
 
 fn all(options: &Options) -> [&str; 4] {
     ["v1", "spaces", options.space.as_str(), "domains"]
-}
-
-fn target(value: &str) -> Result<(FunctionId, Option<AliasName>), protocol::id::InvalidId> {
-    match value.split_once(':') {
-        Some((function_id, alias)) => Ok((function_id.parse()?, Some(alias.parse()?))),
-        None => Ok((value.parse()?, None)),
-    }
 }
 
 #[cfg(test)]

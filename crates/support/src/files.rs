@@ -8,4 +8,4 @@ mod sync;
 mod tests;
 
 pub use new_file::{NewFile, create, replace};
-pub use sync::{rename, sync_parent};
+pub use sync::{parent, rename, sync_parent};

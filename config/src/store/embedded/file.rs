@@ -184,7 +184,7 @@ fn create(path: &Path) -> Result<(), String> {
         entries: Vec::new(),
         revision: Revision(0),
     };
-    std::fs::create_dir_all(directory(path)).map_err(|error| describe(&error))?;
+    std::fs::create_dir_all(support::files::parent(path)).map_err(|error| describe(&error))?;
     match write_new(path, &empty).and_then(NewFile::create) {
         // Another process has made the store meanwhile.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -205,12 +205,6 @@ fn write_new(path: &Path, records: &Listing) -> io::Result<NewFile> {
         error => io::Error::other(error),
     })?;
     Ok(new)
-}
-
-fn directory(path: &Path) -> &Path {
-    path.parent()
-        .filter(|directory| !directory.as_os_str().is_empty())
-        .unwrap_or_else(|| Path::new("."))
 }
 
 fn fill(path: &Path, records: &Listing) -> Result<(), redb::Error> {

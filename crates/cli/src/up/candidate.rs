@@ -8,11 +8,11 @@ use protocol::FunctionId;
 use reqwest::header::HeaderValue;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::trial::{Invocation, Trial};
 use super::{output, register, revision};
 use crate::api::{Answer, Api, Call};
+use crate::bulk::ctrl_c;
 use crate::console::Console;
 use crate::execution;
 use crate::failure::{Exit, Failure};
@@ -52,14 +52,7 @@ pub(super) async fn invoke(
     console: &mut Console<'_>,
 ) -> Result<Invocation, Failure> {
     // Installed before the registration: an earlier Ctrl-C would end the process and leave the candidate.
-    let interrupts = signal(SignalKind::interrupt());
-    let stop = async {
-        match interrupts {
-            Ok(mut interrupts) => drop(interrupts.recv().await),
-            // Without a handler, Ctrl-C ends the process as usual.
-            Err(_) => std::future::pending().await,
-        }
-    };
+    let stop = ctrl_c();
     invoke_until(stop, options, target, record, trial, console).await
 }
 

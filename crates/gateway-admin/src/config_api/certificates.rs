@@ -16,6 +16,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use vault::Plaintext;
 
+use super::stored_images::parse_space;
 use super::{JsonLine, gone, read_json};
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
@@ -187,9 +188,4 @@ async fn disable_acme(State(shared): State<Arc<Shared>>) -> Result<Response, Err
 fn service(shared: &Shared) -> Result<&Service, Error> {
     let service = shared.certificates.service();
     service.ok_or_else(Error::plain_not_found)
-}
-
-fn parse_space(text: &str) -> Result<Space, Error> {
-    text.parse::<Space>()
-        .map_err(|error| Error::invalid(error.to_string()))
 }

@@ -39,7 +39,8 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-pub(crate) fn parent(path: &Path) -> &Path {
+/// The directory that has this path, which is `.` for a bare name.
+pub fn parent(path: &Path) -> &Path {
     let parent = path.parent().filter(|path| !path.as_os_str().is_empty());
     parent.unwrap_or_else(|| Path::new("."))
 }

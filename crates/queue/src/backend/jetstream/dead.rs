@@ -137,10 +137,7 @@ impl Shared {
 
     /// Encodes a letter so that NATS accepts it: a function's answer that is too long is truncated.
     fn encode_dlq_entry(&self, delivery: &Delivery, attempts: u32, mut death: Death) -> Bytes {
-        let mut reason = death.reason.message.len().min(REASON_BYTES_MAX);
-        while !death.reason.message.is_char_boundary(reason) {
-            reason -= 1;
-        }
+        let reason = death.reason.message.floor_char_boundary(REASON_BYTES_MAX);
         death.reason.message.truncate(reason);
         let write = |death: &Death| {
             let mut put = Put::accepted(std::slice::from_ref(delivery), 0);

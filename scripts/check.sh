@@ -7,8 +7,10 @@ cd "$(dirname "$0")/.."
 export PATH="$PWD/target/tools/bin:$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 
 scripts/deps.sh build check
-scripts/lint.sh format shell clippy
+scripts/lint.sh format shell
+# As in scripts/test.sh, one pass lints and builds.
+linted=(--config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'")
 # The programs are built with the tests, which run them.
-cargo build --workspace --bins --tests
+cargo build "${linted[@]}" --workspace --bins --tests --examples
 scripts/examples.sh
-cargo nextest run --workspace --profile check "$@"
+cargo nextest run "${linted[@]}" --workspace --profile check "$@"

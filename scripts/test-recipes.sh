@@ -7,6 +7,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # The ARGS of the make that started this script are not for the recipes.
 unset ARGS MAKEFLAGS
+# As in scripts/test.sh, so that its build is used.
+export CARGO_INCREMENTAL=0
 out=$PWD/target/recipes
 
 all=(help deps shellcheck docs examples images lint check build install bench chaos package image fuzz test-upgrade)

@@ -88,6 +88,10 @@ async fn unauthorized_request_is_refused_by_every_node() {
     sandbox.subscribe(&typed).await;
     let mut ran = 0;
     for node in sandbox.nodes() {
+        until("the node has both subscriptions", ASKED_WITHIN, || async {
+            request(&sandbox, &node, "/typed", "good").await.status == 200
+        })
+        .await;
         lets_through(&sandbox, &node, &hook, "who").await;
         let identity = principal(&hook);
         assert_eq!(identity["context"]["path"], "/account/7");

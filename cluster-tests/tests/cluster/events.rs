@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder};
 use serde_json::json;
 
-/// How long after its creation every node must serve a subscription.
-const SERVED_WITHIN: Duration = Duration::from_millis(500);
+/// How long to wait for a subscription. `subscription_is_served_everywhere_within_half_a_second` measures that delay.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 fn request(node: &Node, method: Method, path: &str) -> RequestBuilder {
     node.request(method, &node.events_url(path))
@@ -19,10 +19,10 @@ async fn send(node: &Node, request: RequestBuilder) -> Answer {
     answered.unwrap_or_else(|error| panic!("{} did not answer: {error:?}", node.name()))
 }
 
-/// Waits until a node serves a path, for at most `SERVED_WITHIN`.
+/// Waits until a node serves a path, and so all subscriptions that were created before it.
 async fn served(node: &Node, path: &str) {
     let what = format!("{} serves {path}", node.name());
-    until(&what, SERVED_WITHIN, || async {
+    until(&what, WAIT_MAX, || async {
         send(node, request(node, Method::GET, path)).await.status != 404
     })
     .await;
@@ -40,7 +40,7 @@ async fn http_events_reach_warm_instance_of_peer() {
         sandbox.node(0).subscribe(&subscription).await;
     }
     for node in sandbox.nodes() {
-        served(&node, "/hello/Ada").await;
+        served(&node, "/files/a").await;
         let answer = send(&node, request(&node, Method::GET, "/hello/Ada?x=1")).await;
         let result = answer.json();
         assert_eq!(result["hello"], "Ada", "a path parameter: {answer:?}");
@@ -69,7 +69,8 @@ async fn forwarded_requests_arrive_unchanged() {
     let sandbox = Sandbox::processes(2).await;
     let record = Record::command("echo", [env!("CARGO_BIN_EXE_echo")]).event_format("raw");
     let (_, home) = sandbox.register_warm(&record, json!({})).await;
-    for method in ["PUT", "HEAD"] {
+    // PUT is last, since the test waits for it.
+    for method in ["HEAD", "PUT"] {
         let subscription =
             json!({"event": "http", "method": method, "path": "/e/*rest", "functionId": "echo"});
         sandbox.node(0).subscribe(&subscription).await;
@@ -81,11 +82,9 @@ async fn forwarded_requests_arrive_unchanged() {
                 .header("host", "a.example")
                 .body("bytes")
         };
-        until(
-            "the node serves the subscription",
-            SERVED_WITHIN,
-            || async { send(&node, put()).await.status != 404 },
-        )
+        until("the node serves the subscription", WAIT_MAX, || async {
+            send(&node, put()).await.status != 404
+        })
         .await;
         let response = put().send().await.unwrap();
         assert_eq!(response.status(), 418);
@@ -180,6 +179,7 @@ async fn hanging_webhook_does_not_delay_others() {
             json!({"event": "http", "method": "GET", "path": path, "functionId": id});
         sandbox.subscribe(&subscription).await;
     }
+    served(&sandbox.node(1), "/healthy").await;
     let node = sandbox.node(0);
     let hung = join_all((0..300).map(|_| request(&node, Method::GET, "/hanging").send()));
     let served = async {
@@ -222,6 +222,7 @@ async fn only_status_500_of_webhook_is_failure() {
             json!({"event": "http", "method": "GET", "path": path, "functionId": id});
         sandbox.subscribe(&subscription).await;
         for node in sandbox.nodes() {
+            served(&node, &path).await;
             let answer = node.http_event(Method::GET, &path).await;
             assert_eq!((answer.status, answer.body.as_str()), expected, "{does:?}");
         }

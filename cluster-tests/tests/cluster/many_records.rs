@@ -61,6 +61,7 @@ async fn behaves_with(count: usize, served_within: Duration) {
     let hook = Webhook::start(Does::Answer(r#"{"body": "ran"}"#)).await;
     let nodes = sandbox.nodes();
     many::create(&sandbox, count, hook.url()).await;
+    wait_applied(&sandbox, &hook).await;
     for node in &nodes {
         all_is_served(node, count, &hook).await;
     }
@@ -91,6 +92,18 @@ async fn behaves_with(count: usize, served_within: Duration) {
     all_answer(&nodes, "/more", 200, served_within).await;
     nodes[1].unsubscribe(&id).await;
     all_answer(&nodes, "/more", 404, served_within).await;
+}
+
+/// Waits until every node's registry has the stored records. Lists do not show that, since they come from the store. A node applies
+/// the records of a kind in order, and answers a change after applying it.
+async fn wait_applied(sandbox: &Sandbox, hook: &Webhook) {
+    sandbox.register(&Record::http("marker", hook.url())).await;
+    let marker = json!({"event": "marker", "functionId": "marker"});
+    for node in sandbox.nodes() {
+        let id = node.subscribe(&marker).await;
+        node.unsubscribe(&id).await;
+    }
+    sandbox.node(0).delete("marker").await;
 }
 
 /// Checks that the lists are complete, that the first and last route are served and unknown ones are not, and that an event

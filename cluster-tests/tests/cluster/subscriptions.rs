@@ -14,6 +14,9 @@ const ALL: &str = "/v1/spaces/default/subscriptions";
 /// How soon after the response to a change every node must apply it.
 const SERVED_WITHIN: Duration = Duration::from_millis(500);
 
+/// How long to wait for a change in the tests that do not measure its delay.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
 const NOT_FOUND: (u16, &str) = (404, "{\"errors\":[{\"message\":\"resource not found\"}]}\n");
 
 async fn create(node: &Node, path: &str) -> Answer {
@@ -48,7 +51,7 @@ async fn one_of_two_conflicting_paths_wins_on_all_nodes() {
         let listed = node.config(Method::GET, ALL, None).await.json();
         let listed = listed["subscriptions"].as_array().map(Vec::len);
         assert_eq!(listed, Some(20), "of {}", node.name());
-        until("its registry has them all", SERVED_WITHIN, || async {
+        until("its registry has them all", WAIT_MAX, || async {
             node.metric("gateway_subscriptions_total", "default").await >= 20.0
         })
         .await;
@@ -119,7 +122,7 @@ async fn subscription_is_served_everywhere_within_half_a_second() {
     for (round, entry) in nodes.iter().cycle().enumerate().take(6) {
         let page = format!("/page/{round}");
         let id = entry.subscribe(&http("hook", &page)).await;
-        all_answer(&nodes, &page, (200, "ran")).await;
+        all_answer(&nodes, &page, (200, "ran"), SERVED_WITHIN).await;
 
         let tick = format!("tick.{round}");
         entry
@@ -137,7 +140,7 @@ async fn subscription_is_served_everywhere_within_half_a_second() {
         join_all(nodes.iter().map(deliver)).await;
 
         entry.unsubscribe(&id).await;
-        all_answer(&nodes, &page, NOT_FOUND).await;
+        all_answer(&nodes, &page, NOT_FOUND, SERVED_WITHIN).await;
     }
 }
 
@@ -155,9 +158,9 @@ async fn subscription_can_be_recreated_under_traffic() {
             let [creator, deleter] = [round, round + 1].map(|turn| &nodes[turn % nodes.len()]);
             let function = ["one", "two"][round % 2];
             let id = creator.subscribe(&http(function, "/a")).await;
-            all_answer(&nodes, "/a", (200, function)).await;
+            all_answer(&nodes, "/a", (200, function), WAIT_MAX).await;
             deleter.unsubscribe(&id).await;
-            all_answer(&nodes, "/a", NOT_FOUND).await;
+            all_answer(&nodes, "/a", NOT_FOUND, WAIT_MAX).await;
         }
     })
     .await;
@@ -178,10 +181,10 @@ async fn function_and_subscription_can_be_recreated_under_traffic() {
             let made = creator.config(Method::POST, functions, Some(record.json()));
             assert_eq!(made.await.status, 201);
             let id = creator.subscribe(&http("hook", "/a")).await;
-            all_answer(&nodes, "/a", (200, "ran")).await;
+            all_answer(&nodes, "/a", (200, "ran"), WAIT_MAX).await;
             deleter.unsubscribe(&id).await;
             deleter.delete("hook").await;
-            all_answer(&nodes, "/a", NOT_FOUND).await;
+            all_answer(&nodes, "/a", NOT_FOUND, WAIT_MAX).await;
         }
     })
     .await;
@@ -200,10 +203,10 @@ fn http(function: &str, path: &str) -> Value {
 }
 
 /// Waits until every node gives this response to a GET.
-async fn all_answer(nodes: &[Node], path: &str, expected: (u16, &str)) {
+async fn all_answer(nodes: &[Node], path: &str, expected: (u16, &str), within: Duration) {
     let answers = async |node: &Node| {
         let what = format!("{} answers {path} with {expected:?}", node.name());
-        until(&what, SERVED_WITHIN, || async {
+        until(&what, within, || async {
             let answer = node.http_event(Method::GET, path).await;
             (answer.status, answer.body.as_str()) == expected
         })

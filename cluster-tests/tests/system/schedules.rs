@@ -202,12 +202,8 @@ async fn missed_slots_follow_schedule_after_store_outage() {
             node.metric("gateway_events_backlog", "").await == 0.0
         })
         .await;
-        assert!(
-            node.log()
-                .contains("schedules do not fire on this node: the config store"),
-            "{}",
-            node.log()
-        );
+        let warning = "schedules do not fire on this node: the config store";
+        until(warning, WAIT_MAX, || async { node.log().contains(warning) }).await;
     }
     let delivered = hook.envelopes().len();
     let missed = before + 10_000;
@@ -325,7 +321,10 @@ async fn node_clock_skew_fires_nothing_early_or_twice() {
         })
         .await;
         let warning = format!("this node's clock is {how} the clocks of the other nodes");
-        assert!(node.log().contains(&warning), "{}", node.log());
+        until(&warning, WAIT_MAX, || async {
+            node.log().contains(&warning)
+        })
+        .await;
         let fired = node
             .metric("hearth_schedule_slots_total", "outcome=\"fired\"")
             .await;

@@ -12,6 +12,8 @@ use tokio::sync::mpsc;
 pub mod conformance;
 pub mod embedded;
 pub mod etcd;
+#[cfg(any(test, feature = "test-util"))]
+mod faulty;
 mod follower;
 mod group_commit;
 mod history;
@@ -21,6 +23,8 @@ pub mod retry;
 
 pub use embedded::EmbeddedStore;
 pub use etcd::EtcdStore;
+#[cfg(any(test, feature = "test-util"))]
+pub use faulty::FaultyStore;
 pub use follower::Follower;
 pub use group_commit::GroupCommit;
 pub use history::{Checkpoint, Comparison, Epoch, History};

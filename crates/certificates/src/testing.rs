@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use config::store::{self, Entry, Listing, MemoryStore, Transaction, Watch};
-use config::{Keyring, Revision, Store};
+use config::Keyring;
+use config::store::FaultyStore;
 use parking_lot::Mutex;
+use protocol::Space;
 use protocol::certificate::{AcmeSettings, LETS_ENCRYPT};
 use protocol::time::duration_ms;
-use protocol::{Effect, Space};
 use rcgen::{CertificateParams, KeyPair};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -49,59 +48,6 @@ pub(crate) fn self_signed(name: &str, begins_at_ms: u64, lifetime_ms: u64) -> Is
     Issued {
         chain: params.self_signed(&key).unwrap().pem(),
         key: key.serialize_pem().into_bytes().into(),
-    }
-}
-
-/// A store that counts listings, and can be made unreachable.
-#[derive(Debug)]
-pub(crate) struct TestStore {
-    records: MemoryStore,
-    pub(crate) listings: AtomicUsize,
-    pub(crate) is_down: AtomicBool,
-}
-
-impl TestStore {
-    fn reach(&self) -> Result<&MemoryStore, store::Error> {
-        if self.is_down.load(Ordering::Relaxed) {
-            return Err(store::Error::Unavailable {
-                why: "it is down".to_owned(),
-                effect: Effect::Refused,
-            });
-        }
-        Ok(&self.records)
-    }
-}
-
-#[async_trait]
-impl Store for TestStore {
-    async fn get(&self, key: &str) -> Result<Option<Entry>, store::Error> {
-        self.reach()?.get(key).await
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Listing, store::Error> {
-        self.listings.fetch_add(1, Ordering::Relaxed);
-        self.reach()?.list(prefix).await
-    }
-
-    async fn list_page(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        max: usize,
-    ) -> Result<Vec<Entry>, store::Error> {
-        self.reach()?.list_page(prefix, after, max).await
-    }
-
-    async fn commit(&self, transaction: Transaction) -> Result<Revision, store::Error> {
-        self.reach()?.commit(transaction).await
-    }
-
-    fn watch(&self, prefix: &str, after: Revision) -> Watch {
-        self.records.watch(prefix, after)
-    }
-
-    fn staleness(&self) -> Duration {
-        Duration::ZERO
     }
 }
 
@@ -172,7 +118,7 @@ impl Authority for Connection {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) store: Arc<TestStore>,
+    pub(crate) store: Arc<FaultyStore>,
     pub(crate) domains: Arc<Domains>,
     pub(crate) authority: Arc<FakeAuthority>,
     pub(crate) nodes: Vec<Service>,
@@ -187,11 +133,7 @@ impl Cluster {
     pub(crate) fn start(hosts: &[&str]) -> Self {
         // The clock begins at its first call.
         now_ms();
-        let store = Arc::new(TestStore {
-            records: MemoryStore::new(),
-            listings: AtomicUsize::new(0),
-            is_down: AtomicBool::new(false),
-        });
+        let store = Arc::new(FaultyStore::default());
         let keyring = watch::Sender::new(Keyring::with(&["a secret of these tests, long enough"]));
         let mut cluster = Self {
             vault: Vault::new(store.clone(), "test", keyring.subscribe()),

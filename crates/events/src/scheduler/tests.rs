@@ -5,8 +5,7 @@ use std::cell::Cell;
 use catalog::registry::RegisteredSchedule;
 use catalog::snapshot::Publisher;
 use cluster::membership::scripted::{member, members};
-use config::Revision;
-use config::store::{Error as StoreError, MemoryStore, Precondition, Transaction, Watch};
+use config::store::{FaultyStore, MemoryStore, Precondition};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -253,53 +252,14 @@ async fn slot_refused_by_queue_is_fired_by_other_node() {
     }
 }
 
-/// A store that delays each commit.
-#[derive(Debug)]
-struct SlowStore {
-    store: Arc<MemoryStore>,
-    commits_in: Duration,
-}
-
-#[async_trait]
-impl Store for SlowStore {
-    async fn get(&self, key: &str) -> Result<Option<Entry>, StoreError> {
-        self.store.get(key).await
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Listing, StoreError> {
-        self.store.list(prefix).await
-    }
-
-    async fn list_page(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        max: usize,
-    ) -> Result<Vec<Entry>, StoreError> {
-        self.store.list_page(prefix, after, max).await
-    }
-
-    async fn commit(&self, transaction: Transaction) -> Result<Revision, StoreError> {
-        tokio::time::sleep(self.commits_in).await;
-        self.store.commit(transaction).await
-    }
-
-    fn watch(&self, prefix: &str, after: Revision) -> Watch {
-        self.store.watch(prefix, after)
-    }
-
-    fn staleness(&self) -> Duration {
-        self.store.staleness()
-    }
-}
-
 /// The node renews a slow claim, as it may have been paused in between, and then fires: no slot is lost or fired twice.
 #[tokio::test(start_paused = true)]
 async fn slow_store_delays_slots_without_losing_any() {
     let mut cluster = Cluster::start(&[]).await;
-    let store = SlowStore {
-        store: Arc::clone(&cluster.store),
-        commits_in: Duration::from_millis(1100),
+    let store = FaultyStore {
+        records: Arc::clone(&cluster.store),
+        commit_delay: Duration::from_millis(1100).into(),
+        ..FaultyStore::default()
     };
     cluster.launch(("n1", correct, false), &[], Arc::new(store));
     cluster.fires_evenly(5).await;

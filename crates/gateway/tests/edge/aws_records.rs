@@ -144,7 +144,7 @@ async fn placement_survives_updates_and_is_published() {
 async fn parallel_changes_of_one_function_are_all_stored() {
     let sandbox = &start().await;
     assert_eq!(send(sandbox, "POST", "f/versions", &json!({})).await.0, 201);
-    sandbox.node.store.is_slow.store(true, Ordering::SeqCst);
+    *sandbox.node.store.commit_delay.lock() = std::time::Duration::from_millis(5);
     let tags = format!("/2017-03-31/tags/{ARN}");
     let changes = (0..20).flat_map(|number| {
         let name = format!("n{number}");

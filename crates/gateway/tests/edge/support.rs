@@ -17,7 +17,6 @@ use crate::inner::ScriptedCallers;
 
 mod http;
 mod node;
-mod store;
 
 pub(crate) use http::{Answer, Call};
 pub(crate) use node::{ScriptedNode, failed, replied};

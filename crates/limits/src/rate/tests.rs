@@ -3,9 +3,7 @@
 
 use std::num::NonZeroU32;
 
-use config::Revision;
-use config::store::{Entry, Listing, MemoryStore, Transaction, Watch};
-use protocol::Effect;
+use config::store::{FaultyStore, MemoryStore};
 
 use super::*;
 
@@ -138,49 +136,12 @@ async fn malformed_bucket_record_is_named_and_kept() {
     assert_eq!(&stored.value[..], b"{}");
 }
 
-/// A store that writes and then does not answer.
-#[derive(Debug, Default)]
-struct Mute(MemoryStore);
-
-#[async_trait::async_trait]
-impl Store for Mute {
-    async fn get(&self, key: &str) -> Result<Option<Entry>, store::Error> {
-        self.0.get(key).await
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Listing, store::Error> {
-        self.0.list(prefix).await
-    }
-
-    async fn list_page(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        max: usize,
-    ) -> Result<Vec<Entry>, store::Error> {
-        self.0.list_page(prefix, after, max).await
-    }
-
-    async fn commit(&self, transaction: Transaction) -> Result<Revision, store::Error> {
-        self.0.commit(transaction).await?;
-        Err(store::Error::Unavailable {
-            why: "no answer".into(),
-            effect: Effect::Interrupted,
-        })
-    }
-
-    fn watch(&self, prefix: &str, after: Revision) -> Watch {
-        self.0.watch(prefix, after)
-    }
-
-    fn staleness(&self) -> Duration {
-        self.0.staleness()
-    }
-}
-
 #[tokio::test]
 async fn unacknowledged_return_is_not_spent_again() {
-    let store = Mute::default();
+    let store = FaultyStore {
+        loses_answers: true.into(),
+        ..FaultyStore::default()
+    };
     let limit = RateLimit::new("limits/caller".into(), rate(100, 100), INTERVAL, 1);
     let ask_all = |limit: &RateLimit| {
         (0..100)
@@ -189,17 +150,20 @@ async fn unacknowledged_return_is_not_spent_again() {
     };
     // 25 on credit; then what is left is held by the node, is returned as nobody asks, and the answer is lost.
     assert_eq!(ask_all(&limit), 25);
-    limit.settle(&store.0, || INTERVAL, 1).await.unwrap();
+    limit.settle(&*store.records, || INTERVAL, 1).await.unwrap();
     let lost = limit.settle(&store, || INTERVAL, 1).await;
     assert!(matches!(lost, Err(Error::Store(_))), "{lost:?}");
     assert_eq!(ask_all(&limit), 0, "it is in the bucket");
-    limit.settle(&store.0, || INTERVAL, 1).await.unwrap();
+    limit.settle(&*store.records, || INTERVAL, 1).await.unwrap();
     assert_eq!(ask_all(&limit), 75, "and there it is found again");
 }
 
 #[tokio::test]
 async fn unacknowledged_take_grants_nothing() {
-    let store = Mute::default();
+    let store = FaultyStore {
+        loses_answers: true.into(),
+        ..FaultyStore::default()
+    };
     let limit = RateLimit::new("limits/caller".into(), rate(100, 100), INTERVAL, 1);
     assert_eq!(
         (0..50)

@@ -1,7 +1,7 @@
 use std::num::NonZeroU32;
 
 use config::Revision;
-use config::store::{Entry, Listing, MemoryStore, Transaction, Watch};
+use config::store::{Entry, FaultyStore, Listing, MemoryStore, Transaction, Watch};
 use futures_util::future::join_all;
 
 use super::*;
@@ -170,67 +170,18 @@ async fn new_limit_without_store_grants_node_share() {
     assert!(begun.elapsed() <= QuotasSettings::default().wait * 2);
 }
 
-/// One node's connection to a store, on which the answer to a write takes [`Delayed::ANSWER`].
-#[derive(Debug)]
-struct Delayed {
-    store: Arc<MemoryStore>,
-    /// Whether another node rewrites each record as soon as this one has read it.
-    is_contended: bool,
-}
-
-impl Delayed {
-    const ANSWER: Duration = Duration::from_millis(50);
-}
-
-#[async_trait::async_trait]
-impl Store for Delayed {
-    async fn get(&self, key: &str) -> Result<Option<Entry>, config::store::Error> {
-        let entry = self.store.get(key).await?;
-        if let Some(entry) = entry.as_ref().filter(|_| self.is_contended) {
-            self.store.put(key, entry.value.clone(), None).await?;
-        }
-        Ok(entry)
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Listing, config::store::Error> {
-        self.store.list(prefix).await
-    }
-
-    async fn list_page(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        max: usize,
-    ) -> Result<Vec<Entry>, config::store::Error> {
-        self.store.list_page(prefix, after, max).await
-    }
-
-    async fn commit(&self, transaction: Transaction) -> Result<Revision, config::store::Error> {
-        let revision = self.store.commit(transaction).await?;
-        sleep(Self::ANSWER).await;
-        Ok(revision)
-    }
-
-    fn watch(&self, prefix: &str, after: Revision) -> Watch {
-        self.store.watch(prefix, after)
-    }
-
-    fn staleness(&self) -> Duration {
-        Duration::ZERO
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn share_is_unusable_while_it_is_given_back() {
     let store = Arc::<MemoryStore>::default();
-    let delayed = Arc::new(Delayed {
-        store: Arc::clone(&store),
-        is_contended: false,
+    let delayed = Arc::new(FaultyStore {
+        records: Arc::clone(&store),
+        answer_delay: Duration::from_millis(50),
+        ..FaultyStore::default()
     });
     let (node, ada) = (limits(&delayed, QuotasSettings::default()), subject("ada"));
     drop(node.enter(&ada, 1).await.unwrap());
     while !store.list(SHARES_PREFIX).await.unwrap().entries.is_empty() {
-        sleep(Delayed::ANSWER / 10).await;
+        sleep(delayed.answer_delay / 10).await;
     }
     let other = limits(&store, QuotasSettings::default());
     let _permit = other.enter(&ada, 1).await.unwrap();
@@ -242,9 +193,10 @@ async fn contended_settlement_grants_no_share() {
     let store = Arc::<MemoryStore>::default();
     let (other, ada) = (limits(&store, QuotasSettings::default()), subject("ada"));
     let _permit = other.enter(&ada, 1).await.unwrap();
-    let contended = Arc::new(Delayed {
-        store,
-        is_contended: true,
+    let contended = Arc::new(FaultyStore {
+        records: store,
+        is_contended: true.into(),
+        ..FaultyStore::default()
     });
     let settings = QuotasSettings {
         wait: Duration::from_secs(30),

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use catalog::testing::TestCatalog;
 use catalog::{Backup, Capabilities, Catalog, Quotas, Registry};
 use config::Store;
+use config::store::FaultyStore;
 use config::store::MemoryStore;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
@@ -20,8 +21,6 @@ use gateway::Node;
 use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Phases, Reply, Space, api};
-
-use super::store::OutageStore;
 
 /// How the scripted node handles an invocation.
 pub(crate) type Run =
@@ -40,7 +39,7 @@ pub(crate) struct Script {
     pub(crate) cancelled: AtomicUsize,
     pub(crate) is_draining: AtomicBool,
     /// The store of the records, which can be made unreachable.
-    pub(crate) store: Arc<OutageStore>,
+    pub(crate) store: Arc<FaultyStore>,
     /// The functions and subscriptions that events see.
     pub(crate) registry: Mutex<Arc<Registry>>,
     records: OnceLock<TestCatalog>,

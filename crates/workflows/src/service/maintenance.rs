@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::list::PAGE_LEN;
 use super::storage::{head_transaction, parse_head};
-use super::usage::EVICTION_PERCENT;
+use super::usage::{EVICTION_PERCENT, Sizes};
 use super::{Workflows, keys};
 use crate::head::{HORIZON_MS, RETENTION_MIN_MS};
 use crate::{Error, Head};
@@ -141,7 +141,7 @@ impl Workflows {
                 writes,
             })
             .await?;
-        self.usage.add(space, -head.stored_bytes().cast_signed());
+        self.usage.resize(space, head.id, head.stored_bytes(), 0);
         Ok(())
     }
 
@@ -199,31 +199,33 @@ impl Workflows {
     /// Corrects the usage of each space, and removes the oldest ended executions of those that are nearly full.
     pub(super) async fn count(&self, now_ms: u64) -> Result<(), Error> {
         let (store, mut after) = (&*self.args.store, None::<String>);
-        let (mut bytes, mut ended) = (
-            HashMap::<Space, u64>::new(),
-            HashMap::<Space, Vec<_>>::new(),
-        );
-        loop {
-            let entries = store
-                .list_page(keys::HEADS, after.as_deref(), 4 * PAGE_LEN)
-                .await?;
-            for head in entries.iter().filter_map(|entry| parse_head(entry).ok()) {
-                *bytes.entry(head.space.clone()).or_default() += head.stored_bytes();
-                if let Some(at_ms) = head
-                    .ended_at_ms
-                    .filter(|at_ms| head.is_settled() && at_ms + RETENTION_MIN_MS <= now_ms)
-                {
-                    ended.entry(head.space.clone()).or_default().push((
-                        at_ms,
-                        head.id,
-                        head.stored_bytes(),
-                    ));
+        let mut ended = HashMap::<Space, Vec<_>>::new();
+        let listing = async {
+            let mut sizes = Sizes::new();
+            loop {
+                let entries = store
+                    .list_page(keys::HEADS, after.as_deref(), 4 * PAGE_LEN)
+                    .await?;
+                for head in entries.iter().filter_map(|entry| parse_head(entry).ok()) {
+                    let of_space = sizes.entry(head.space.clone()).or_default();
+                    of_space.insert(head.id, head.stored_bytes());
+                    if let Some(at_ms) = head
+                        .ended_at_ms
+                        .filter(|at_ms| head.is_settled() && at_ms + RETENTION_MIN_MS <= now_ms)
+                    {
+                        ended.entry(head.space.clone()).or_default().push((
+                            at_ms,
+                            head.id,
+                            head.stored_bytes(),
+                        ));
+                    }
                 }
+                let Some(last) = entries.last() else { break };
+                after = Some(last.key.clone());
             }
-            let Some(last) = entries.last() else { break };
-            after = Some(last.key.clone());
-        }
-        self.usage.replace(store, &bytes).await?;
+            Ok(sizes)
+        };
+        let bytes = self.usage.recount(store, listing).await?;
         let total = bytes.values().sum();
         for (space, mut ended) in ended {
             if self.usage.excess(bytes[&space], total, EVICTION_PERCENT.0) > 0 {

@@ -204,10 +204,8 @@ impl Workflows {
         let mut transaction = head_transaction(head, before);
         transaction.writes.extend(log_writes);
         let revision = self.commits.commit(transaction).await?;
-        self.usage.add(
-            &head.space,
-            head.stored_bytes().cast_signed() - bytes_before.cast_signed(),
-        );
+        self.usage
+            .resize(&head.space, head.id, bytes_before, head.stored_bytes());
         if head.durable.is_some() && before.is_none_or(|(before, _)| before.status != head.status) {
             report(head, &self.failures);
         }

@@ -1,7 +1,7 @@
 use actors::invoker::{Completed, Request, StartGate};
 use async_trait::async_trait;
 use catalog::testing::TestCatalog;
-use config::store::{MemoryStore, Transaction, Write};
+use config::store::{FaultyStore, MemoryStore, Transaction, Write};
 use protocol::invocation::TraceContext;
 use protocol::{Function, InvocationId, Version};
 use queue::backend::{Permits, conformance, memory};
@@ -272,6 +272,40 @@ async fn full_space_starts_nothing_while_its_workflows_go_on_and_old_ones_make_r
             .await
             .is_ok()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_during_a_count_are_counted_once() {
+    let store = Arc::new(FaultyStore {
+        answer_delay: Duration::from_millis(10),
+        ..FaultyStore::default()
+    });
+    let node = Node::join(Arc::clone(&store) as _, WorkflowsSettings::default());
+    node.catalog
+        .catalog
+        .create(function("f", "one"))
+        .await
+        .unwrap();
+    let after = |ms| tokio::time::sleep(Duration::from_millis(ms));
+    let start = async |ms| {
+        after(ms).await;
+        node.begin(None, &callback()).await.unwrap().stored_bytes()
+    };
+    let exchange = async |ms| {
+        after(ms).await;
+        node.workflows.usage.exchange(&*store).await.unwrap();
+    };
+    let mut expected = 0;
+    for ms in (0..50).step_by(3) {
+        expected += start(0).await;
+        let (counted, added, ()) =
+            tokio::join!(node.workflows.count(now_ms()), start(ms), exchange(ms));
+        counted.unwrap();
+        expected += added;
+        exchange(0).await;
+        let stored = store.list(keys::USAGE).await.unwrap().entries;
+        assert_eq!(stored[0].value, expected.to_string(), "after {ms} ms");
+    }
 }
 
 #[tokio::test]

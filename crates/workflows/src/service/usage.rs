@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use config::Store;
 use config::store::{Entry, Error as StoreError, Precondition};
 use parking_lot::Mutex;
-use protocol::Space;
+use protocol::{ExecutionId, Space};
 
 use super::keys;
 use crate::Error;
@@ -19,10 +19,15 @@ pub(super) const EVICTION_PERCENT: (u64, u64) = (80, 70);
 /// The part of `workflows.bytes_max`, in percent, up to which running executions go on.
 const PROGRESS_PERCENT: u64 = 150;
 
-#[derive(Debug)]
+/// The stored bytes of executions.
+pub(super) type Sizes = HashMap<Space, HashMap<ExecutionId, u64>>;
+
+#[derive(Debug, Default)]
 pub(super) struct Usage {
     bytes_max: u64,
     known: Mutex<Known>,
+    /// Held while changes move from `unsent` to the store, when they are in both.
+    exchange: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -32,19 +37,28 @@ struct Known {
     total: u64,
     /// This node's changes that the store does not have.
     unsent: HashMap<Space, i64>,
+    /// During a count: what this node has changed since its start, which the listing may have missed.
+    resized: Option<Sizes>,
 }
 
 impl Usage {
     pub(super) fn new(bytes_max: u64) -> Self {
-        let known = Mutex::default();
-        Self { bytes_max, known }
+        Self {
+            bytes_max,
+            ..Self::default()
+        }
     }
 
-    pub(super) fn add(&self, space: &Space, bytes: i64) {
-        if bytes != 0 {
+    /// Records that an execution had `before` bytes in the store, and now has `after`.
+    pub(super) fn resize(&self, space: &Space, id: ExecutionId, before: u64, after: u64) {
+        let change = after.cast_signed() - before.cast_signed();
+        if change != 0 {
             let mut known = self.known.lock();
-            known.add(space, bytes);
-            *known.unsent.entry(space.clone()).or_default() += bytes;
+            known.add(space, change);
+            *known.unsent.entry(space.clone()).or_default() += change;
+            if let Some(resized) = &mut known.resized {
+                resized.entry(space.clone()).or_default().insert(id, after);
+            }
         }
     }
 
@@ -84,6 +98,7 @@ impl Usage {
 
     /// Sends this node's changes, and reads those of the others.
     pub(super) async fn exchange(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let _exchange = self.exchange.lock().await;
         let mut stored = read(store).await?;
         let unsent = self.known.lock().unsent.clone();
         for (space, change) in unsent {
@@ -100,7 +115,9 @@ impl Usage {
             *self.known.lock().unsent.entry(space).or_default() -= change;
         }
         let mut known = self.known.lock();
-        let mut unsent = std::mem::take(&mut *known).unsent;
+        let mut unsent = std::mem::take(&mut known.unsent);
+        known.bytes.clear();
+        known.total = 0;
         unsent.retain(|_, change| *change != 0);
         stored
             .iter()
@@ -113,22 +130,36 @@ impl Usage {
         Ok(())
     }
 
-    /// Replaces the records of all spaces with what was counted.
-    pub(super) async fn replace(
+    /// Corrects the usage by the sizes that `listing` finds, and returns the bytes of each space.
+    pub(super) async fn recount(
         &self,
         store: &dyn Store,
-        counted: &HashMap<Space, u64>,
-    ) -> Result<(), StoreError> {
-        self.known.lock().unsent.clear();
-        let stored = read(store).await?;
-        let emptied = stored.keys().filter(|space| !counted.contains_key(*space));
-        for space in emptied.chain(counted.keys()) {
-            let bytes = counted.get(space).copied().unwrap_or(0);
-            if stored.get(space).is_none_or(|(before, _)| *before != bytes) {
-                write(store, space, bytes, None).await?;
-            }
+        listing: impl Future<Output = Result<Sizes, StoreError>>,
+    ) -> Result<HashMap<Space, u64>, StoreError> {
+        self.known.lock().resized = Some(Sizes::new());
+        let sizes = listing.await;
+        let _exchange = self.exchange.lock().await;
+        let stored = read(store).await;
+        let mut known = self.known.lock();
+        let resized = known.resized.take().unwrap_or_default();
+        let (mut sizes, stored) = (sizes?, stored?);
+        for (space, resized) in resized {
+            sizes.entry(space).or_default().extend(resized);
         }
-        Ok(())
+        let sums = sizes
+            .into_iter()
+            .map(|(space, sizes)| (space, sizes.values().sum()));
+        let counted: HashMap<Space, u64> = sums.collect();
+        // The next exchange sends the difference.
+        let negated = stored
+            .into_iter()
+            .map(|(space, (bytes, _))| (space, -bytes.cast_signed()));
+        known.unsent = negated.collect();
+        for (space, bytes) in &counted {
+            *known.unsent.entry(space.clone()).or_default() += bytes.cast_signed();
+        }
+        known.unsent.retain(|_, change| *change != 0);
+        Ok(counted)
     }
 
     fn admit(&self, space: &Space, percent: u64, consequence: &str) -> Result<(), Error> {

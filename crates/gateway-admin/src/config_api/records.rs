@@ -124,7 +124,7 @@ async fn read<R: ApiRecord>(
     State(shared): State<Arc<Shared>>,
     Named { space, id, .. }: Named<R>,
 ) -> Result<Response, Error> {
-    let stored = shared.catalog().get::<R>(&space, &id).await?;
+    let stored = shared.catalog().get_applied::<R>(&space, &id).await?;
     answer(&shared, stored).await
 }
 

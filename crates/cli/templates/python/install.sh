@@ -8,7 +8,7 @@ if [ -d .packages ] && [ -z "$(find $files -newer .packages)" ]; then exit 0; fi
 
 # The running version of the function keeps its packages until the new ones are complete.
 rm -rf .packages.new
-python3 -m pip install --target .packages.new -r requirements.txt
+python3 -m pip install --no-warn-conflicts --target .packages.new -r requirements.txt
 rm -rf .packages
 mv .packages.new .packages
 touch .packages

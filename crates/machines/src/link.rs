@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{CertificateParams, KeyPair};
+use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use support::tls::CertificateVerifier;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -22,10 +24,6 @@ use crate::Error;
 use crate::authority::{Authority, sha256_hex};
 use crate::messages::{Request, Response, Status};
 use crate::roster::Machine;
-
-mod verifier;
-
-use verifier::AnyCertificate;
 
 /// A request comes from a stranger, and has one machine.
 const REQUEST_BYTES_MAX: u32 = 16 * 1024;
@@ -61,12 +59,12 @@ pub(crate) struct Client(Arc<ClientConfig>);
 impl Client {
     pub(crate) fn new(key: &KeyPair) -> Result<Self, Error> {
         let certificate = CertificateParams::default().self_signed(key)?;
-        let builder = ClientConfig::builder_with_provider(verifier::provider())
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let builder = builder
             .map_err(unusable)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyCertificate::new()));
+            .with_custom_certificate_verifier(CertificateVerifier::any());
         let mut config = builder
             .with_client_auth_cert(vec![certificate.der().clone()], private_key(key))
             .map_err(unusable)?;
@@ -135,11 +133,11 @@ pub(crate) struct Server(Arc<ServerConfig>);
 
 impl Server {
     pub(crate) fn new(key: &KeyPair, authority: &Authority) -> Result<Self, Error> {
-        let builder = ServerConfig::builder_with_provider(verifier::provider())
+        let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let builder = builder
             .map_err(unusable)?
-            .with_client_cert_verifier(Arc::new(AnyCertificate::new()));
+            .with_client_cert_verifier(CertificateVerifier::any());
         let mut config = builder
             .with_single_cert(authority.link_chain(key)?, private_key(key))
             .map_err(unusable)?;
@@ -191,7 +189,9 @@ fn is_issued_by(chain: &[CertificateDer<'_>], hash: &str) -> bool {
         return false;
     };
     let mut roots = RootCertStore::empty();
-    let algorithms = verifier::provider().signature_verification_algorithms.all;
+    let algorithms = ring::default_provider()
+        .signature_verification_algorithms
+        .all;
     // Any time will do, and this machine's clock may be wrong.
     let time = UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000));
     sha256_hex(authority) == hash

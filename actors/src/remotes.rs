@@ -86,8 +86,9 @@ impl Remotes {
     }
 }
 
-impl WithSecrets {
-    async fn call(
+#[async_trait]
+impl Remote for WithSecrets {
+    async fn invoke_after(
         &self,
         start: Option<Start<'_>>,
         function: &Function,
@@ -100,22 +101,6 @@ impl WithSecrets {
             .remote
             .invoke_with_secrets(&secrets, start, function, invocation);
         call.await
-    }
-}
-
-#[async_trait]
-impl Remote for WithSecrets {
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        self.call(None, function, invocation).await
-    }
-
-    async fn invoke_after(
-        &self,
-        start: Start<'_>,
-        function: &Function,
-        invocation: &Invocation,
-    ) -> Result<Reply, Error> {
-        self.call(Some(start), function, invocation).await
     }
 
     fn forget(&self, space: &Space, function_id: &FunctionId) {
@@ -140,7 +125,12 @@ mod tests {
 
     #[async_trait]
     impl Remote for EchoSecret {
-        async fn invoke(&self, _: &Function, _: &Invocation) -> Result<Reply, Error> {
+        async fn invoke_after(
+            &self,
+            _: Option<Start<'_>>,
+            _: &Function,
+            _: &Invocation,
+        ) -> Result<Reply, Error> {
             Ok(Reply::default())
         }
 

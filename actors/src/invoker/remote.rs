@@ -38,7 +38,7 @@ impl Invoker {
                     retry_after_ms: None,
                 })
             };
-            remote.invoke_after(Box::pin(start), function, sent)
+            remote.invoke_after(Some(Box::pin(start)), function, sent)
         } else {
             remote.invoke(function, sent)
         };

@@ -203,8 +203,9 @@ impl Aws {
     }
 }
 
-impl Aws {
-    async fn invoke_with(
+#[async_trait]
+impl Remote for Aws {
+    async fn invoke_after(
         &self,
         start: Option<providers::Start<'_>>,
         function: &Function,
@@ -215,22 +216,6 @@ impl Aws {
         self.calls
             .call_with_retries(start, function, invocation, exchange)
             .await
-    }
-}
-
-#[async_trait]
-impl Remote for Aws {
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        self.invoke_with(None, function, invocation).await
-    }
-
-    async fn invoke_after(
-        &self,
-        start: providers::Start<'_>,
-        function: &Function,
-        invocation: &Invocation,
-    ) -> Result<Reply, Error> {
-        self.invoke_with(Some(start), function, invocation).await
     }
 
     fn forget(&self, space: &Space, function_id: &FunctionId) {

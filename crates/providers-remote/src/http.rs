@@ -367,17 +367,13 @@ impl Webhook {
 
 #[async_trait]
 impl Remote for Webhook {
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        self.send(None, None, function, invocation).await
-    }
-
     async fn invoke_after(
         &self,
-        start: Start<'_>,
+        start: Option<Start<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
-        self.send(None, Some(start), function, invocation).await
+        self.send(None, start, function, invocation).await
     }
 
     async fn invoke_with_secrets(

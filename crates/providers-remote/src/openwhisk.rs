@@ -153,8 +153,9 @@ impl OpenWhisk {
     }
 }
 
-impl OpenWhisk {
-    async fn invoke_with(
+#[async_trait]
+impl Remote for OpenWhisk {
+    async fn invoke_after(
         &self,
         start: Option<providers::Start<'_>>,
         function: &Function,
@@ -170,22 +171,6 @@ impl OpenWhisk {
         self.calls
             .call_with_retries(start, function, invocation, exchange)
             .await
-    }
-}
-
-#[async_trait]
-impl Remote for OpenWhisk {
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        self.invoke_with(None, function, invocation).await
-    }
-
-    async fn invoke_after(
-        &self,
-        start: providers::Start<'_>,
-        function: &Function,
-        invocation: &Invocation,
-    ) -> Result<Reply, Error> {
-        self.invoke_with(Some(start), function, invocation).await
     }
 
     fn forget(&self, space: &Space, function_id: &FunctionId) {

@@ -552,7 +552,15 @@ impl Invoke for FakeInstance {
 
 #[async_trait]
 impl Remote for FakeProvider {
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
+    async fn invoke_after(
+        &self,
+        start: Option<crate::Start<'_>>,
+        function: &Function,
+        invocation: &Invocation,
+    ) -> Result<Reply, Error> {
+        if let Some(start) = start {
+            start.await?;
+        }
         self.script().counts.invocations += 1;
         let timeout = function.limits().timeout;
         match tokio::time::timeout(timeout, self.answer(invocation)).await {

@@ -7,6 +7,7 @@ use std::{fmt, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use protocol::image::StoredImage;
 use protocol::{
@@ -280,32 +281,33 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
 }
 
 /// What must succeed before a job is sent to a remote function.
-pub type Start<'a> = std::pin::Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
+pub type Start<'a> = BoxFuture<'a, Result<(), Error>>;
 
 /// A remote provider: it has no instances to start.
 #[async_trait]
 pub trait Remote: Send + Sync + fmt::Debug + 'static {
-    /// Calls the function. If the call may stream, the answer's body may follow after this returns.
-    ///
-    /// # Errors
-    /// Of the call.
-    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error>;
-
-    /// Like [`Remote::invoke`], but awaits `start` first, as soon as the call has its place among the function's calls in flight.
+    /// Calls the function. Awaits `start` first, as soon as the call has its place among the function's calls in flight.
+    /// If the call may stream, the answer's body may follow after this returns.
     ///
     /// # Errors
     /// Of the call, or of `start`; then nothing was sent.
     async fn invoke_after(
         &self,
-        start: Start<'_>,
+        start: Option<Start<'_>>,
         function: &Function,
         invocation: &Invocation,
-    ) -> Result<Reply, Error> {
-        start.await?;
-        self.invoke(function, invocation).await
+    ) -> Result<Reply, Error>;
+
+    /// Like [`Remote::invoke_after`], with nothing to await first.
+    fn invoke<'a>(
+        &'a self,
+        function: &'a Function,
+        invocation: &'a Invocation,
+    ) -> BoxFuture<'a, Result<Reply, Error>> {
+        self.invoke_after(None, function, invocation)
     }
 
-    /// Calls a function whose headers have secrets: as [`Remote::invoke_after`] with `start`, else as [`Remote::invoke`].
+    /// Like [`Remote::invoke_after`], for a function whose headers have secrets.
     ///
     /// # Errors
     /// Of the call, or of `start`.
@@ -316,10 +318,7 @@ pub trait Remote: Send + Sync + fmt::Debug + 'static {
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
-        match start {
-            Some(start) => self.invoke_after(start, function, invocation).await,
-            None => self.invoke(function, invocation).await,
-        }
+        self.invoke_after(start, function, invocation).await
     }
 
     /// Drops the state of a function that was deleted or replaced.

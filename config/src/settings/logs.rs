@@ -16,7 +16,7 @@ section! {
         pub level: String = "info".into(),
         /// Log format: `text` or `json`.
         pub format: LogFormat = LogFormat::Text,
-        /// Maximum output that this node keeps in memory per function, for reads without a search. Beyond it, the oldest lines are removed.
+        /// Maximum output that this node keeps in memory per function, for reads without a search. Beyond it, the oldest lines are removed. It is also the most that an instance may write in a second.
         #[serde(with = "size")]
         pub function_max: ByteSize = ByteSize::mib(1),
         /// Maximum output that this node keeps in memory of all functions. Beyond it, the space with the most output loses lines, first of the function that was not read for the longest time.

@@ -1,4 +1,4 @@
-//! Requests to change to another protocol, of which the node supports none.
+//! Requests to change to another protocol. Only domains serve one, WebSocket.
 
 use http::{HeaderMap, header};
 

@@ -4,6 +4,7 @@ use std::alloc::System;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::process::Command;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -17,10 +18,10 @@ use tokio_util::task::TaskTracker;
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-const CALLS: usize = 300;
+const CALLS: usize = 100;
 
-/// The call that counts, in order of cost. Gossip and other periodic work add to some calls, and to many on a busy machine.
-const RANK: usize = CALLS / 100;
+/// The call that counts, in order of cost. Other threads, and periodic work that had begun before the count, add to some calls.
+const RANK: usize = 3;
 
 const WITHIN: Duration = Duration::from_secs(30);
 
@@ -76,12 +77,15 @@ pub(super) async fn count(address: SocketAddr, request: String) -> Counted {
 
 async fn allocations(stream: &mut TcpStream, request: &str) -> usize {
     let mut counts = [0; CALLS];
-    for count in &mut counts {
-        let before = ALLOCATOR.stats();
-        call(stream, request).await.unwrap();
-        let added = ALLOCATOR.stats() - before;
-        *count = added.allocations + added.reallocations;
-    }
+    without_timers(async {
+        for count in &mut counts {
+            let before = ALLOCATOR.stats();
+            call(stream, request).await.unwrap();
+            let added = ALLOCATOR.stats() - before;
+            *count = added.allocations + added.reallocations;
+        }
+    })
+    .await;
     counts.sort_unstable();
     println!("allocations of each call: {counts:?}");
     counts[RANK]
@@ -100,9 +104,12 @@ async fn system_calls(stream: &mut TcpStream, request: &str) -> Vec<String> {
         log.contains(" attached").then_some(()).ok_or(log)
     })
     .await;
-    for _ in 0..=CALLS {
-        call(stream, request).await.unwrap();
-    }
+    without_timers(async {
+        for _ in 0..=CALLS {
+            call(stream, request).await.unwrap();
+        }
+    })
+    .await;
     strace.signal(Signal::SIGINT);
     strace.exited(WITHIN).await;
     let trace = std::fs::read_to_string(trace).unwrap();
@@ -112,6 +119,20 @@ async fn system_calls(stream: &mut TcpStream, request: &str) -> Vec<String> {
     let counts: Vec<_> = calls.iter().map(Vec::len).collect();
     println!("system calls of each call: {counts:?}");
     calls.swap_remove(RANK)
+}
+
+/// Stops the runtime's clock meanwhile. On a busy machine, gossip and other periodic work would otherwise add to every call.
+async fn without_timers(calls: impl Future<Output = ()>) {
+    tokio::time::pause();
+    // An idle runtime advances a paused clock, unless a blocking task runs.
+    let (release, released) = mpsc::channel::<()>();
+    let hold = TaskTracker::new().spawn_blocking(move || released.recv_timeout(WITHIN));
+    tokio::select! {
+        () = calls => {}
+        _ = hold => panic!("{CALLS} calls took more than {WITHIN:?}"),
+    }
+    tokio::time::resume();
+    drop(release);
 }
 
 /// The lines between each two requests of the client, without its own.

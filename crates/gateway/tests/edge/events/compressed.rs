@@ -128,7 +128,7 @@ async fn unsupported_coding_is_named_in_refusal() {
         "malformed JSON body",
     )
     .await;
-    let bomb = gzip(&vec![b' '; 10_000_000]);
+    let bomb = gzip(&vec![b' '; 1_000_000]);
     let message = "the body has more than 65536 bytes when its content-encoding \"gzip\" is removed (limits.body_max)";
     refused(&sandbox, post("gzip", json, &bomb), 413, message).await;
     assert_eq!(sandbox.node.calls(), 0);

@@ -13,23 +13,23 @@ use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 /// The timeout of every wait in these tests.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// How long a rate is measured.
-const MEASURED: Duration = Duration::from_secs(5);
+const MEASURED: Duration = Duration::from_secs(6);
 
-/// Concurrent clients of a function with a rate limit.
-const CALLERS: usize = 6;
+/// Concurrent clients of a function with a rate limit: so many that they still exceed it if each call takes half a second.
+const CALLERS: u32 = 24;
 
 /// The interval between the calls of each client. Together they make three times the calls that the limit allows.
-const CALL_INTERVAL: Duration = Duration::from_millis(33);
+const CALL_INTERVAL: Duration = Duration::from_millis(267);
 
-const PER_SECOND: usize = 60;
-const BURST: usize = 30;
+const PER_SECOND: usize = 30;
+const BURST: usize = 15;
 
 fn webhook(url: &str, limit: &str, value: Value) -> Record {
     Record::http("limited", url).limit(limit, value)
@@ -53,10 +53,12 @@ async fn call_for(how_long: Duration, nodes: &[Node]) -> Tally {
     let begun = Instant::now();
     let callers = (0..CALLERS).map(|caller| async move {
         let mut tally = (0, 0);
-        let mut ticks = tokio::time::interval(CALL_INTERVAL);
-        for node in nodes.iter().cycle().skip(caller) {
-            ticks.tick().await;
-            if begun.elapsed() >= how_long {
+        let first = begun + CALL_INTERVAL * caller / CALLERS;
+        let mut ticks = tokio::time::interval_at(first, CALL_INTERVAL);
+        for node in nodes.iter().cycle().skip(caller as usize) {
+            let end = begun + how_long;
+            let is_due = timeout_at(end, ticks.tick()).await.is_ok();
+            if !is_due || Instant::now() >= end {
                 break;
             }
             let answer = node.invoke("limited", json!({})).await;

@@ -6,7 +6,7 @@ use super::*;
 fn poster(guard: Option<Arc<OutboundPolicy>>) -> Poster {
     // A second test of the process finds it installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let timeout = Duration::from_millis(300);
+    let timeout = Duration::from_secs(10);
     Poster::new(&HttpSettings::default(), timeout, guard).unwrap()
 }
 
@@ -61,7 +61,15 @@ async fn only_2xx_is_a_success_and_failures_have_the_status() {
     let redirect = answer("307 Go", "location: http://elsewhere/\r\n", "");
     let failure = post_to(&[&redirect]).await.unwrap_err();
     assert_eq!(failure.answered.unwrap().status, 307, "it is not followed");
-    let silent = post_to(&[""]).await.unwrap_err();
+    let (address, mut requests) = server(vec![String::new()]).await;
+    let (patient, url) = (poster(None), format!("http://{address}/hook"));
+    let (silent, ()) = tokio::join!(post(&patient, &url), async {
+        requests.recv().await.unwrap();
+        // No answer comes, so the clock can jump to the timeout.
+        tokio::time::pause();
+    });
+    tokio::time::resume();
+    let silent = silent.unwrap_err();
     let outcome = (silent.code, silent.effect, silent.answered);
     let expected = (ErrorCode::DeadlineExceeded, Effect::Interrupted, None);
     assert_eq!(outcome, expected);

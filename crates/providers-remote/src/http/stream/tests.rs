@@ -103,6 +103,11 @@ async fn short_answers_are_buffered_and_long_ones_streamed() {
 async fn end(way: usize, webhook: &Webhook, limits: &str, then: Option<Vec<u8>>) -> Failure {
     let (_, outcome, mut stream) = call(way, webhook, limits, CHUNKED).await;
     let mut body = body(outcome);
+    let is_silent = then.is_none();
+    if is_silent {
+        // Nothing more arrives, so the clock can jump to the first limit.
+        tokio::time::pause();
+    }
     let writing = async {
         match then {
             // The client may close the connection before the end.
@@ -117,10 +122,14 @@ async fn end(way: usize, webhook: &Webhook, limits: &str, then: Option<Vec<u8>>)
             }
         }
     };
-    tokio::select! {
+    let failure = tokio::select! {
         failure = reading => failure,
         failure = async { writing.await; std::future::pending().await } => failure,
+    };
+    if is_silent {
+        tokio::time::resume();
     }
+    failure
 }
 
 #[tokio::test]
@@ -135,9 +144,12 @@ async fn broken_stream_reports_an_error() {
             failure.message.contains("larger than 200000 bytes"),
             "{failure}"
         );
-        let failure = end(way, &webhook(), r#"{"timeoutMs":100}"#, None).await;
+        let failure = end(way, &webhook(), r#"{"timeoutMs":5000}"#, None).await;
         assert_eq!(failure.code, ErrorCode::DeadlineExceeded);
-        assert!(failure.message.contains("its limit of 100 ms"), "{failure}");
+        assert!(
+            failure.message.contains("its limit of 5000 ms"),
+            "{failure}"
+        );
         let silence = webhook_with(AnswerLimits {
             stream_idle_timeout: Duration::from_millis(50),
             ..limits()

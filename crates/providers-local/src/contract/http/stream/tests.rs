@@ -330,12 +330,15 @@ async fn a_silent_function_and_one_that_is_over_its_time_are_cut() {
     };
     for (limits, timeout_ms, expected) in [
         (silence, 5_000, "limits.stream_idle_timeout"),
-        (limits(), 100, "longer than its limit of 100 ms"),
+        (limits(), 5_000, "longer than its limit of 5000 ms"),
     ] {
         let server = Server::start(limits).await;
         let (outcome, mut function) = server.call(CHUNKED, timeout_ms).await;
         let mut body = body(outcome);
+        // Nothing more arrives, so the clock can jump to the first limit.
+        tokio::time::pause();
         let failure = failure(&mut body).await;
+        tokio::time::resume();
         assert_eq!(failure.code, ErrorCode::DeadlineExceeded);
         assert_eq!(failure.effect, Effect::Interrupted);
         assert!(failure.message.contains(expected), "{failure}");

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use nix::time::ClockId;
 use proptest::prelude::*;
 
 use super::*;
@@ -140,26 +141,31 @@ fn path_with_very_many_segments_is_supported() {
     assert!(tree.resolve(&path).is_some());
 }
 
+/// The processor time of this thread, which other work of the machine does not lengthen.
+fn processor_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
+}
+
 /// A generous bound: the target, under a microsecond a look-up, is measured by the bench.
 #[test]
 fn ten_thousand_paths_are_built_and_resolved_quickly() {
     let paths: Vec<_> = (0..10_000)
         .map(|n| format!("/s{}/v{}/:id/items/{n}", n % 50, n % 200))
         .collect();
-    let began = SystemTime::now();
+    let began = processor_time();
     let mut tree = PathTree::default();
     for path in &paths {
         tree.add(path, ()).unwrap();
     }
-    let built = began.elapsed().unwrap();
+    let built = processor_time() - began;
     let requests: Vec<_> = paths.iter().map(|path| path.replace(":id", "42")).collect();
-    let began = SystemTime::now();
+    let began = processor_time();
     assert!(
         requests
             .iter()
             .all(|request| tree.resolve(request).is_some())
     );
-    let resolved = began.elapsed().unwrap();
+    let resolved = processor_time() - began;
     println!(
         "10,000 paths: built in {built:?}, a look-up takes {:?}",
         resolved / 10_000

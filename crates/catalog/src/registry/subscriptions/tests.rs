@@ -1,5 +1,6 @@
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use nix::time::ClockId;
 use serde_json::{Value, json};
 
 use super::*;
@@ -166,6 +167,11 @@ fn replacing_one_group_keeps_the_others() {
     assert!(index.uses(&space("one"), &"g".parse().unwrap()).is_none());
 }
 
+/// The processor time of this thread, which other work of the machine does not lengthen.
+fn processor_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
+}
+
 /// A generous bound for a build without optimisation beside other work; the target, 50 ms, is measured by the bench.
 #[test]
 fn ten_thousand_subscriptions_are_indexed_quickly() {
@@ -187,17 +193,17 @@ fn ten_thousand_subscriptions_are_indexed_quickly() {
             ),
         })
         .collect();
-    let began = SystemTime::now();
+    let began = processor_time();
     let mut whole = index(&all);
-    let built = began.elapsed().unwrap();
-    let began = SystemTime::now();
+    let built = processor_time() - began;
+    let began = processor_time();
     let last = all.last().unwrap();
     let key = GroupKey::of(
         &last.subscription.space,
         last.subscription.subscription_id.as_str(),
     );
     whole.set_group(&key.unwrap(), vec![Arc::clone(last)]);
-    let changed = began.elapsed().unwrap();
+    let changed = processor_time() - began;
     println!("10,000 subscriptions: indexed in {built:?}, one group rebuilt in {changed:?}");
     assert!(built < Duration::from_secs(2) && changed < Duration::from_millis(500));
 }

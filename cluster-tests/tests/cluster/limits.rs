@@ -29,15 +29,26 @@ const CALLERS: u32 = 24;
 const CALL_INTERVAL: Duration = Duration::from_millis(267);
 
 const PER_SECOND: usize = 30;
-const BURST: usize = 15;
+/// The bucket overflows, and the calls miss the rate, only if the machine stalls for two seconds.
+const BURST: usize = 2 * PER_SECOND;
 
 fn webhook(url: &str, limit: &str, value: Value) -> Record {
     Record::http("limited", url).limit(limit, value)
 }
 
-fn with_rate(url: &str) -> Record {
+/// Three nodes, and a function with a rate limit that calls the returned webhook.
+async fn with_rate() -> (Sandbox, Webhook) {
+    let sandbox = Sandbox::processes(3).await;
+    // The first call of a webhook is slow, and the full bucket would overflow meanwhile.
+    let other = Webhook::start(Does::Answer("{}")).await;
+    sandbox.register(&Record::http("other", other.url())).await;
+    for node in sandbox.nodes() {
+        assert_eq!(node.invoke("other", json!({})).await.status, 200);
+    }
+    let hook = Webhook::start(Does::Answer("{}")).await;
     let rate = json!({ "perSecond": PER_SECOND, "burst": BURST });
-    webhook(url, "rate", rate)
+    sandbox.register(&webhook(hook.url(), "rate", rate)).await;
+    (sandbox, hook)
 }
 
 /// The results of many calls.
@@ -100,9 +111,7 @@ fn assert_rate(tally: &Tally, burst: usize, what: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_limit_holds_across_nodes_within_ten_percent() {
-    let sandbox = Sandbox::processes(3).await;
-    let hook = Webhook::start(Does::Answer("{}")).await;
-    sandbox.register(&with_rate(hook.url())).await;
+    let (sandbox, hook) = with_rate().await;
     let all = sandbox.nodes();
     let one = call_for(MEASURED, &all[..1]).await;
     assert_rate(&one, BURST, "through one node");
@@ -114,11 +123,9 @@ async fn rate_limit_holds_across_nodes_within_ten_percent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_limit_holds_after_node_is_killed() {
-    let sandbox = Sandbox::processes(3).await;
-    let hook = Webhook::start(Does::Answer("{}")).await;
-    sandbox.register(&with_rate(hook.url())).await;
+    let (sandbox, _hook) = with_rate().await;
     let all = sandbox.nodes();
-    let before = call_for(MEASURED / 2, &all).await;
+    let before = call_for(MEASURED, &all).await;
     assert_rate(&before, BURST, "before");
     all[0].kill9();
     let after = call_for(MEASURED, &all[1..]).await;
@@ -127,9 +134,7 @@ async fn rate_limit_holds_after_node_is_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_limit_holds_during_store_outage() {
-    let sandbox = Sandbox::processes(3).await;
-    let hook = Webhook::start(Does::Answer("{}")).await;
-    sandbox.register(&with_rate(hook.url())).await;
+    let (sandbox, _hook) = with_rate().await;
     let all = sandbox.nodes();
     call_for(MEASURED / 5, &all).await;
     sandbox.etcd().kill9();

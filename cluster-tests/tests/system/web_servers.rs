@@ -58,7 +58,8 @@ async fn go_runs_as_behind_nginx() {
 
 /// Runs a server, given as a shell command, behind nginx and as a function. Returns how their responses differ.
 async fn differences(server: &str) -> Vec<String> {
-    let sandbox = Sandbox::processes(2).await;
+    let builder = Sandbox::builder().env("HEARTH_NODE__START_TIMEOUT", "60s");
+    let sandbox = builder.nodes(2).start().await;
     let file = sandbox.dir().join("file");
     let bytes: Vec<u8> = (0..=250).cycle().take(8_000_000).collect();
     std::fs::write(&file, bytes).expect("the directory is writable");

@@ -5,14 +5,14 @@ use std::time::Duration;
 use actors::invoker::Failed;
 use axum::response::IntoResponse;
 use config::store::retry::Contended;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use limits::{Exceeded, RateLimitStatus};
-use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, api};
+use protocol::{Component, Effect, ErrorCode, Failure, Function};
 
-use crate::answer_body::AnswerBody;
 use crate::headers;
 
 mod access;
+mod answer;
 mod aws;
 mod lambda_proxy;
 mod other_service;
@@ -439,99 +439,6 @@ impl Error {
     /// The code of the error.
     pub fn code(&self) -> ErrorCode {
         self.failure.code
-    }
-
-    /// Builds the answer.
-    pub fn answer(
-        &self,
-        shape: Shape,
-        invocation: &InvocationId,
-        node_name: &str,
-    ) -> Response<AnswerBody> {
-        let code = self.failure.code;
-        let node = self.failure.node.as_deref().unwrap_or(node_name);
-        let content_type = match self.body_format {
-            BodyFormat::Plain(_) => HeaderValue::from_static("text/plain; charset=utf-8"),
-            BodyFormat::Api | BodyFormat::NotReady | BodyFormat::Spaceless | BodyFormat::Aws(_) => {
-                headers::JSON
-            }
-        };
-        let mut response = Response::new(AnswerBody::full(self.body(shape, invocation, node)));
-        *response.status_mut() = self.status;
-        let fields = response.headers_mut();
-        if let Some(more) = &self.fields {
-            fields.extend((**more).clone());
-        }
-        fields.insert(header::CONTENT_TYPE, content_type);
-        fields.insert(headers::NODE, headers::text(node));
-        fields.insert(
-            headers::ERROR,
-            headers::text(&format!("{code};{}", self.failure.component)),
-        );
-        if self.status == StatusCode::UNAUTHORIZED {
-            fields.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-        }
-        if let Some(seconds) = self.retry_after_seconds() {
-            fields.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
-        }
-        if shape == Shape::Aws {
-            self.set_aws_error_headers(&mut response);
-        }
-        response
-    }
-
-    /// The value of `retry-after`. 429 and 503 always have one; other errors if the failure has one.
-    fn retry_after_seconds(&self) -> Option<u64> {
-        let is_shed = matches!(
-            self.status,
-            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
-        );
-        match self.failure.retry_after_ms {
-            Some(milliseconds) => Some(milliseconds.div_ceil(1000).max(1)),
-            None => is_shed.then_some(1),
-        }
-    }
-
-    fn body(&self, shape: Shape, invocation: &InvocationId, node: &str) -> Vec<u8> {
-        let encoded = match (self.body_format, shape) {
-            (_, Shape::Aws) => serde_json::to_vec(&self.aws_body()),
-            (BodyFormat::Plain(text), _) => return text.into(),
-            (BodyFormat::NotReady, _) => serde_json::to_vec(
-                &serde_json::json!({ "ready": false, "why": self.failure.message }),
-            ),
-            (BodyFormat::Spaceless, _) => {
-                serde_json::to_vec(&serde_json::json!({ "error": self.failure.message }))
-            }
-            (BodyFormat::Api | BodyFormat::Aws(_), Shape::Functions) => {
-                serde_json::to_vec(&api::InvokeError {
-                    error: self.functions_message(),
-                    code: self.failure.code.to_string(),
-                    component: self.failure.component.to_string(),
-                    node: node.to_owned(),
-                    invocation: invocation.to_string(),
-                })
-            }
-            (BodyFormat::Api | BodyFormat::Aws(_), Shape::EventGateway) => {
-                serde_json::to_vec(&api::Errors::one(&self.failure.message))
-            }
-        };
-        let mut body = encoded.expect("strings and lists of strings can be written as JSON");
-        if shape == Shape::EventGateway {
-            body.push(b'\n');
-        }
-        body
-    }
-
-    /// The message in the functions API, which has a fixed text for an unknown function and says if the function may have run.
-    fn functions_message(&self) -> String {
-        let message = &self.failure.message;
-        match (self.failure.code, self.failure.effect) {
-            (ErrorCode::FunctionNotFound, _) => "Function not found".to_owned(),
-            (_, Effect::Interrupted) if !message.contains("may have run") => {
-                format!("{message}; the function may have run")
-            }
-            _ => message.clone(),
-        }
     }
 }
 

@@ -22,7 +22,7 @@ profdata=${LLVM_PROFDATA:-llvm-profdata}
 }
 
 work=$PWD/target/pgo
-static='-C target-feature=+crt-static'
+source scripts/static-flags.sh
 # Both builds must give their functions the same symbols, so cargo gets the same profile and features for them.
 build=(cargo build --profile dist --workspace --target "$triple" --bin hearth)
 
@@ -30,14 +30,14 @@ build=(cargo build --profile dist --workspace --target "$triple" --bin hearth)
 {
   # Of the other proxies, the training needs only nginx, which is in the group test.
   scripts/deps.sh build test
-  RUSTFLAGS=$static RUSTC_WRAPPER=$PWD/scripts/pgo-rustc.sh "${build[@]}" --bin bench --target-dir "$work/training"
+  RUSTFLAGS=$static_flags RUSTC_WRAPPER=$PWD/scripts/pgo-rustc.sh "${build[@]}" --bin bench --target-dir "$work/training"
   rm -rf "$work/profiles" "$work/final/$triple"
   programs=$work/training/$triple/dist
   scripts/with-engine.sh env HEARTH_BIN="$programs/hearth" LLVM_PROFILE_FILE="$work/profiles/%m.profraw" \
     "$programs/bench" --only "$rows" --rounds 3 --seconds 0.3 >"$work/training.log"
   "$profdata" merge --failure-mode=all --output "$work/hearth.profdata" "$work/profiles"
   # Functions that inline code of the crates which scripts/pgo-rustc.sh skips match no profile, as expected.
-  RUSTFLAGS="$static -C profile-use=$work/hearth.profdata -C llvm-args=-no-pgo-warn-mismatch" \
+  RUSTFLAGS="$static_flags -C profile-use=$work/hearth.profdata -C llvm-args=-no-pgo-warn-mismatch" \
     "${build[@]}" --target-dir "$work/final"
 } >&2
 

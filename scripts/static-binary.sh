@@ -24,8 +24,12 @@ while [ $# -gt 0 ]; do
   shift
 done
 case $profile in
-  release) profile=dist folder=dist ;;
-  dev) folder=debug ;;
+  release)
+    profile=dist folder=dist
+    # The level of the program is also that of link-time optimisation. Its library only starts the node, and is to be small.
+    options=(--config 'profile.dist.package.hearth.opt-level="s"' -- -C opt-level=3)
+    ;;
+  dev) folder=debug options=() ;;
   *) usage ;;
 esac
 
@@ -33,9 +37,10 @@ esac
 scripts/deps.sh build >&2
 target=${CARGO_TARGET_DIR:-target}
 triple=$(rustc --version --verbose | sed -n 's/^host: //p')
+source scripts/static-flags.sh
 # With the target named, build scripts and macros of dependencies are left out of the static link.
-RUSTFLAGS='-C target-feature=+crt-static' \
-  cargo build --locked --package hearth --profile "$profile" --target "$triple" --target-dir "$target/static" >&2
+RUSTFLAGS=$static_flags cargo rustc --locked --package hearth --bin hearth --profile "$profile" --target "$triple" \
+  --target-dir "$target/static" "${options[@]}" >&2
 
 install --strip "$target/static/$triple/$folder/hearth" "$target/static/hearth"
 realpath "$target/static/hearth"

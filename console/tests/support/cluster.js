@@ -67,7 +67,9 @@ export function durableRecord(functionId) {
   const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
   const command = [path('../../../target/clients/venv/bin/python'), '-m', 'awslambdaric', 'workflow.handler'];
   const env = { PYTHONPATH: path('.'), PYTHONDONTWRITEBYTECODE: '1', AWS_EC2_METADATA_DISABLED: 'true' };
-  return { functionId, type: 'process', durable: true, provider: { command, env, contract: 'lambda' } };
+  const provider = { command, env, contract: 'lambda' };
+  // An instance for each waiting workflow would import the SDK at the same time, and starve the nodes of a busy machine.
+  return { functionId, type: 'process', durable: true, provider, scaling: { max: 1 } };
 }
 
 /** Waits until all nodes know each other, and the records that the first one knows. */

@@ -243,7 +243,7 @@ check '  the network works again' network_works
 check 'cluster: init turns the node into a cluster' init_cluster
 check '  containers run in the native runtime' logged 'containers run in the native runtime'
 check '  its function answers with TLS, and only with a token' calls_through_tls
-check '  its etcd is healthy' sh -c 'hearth cluster machines | grep "voter *healthy"'
+check '  its etcd is healthy' eventually sh -c 'hearth cluster machines | grep "voter *healthy"'
 check '  init can be repeated' hearth cluster init --advertise 192.0.2.1
 check '  it recovers from a snapshot' recovers_from_snapshot
 

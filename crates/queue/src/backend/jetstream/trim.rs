@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::SystemTime;
 
+use futures_util::StreamExt;
 use protocol::Space;
 use serde_json::Value;
 
@@ -13,6 +14,9 @@ use crate::backend::retention::{self, Class};
 
 /// What NATS stores besides the body, the subject and the owner of a letter, in bytes.
 const HEAD_BYTES: u64 = 102;
+
+/// Letters that are read concurrently.
+const AT_ONCE: usize = 64;
 
 /// The number and the size of the dead letters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +46,15 @@ impl DlqIndex {
                 ..Self::default()
             };
         }
+    }
+
+    /// Adds the letter that follows `read_until`.
+    fn push(&mut self, letter: &Stored) {
+        let class =
+            dead::read(letter).map(|read| Class::new(Some(read.delivery.space), &read.reason));
+        self.letters
+            .insert(letter.sequence, (class.unwrap_or_default(), bytes(letter)));
+        self.read_until = letter.sequence;
     }
 }
 
@@ -96,6 +109,9 @@ impl Shared {
     /// Reads the new letters, and forgets those that are gone.
     async fn update_index(&self, index: &mut DlqIndex, usage: DlqUsage) -> Result<(), Failed> {
         let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        if usage.last_sequence.saturating_sub(index.read_until) > AT_ONCE as u64 {
+            self.read_concurrently(index, usage).await?;
+        }
         while index.read_until < usage.last_sequence {
             let next = self
                 .api
@@ -104,12 +120,7 @@ impl Shared {
             let Some(letter) = next.filter(|letter| letter.sequence <= usage.last_sequence) else {
                 break;
             };
-            let class =
-                dead::read(&letter).map(|read| Class::new(Some(read.delivery.space), &read.reason));
-            index
-                .letters
-                .insert(letter.sequence, (class.unwrap_or_default(), bytes(&letter)));
-            index.read_until = letter.sequence;
+            index.push(&letter);
         }
         if index.letters.len() != usage.count() {
             let mut stored = HashSet::new();
@@ -120,6 +131,23 @@ impl Shared {
             index
                 .letters
                 .retain(|sequence, _| stored.contains(sequence));
+        }
+        Ok(())
+    }
+
+    /// Reads many new letters, without a round trip for each. Stops at one that is gone, since the server may only be behind.
+    async fn read_concurrently(&self, index: &mut DlqIndex, usage: DlqUsage) -> Result<(), Failed> {
+        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        let new = index.read_until + 1..=usage.last_sequence;
+        let mut sequences = Vec::new();
+        let visit = |head: Head| sequences.push(head.sequence);
+        self.api.heads(stream, &subjects, visit).await?;
+        sequences.retain(|sequence| new.contains(sequence));
+        let mut letters = futures_util::stream::iter(sequences)
+            .map(|sequence| self.api.get(stream, sequence))
+            .buffered(AT_ONCE);
+        while let Some(letter) = letters.next().await.transpose()?.flatten() {
+            index.push(&letter);
         }
         Ok(())
     }

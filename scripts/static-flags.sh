@@ -2,7 +2,7 @@
 # Sourced by the scripts that build a static hearth, from the root of the repository. Sets `static_flags` for RUSTFLAGS.
 
 static_flags='-C target-feature=+crt-static'
-# Packed relocations save 3 MiB. A program with a C library before 2.36 would not apply them, and crash.
+# Relocations take several MiB unless they are packed. A program with a C library before 2.36 would not apply them, and crash.
 if printf '%s\n' 'glibc 2.36' "$(getconf GNU_LIBC_VERSION)" | sort --version-sort --check=quiet; then
   static_flags+=' -C link-arg=-Wl,-z,pack-relative-relocs'
 fi

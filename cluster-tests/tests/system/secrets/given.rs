@@ -365,13 +365,9 @@ async fn containers_hold_only_own_secrets_in_memory() {
     home.kill9();
     home.restart();
     sandbox.wait_settled().await;
-    let again = eventually("the instance answers again", WAIT_MAX, || async {
-        match home.try_invoke("pooled", json!({})).await {
-            Ok(answer) if answer.is_ok() => Ok(answer),
-            result => Err(format!("{result:?}")),
-        }
-    })
-    .await;
+    // A node is ready before it has adopted its instances. Until then a call may start one on its peer.
+    sandbox.wait_warm("pooled", &home).await;
+    let again = home.invoke("pooled", json!({})).await;
     assert_eq!(again.instance(), before, "it was adopted");
     assert_eq!(files_below(memory.path()).len(), 1);
 

@@ -29,7 +29,7 @@ test-recipes: ## Runs the other recipes and the documented builds, long ones in 
 test-vm: ## Installs the package in a virtual machine with systemd, cgroups v2 and firewalls: make test-vm HEARTH_BIN=FILE
 	scripts/test-vm.sh
 
-FROM = 497197d
+FROM = 8e052234
 test-upgrade: ## Upgrades three nodes of an earlier commit under load behind haproxy: make test-upgrade FROM=COMMIT
 	scripts/test-upgrade.sh '$(FROM)'
 

@@ -10,6 +10,9 @@ use tokio::time::Instant;
 /// gossip declares it dead within 1.5 s; and as much again for a busy machine.
 const NOTICED: Duration = Duration::from_secs(3);
 
+/// How long the calls in flight on a silent node may last: about 5 s, and more on a busy machine.
+const GIVEN_UP: Duration = Duration::from_secs(12);
+
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_succeed_while_peer_is_silent() {
     let sandbox = Sandbox::processes(3).await;
@@ -26,12 +29,15 @@ async fn calls_succeed_while_peer_is_silent() {
     load.more_successes(40, Duration::from_secs(20)).await;
     let stopped = Instant::now();
     home.stop();
-    outage(if full_length() {
-        Duration::from_secs(20)
-    } else {
-        NOTICED + Duration::from_secs(1)
-    })
-    .await;
+    outage(NOTICED).await;
+    // The load may still wait for the calls that were in flight.
+    for node in &others {
+        let answer = node.invoke("sleep", json!({ "ms": 1 })).await;
+        assert!(answer.is_ok(), "new calls avoid it: {answer:?}");
+    }
+    if full_length() {
+        outage(Duration::from_secs(20)).await;
+    }
     load.more_successes(100, Duration::from_secs(20)).await;
     home.cont();
     for node in sandbox.nodes() {
@@ -53,7 +59,7 @@ async fn calls_succeed_while_peer_is_silent() {
             call.begun - stopped
         );
         assert!(
-            call.ended - call.begun <= NOTICED,
+            call.ended - call.begun <= GIVEN_UP,
             "failed too late: {call:?}"
         );
     }
@@ -81,12 +87,39 @@ async fn call_forwarded_to_silent_node_is_interrupted() {
         futures_util::future::join(caller.invoke("sleep", json!({ "ms": 20_000 })), silence).await;
 
     assert_eq!(answer.summary(), "502 interrupted;peer", "{answer:?}");
-    // The call fails when gossip declares the node dead; new calls avoid it earlier.
     assert!(
-        stopped.elapsed() < Duration::from_secs(12),
+        stopped.elapsed() < GIVEN_UP,
         "failed after {:?}",
         stopped.elapsed()
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn call_forwarded_to_paused_node_is_answered() {
+    let sandbox = Sandbox::processes(2).await;
+    let (_, home) = sandbox
+        .register_warm(&Record::process("sleep", "sleep"), json!({ "ms": 1 }))
+        .await;
+    let caller = sandbox.others(home.name())[0].clone();
+
+    let pause = async {
+        until("the call is in flight", Duration::from_secs(10), || async {
+            home.in_flight().await > 0
+        })
+        .await;
+        home.stop();
+        until("its peer notices", GIVEN_UP, || async {
+            caller.alive().await.len() == 1
+        })
+        .await;
+        outage(Duration::from_secs(2)).await;
+        home.cont();
+    };
+    let call = caller.invoke("sleep", json!({ "ms": 4_000 }));
+    let (answer, ()) = futures_util::future::join(call, pause).await;
+
+    assert!(answer.is_ok(), "{answer:?}");
+    assert_eq!(answer.node.as_deref(), Some(home.name()), "{answer:?}");
 }
 
 /// As when the machine of all of them stalls.

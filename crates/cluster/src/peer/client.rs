@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use config::settings::ClusterSettings;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join, select};
 use futures_util::stream::BoxStream;
 use http1::Timer;
 use protocol::api::NodeScaling;
@@ -43,6 +43,8 @@ use stream::Streaming;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a peer may take to start sending output. After that there is no timeout.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a peer without heartbeats keeps its calls while it answers no probe: it may only be paused, or short of processor time.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Arguments of [`HttpPeerClient::new`].
 #[derive(Debug)]
@@ -51,7 +53,7 @@ pub struct Args<'a> {
     pub identity: &'a Identity,
     /// Timeouts and bounds.
     pub settings: &'a ClusterSettings,
-    /// The known members: calls to a peer that dies end at once.
+    /// The known members: calls to a peer that is removed or restarts end at once.
     pub members: watch::Receiver<Arc<Members>>,
     /// The most bytes the body of a response may have.
     pub body_bytes_max: usize,
@@ -332,25 +334,22 @@ impl MemberWatcher {
     }
 }
 
-/// Probes a peer whose heartbeats are missing; when it does not answer either, closes its connections, which interrupts the calls
-/// in flight.
-///
-/// Gossip goes over UDP, between processes that may get no CPU time for a second: a peer that answers a probe is alive, and its
-/// calls continue. A killed process refuses the probe at once; with a partitioned or stopped one the calls last one interval
-/// longer.
+/// Probes a peer whose heartbeats are missing. After [`SILENCE_MAX`] without an answer, closes its connections, which interrupts
+/// the calls in flight. New calls avoid the peer meanwhile, and the connections of a killed process close by themselves.
 async fn probe_suspect(
     pool: Arc<ConnectionPool>,
     connections: Arc<PeerConnections>,
     interval: Duration,
 ) {
+    // Counted in probes, since this node may be paused too.
+    let mut silence = Duration::ZERO;
     while connections.is_suspect() && !connections.gone.is_cancelled() {
-        if let Err(error) = probe(&connections, interval).await {
-            // Only debug: the callers log the failed calls, and the router logs the lost peer.
-            tracing::debug!(peer = connections.peer.name, %error, "peer lost, calls in flight interrupted");
-            pool.close_peer(&connections);
-            return;
+        if silence >= SILENCE_MAX {
+            // The callers log the failed calls.
+            return pool.close_peer(&connections);
         }
-        sleep(interval).await;
+        let (result, ()) = join(probe(&connections, interval), sleep(interval)).await;
+        silence = result.map_or(silence + interval, |()| Duration::ZERO);
     }
 }
 

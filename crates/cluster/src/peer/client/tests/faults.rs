@@ -193,7 +193,7 @@ async fn peer_failing_gossip_and_probe_interrupts_calls() {
         &pair.client,
         &far,
         Bytes::from_static(b"hang"),
-        BOUND
+        SILENCE_MAX + BOUND
     ));
     tokio::select! {
         outcome = &mut call => panic!("the call ended early: {outcome:?}"),
@@ -206,9 +206,11 @@ async fn peer_failing_gossip_and_probe_interrupts_calls() {
             .await
             .is_err()
     );
-    // Without answers to probes either, as from a stopped or partitioned peer, they are interrupted.
+    // Without answers to probes either, they are interrupted, but only when that is more than a pause.
     proxy.is_cut.store(true, Ordering::SeqCst);
-    check_interrupted(timeout(Duration::from_secs(3), call).await.unwrap());
+    let cut = Instant::now();
+    check_interrupted(call.await);
+    assert!(cut.elapsed() >= SILENCE_MAX / 2, "{:?}", cut.elapsed());
     assert!(!proxy.tasks.is_empty());
 }
 

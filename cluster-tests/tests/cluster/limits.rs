@@ -208,11 +208,18 @@ async fn call_at_once(count: usize, nodes: &[Node]) -> usize {
     answers.iter().filter(is_served).count()
 }
 
+/// Three nodes whose calls wait so long for a permit. Passing one to another node takes three reads and three writes of the store,
+/// which can exceed the default on a busy machine. The crate `limits` checks with a paused clock that no timer adds to them.
+async fn with_permit_wait(wait: &str) -> Sandbox {
+    let builder = Sandbox::builder().nodes(3);
+    builder.env("HEARTH_QUOTAS__WAIT", wait).start().await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrency_limit_holds_across_nodes() {
-    let sandbox = Sandbox::processes(3).await;
+    let sandbox = with_permit_wait("2s").await;
     // Longer than a call waits for a permit, so that surplus calls are refused.
-    let busy = Busy::start(Duration::from_secs(2)).await;
+    let busy = Busy::start(Duration::from_secs(4)).await;
     sandbox
         .register(&webhook(&busy.url, "concurrent", json!(10)))
         .await;
@@ -233,7 +240,7 @@ async fn concurrency_limit_holds_across_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sequential_calls_pass_concurrency_limit_of_one() {
-    let sandbox = Sandbox::processes(3).await;
+    let sandbox = with_permit_wait("10s").await;
     let busy = Busy::start(Duration::from_millis(1)).await;
     sandbox
         .register(&webhook(&busy.url, "concurrent", json!(1)))

@@ -69,6 +69,18 @@ async fn concurrency_limit_holds_across_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn permit_passes_between_nodes_without_waiting_for_the_interval() {
+    let store = Arc::<MemoryStore>::default();
+    let nodes = [(); 3].map(|()| limits(&store, QuotasSettings::default()));
+    let ada = subject("ada");
+    for node in nodes.iter().cycle().take(300) {
+        let begun = Instant::now();
+        drop(node.enter(&ada, 1).await.unwrap());
+        assert!(begun.elapsed() <= 4 * SETTLE_PAUSE, "{:?}", begun.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn limits_beyond_the_bound_of_a_node_refuse() {
     let settings = QuotasSettings {
         limits_max: 2,

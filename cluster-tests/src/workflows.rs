@@ -13,6 +13,7 @@
 //! | `acknowledged`, `refused` | operation | after the last attempt |
 //! | `awaits` | callback id | before an invocation ends to wait for the callback |
 //! | `ended` | result or error as JSON | when a client has read the end; the status takes the place of the run |
+//! | `isolated`, `returned` | `-` | before a node is paused or cut off, and afterwards; without workflow and run |
 
 mod clients;
 pub mod scenario;
@@ -21,6 +22,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 
 use serde_json::{Value, json};
 
@@ -46,11 +48,14 @@ pub struct Line<'a> {
 #[derive(Debug, Default)]
 pub struct History<'a> {
     workflows: BTreeMap<&'a str, Workflow<'a>>,
+    /// When a node was paused or cut off.
+    isolations: Vec<Range<usize>>,
     statuses: BTreeMap<String, usize>,
 }
 
 #[derive(Debug, Default)]
 struct Workflow<'a> {
+    submitted: usize,
     runs: BTreeMap<&'a str, Run>,
     operations: BTreeMap<&'a str, Operation<'a>>,
     /// Its status, and its result or error.
@@ -142,11 +147,14 @@ impl<'a> History<'a> {
     pub fn parse(record: &'a str) -> Self {
         let mut history = Self::default();
         for (time, line) in lines(record).enumerate() {
-            if line.what == "status" {
-                *history.statuses.entry(line.subject.to_owned()).or_default() += 1;
-            } else {
-                let workflow = history.workflows.entry(line.workflow).or_default();
-                workflow.add(line, time);
+            match (line.what, history.isolations.last_mut()) {
+                ("status", _) => *history.statuses.entry(line.subject.to_owned()).or_default() += 1,
+                ("isolated", _) => history.isolations.push(time..usize::MAX),
+                ("returned", Some(isolation)) => isolation.end = time,
+                _ => {
+                    let workflow = history.workflows.entry(line.workflow).or_default();
+                    workflow.add(line, time);
+                }
             }
         }
         history
@@ -161,7 +169,7 @@ impl<'a> History<'a> {
         };
         for (name, workflow) in &self.workflows {
             findings.invocations += workflow.runs.len();
-            workflow.check_steps(name, &mut findings);
+            workflow.check_steps(name, &self.isolations, &mut findings);
             workflow.check_fencing(name, &mut findings);
             workflow.check_result(name, steps, &mut findings);
         }
@@ -172,7 +180,8 @@ impl<'a> History<'a> {
 impl<'a> Workflow<'a> {
     fn add(&mut self, line: Line<'a>, time: usize) {
         match line.what {
-            "submitted" | "refused" | "awaits" => {}
+            "submitted" => self.submitted = time,
+            "refused" | "awaits" => {}
             "invoked" => self.runs.entry(line.run).or_default().invoked = time,
             "started" => self.operation(line).starts.push((line.run, time)),
             "sent" => {
@@ -193,7 +202,12 @@ impl<'a> Workflow<'a> {
         self.operations.entry(line.subject).or_default()
     }
 
-    fn check_steps(&self, name: &str, findings: &mut Findings) {
+    fn check_steps(&self, name: &str, isolations: &[Range<usize>], findings: &mut Findings) {
+        // A node that returns still delivers the invocations that it began before. None of their checkpoints is accepted.
+        let may_be_late = |run: &Run, acknowledged: usize| {
+            let held = |it: &Range<usize>| self.submitted < it.end && it.start < acknowledged;
+            run.acknowledged_sent.is_none() && isolations.iter().any(held)
+        };
         let operations = self.operations.iter();
         for (id, step) in operations.filter(|(_, it)| !it.starts.is_empty()) {
             let acknowledged = step.acknowledgements.first().map(|(_, time)| *time);
@@ -205,7 +219,11 @@ impl<'a> Workflow<'a> {
             for (run, started) in step.starts.iter().skip(1) {
                 match acknowledged.filter(|time| time < started) {
                     None => findings.repeated += 1,
-                    Some(time) if self.runs[run].invoked < time => findings.superseded_starts += 1,
+                    Some(time)
+                        if self.runs[run].invoked < time || may_be_late(&self.runs[run], time) =>
+                    {
+                        findings.superseded_starts += 1;
+                    }
                     Some(_) => {
                         let what = format!("{name} {id} by {run}");
                         findings.broken.push((Broken::RanAgain, what));

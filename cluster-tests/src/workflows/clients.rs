@@ -247,7 +247,7 @@ impl Clients {
         &self.nodes[self.turn.fetch_add(1, Ordering::Relaxed) % self.nodes.len()]
     }
 
-    fn note(&self, line: &str) {
+    pub(super) fn note(&self, line: &str) {
         let written = (&self.record).write_all(format!("{line}\n").as_bytes());
         written.expect("append to the record");
     }

@@ -94,7 +94,14 @@ pub async fn run(program: &str, count: usize, seed: u64) -> Outcome {
             if is_done.load(Ordering::Relaxed) {
                 break;
             }
+            let isolates = matches!(fault, Fault::PauseNode | Fault::CutNode);
+            if isolates {
+                clients.note("isolated - - -");
+            }
             Box::pin(cluster.inject(fault, &mut rng)).await;
+            if isolates {
+                clients.note("returned - - -");
+            }
             *faults.entry(description).or_default() += 1;
         }
     };

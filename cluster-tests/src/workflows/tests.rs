@@ -1,6 +1,6 @@
 use super::*;
 
-/// Evaluates one workflow of two steps. The script has `RUN:ACTION` for each event: `invoked`, or a step's number after `run`
+/// Evaluates one workflow of two steps. The script has `RUN:ACTION` for each event: `invoked`, `isolated`, `returned`, or a step's number after `run`
 /// (its body), `send`, `ack` or `do` (all three). `result` names the run of each step.
 fn evaluate(script: &str, result: [&str; 2]) -> Findings {
     let result = json!({ "id": "w", "steps": result, "callback": "approved-w" });
@@ -18,7 +18,7 @@ fn evaluate_with_end(script: &str, end: &str) -> Findings {
             "send" => &["sent"],
             "ack" => &["acknowledged"],
             "do" => &["started", "sent", "acknowledged"],
-            _ => &["invoked"],
+            other => &[other],
         };
         for what in whats {
             record.push_str(&format!("{what} w {run} step-{number}\n"));
@@ -51,6 +51,8 @@ fn faults_that_keep_the_guarantees_are_counted() {
     check(late, ab, (0, 0, 1));
     // The older invocation is delivered after the newer one.
     check("b:invoked a:invoked a:run0 b:do0 b:do1", bb, (1, 0, 0));
+    let paused = "-:isolated b:invoked b:do0 b:do1 -:returned a:invoked a:run0";
+    check(paused, bb, (0, 0, 1));
 }
 
 #[test]
@@ -64,6 +66,8 @@ fn each_violation_is_detected() {
     check("a:invoked a:do0 a:run1 a:send1 b:invoked b:do1", aa, &wrong);
     let again = "a:invoked a:do0 a:do1 b:invoked b:run1";
     check(again, aa, &[Broken::RanAgain]);
+    let paused_later = "a:invoked a:do0 a:do1 -:isolated -:returned b:invoked b:run1";
+    check(paused_later, aa, &[Broken::RanAgain]);
     let twice = "a:invoked a:do0 a:run1 a:send1 b:invoked b:run1 a:ack1 b:send1 b:ack1";
     check(twice, aa, &[Broken::AcknowledgedTwice]);
     let unfenced = "a:invoked b:invoked a:do0 b:do1";

@@ -355,10 +355,8 @@ async fn another_node_finishes_the_deletion_of_a_user() {
         let listed: Value = listed.json().await.unwrap();
         listed["functions"].as_array().unwrap().len()
     };
-    assert!(
-        listed().await > 0,
-        "the node was killed too late to leave anything"
-    );
+    let mut left = listed().await;
+    assert!(left > 0, "the node was killed too late to leave anything");
     let sign_up = async || {
         let url = second.functions_url("/api/v1/users");
         let body = credentials("ada@example.com", "password123");
@@ -366,8 +364,15 @@ async fn another_node_finishes_the_deletion_of_a_user() {
         made.unwrap().status().as_u16()
     };
     assert_eq!(sign_up().await, 409, "the user is still being deleted");
-    until("the others finish it", WAIT_MAX, || async {
-        listed().await == 0 && sign_up().await == 201
+    // The time for all functions depends on the machine, so the wait is for each advance.
+    while left > 0 {
+        let goal = left.saturating_sub(10);
+        let has_advanced = || async { listed().await <= goal };
+        until("the others delete functions", WAIT_MAX, has_advanced).await;
+        left = goal;
+    }
+    until("the email is free", WAIT_MAX, || async {
+        sign_up().await == 201
     })
     .await;
 }

@@ -8,7 +8,7 @@ use config::store::{Epoch, Error};
 use log_store::{Functions, LogStore};
 use protocol::time::duration_ms;
 use protocol::{Function, FunctionId, Record, Space};
-use support::clock::now_ms;
+use support::clock::retention_ms;
 
 use crate::calls::RegisteredFunctions;
 
@@ -67,7 +67,8 @@ impl LogSweep {
 
     /// Whether records from before the store was restored or wiped may still be there.
     fn keeps_all(&self, epoch: Epoch) -> bool {
-        let is_recent = |at_ms: u64| now_ms().saturating_sub(at_ms) < duration_ms(self.age_max);
+        let is_recent =
+            |at_ms: u64| retention_ms().saturating_sub(at_ms) < duration_ms(self.age_max);
         epoch.began_at_ms.is_some_and(is_recent)
     }
 }
@@ -104,7 +105,7 @@ mod tests {
         });
         let disk = disk.unwrap();
         let call = Call {
-            started_at_ms: now_ms(),
+            started_at_ms: support::clock::now_ms(),
             ..Call::default()
         };
         for (space, id) in [

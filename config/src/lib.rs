@@ -1,5 +1,6 @@
-//! The settings of a node, the cluster's secrets, the config store with the cluster's records, and the client of etcd.
+//! The settings of a node, the cluster's secrets, the config store with the cluster's records, the cluster time, and the client of etcd.
 
+pub mod clock;
 pub mod etcd;
 pub mod keyring;
 pub mod settings;

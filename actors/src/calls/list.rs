@@ -1,10 +1,11 @@
 //! Adds each call to the list on the disk of the node where it enters the cluster.
 
+use std::time::UNIX_EPOCH;
+
 use catalog::{Reader, Registry};
 use log_store::{CALLER_LEFT, Call, Functions, LogStore};
 use protocol::application::Application;
 use protocol::{Failure, InvocationId, Version};
-use providers::output::now_us;
 
 use super::FunctionKey;
 use crate::request::Request;
@@ -156,6 +157,11 @@ fn listed_path(target: &str) -> &str {
 
 fn cut(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
+}
+
+fn now_us() -> u64 {
+    let since_1970 = support::clock::now().duration_since(UNIX_EPOCH);
+    u64::try_from(since_1970.unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

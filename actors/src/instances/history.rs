@@ -3,11 +3,9 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use protocol::api::ScalingDecision;
-use protocol::time::unix_ms;
 use protocol::{InstanceId, Version};
 
 const ENTRIES_MAX: usize = 50;
@@ -71,7 +69,7 @@ impl History {
             entries.remove(oldest.filter(|_| routine >= ENTRIES_MAX / 2).unwrap_or(0));
         }
         entries.push_back(Entry {
-            at_ms: unix_ms(SystemTime::now()),
+            at_ms: support::clock::now_ms(),
             step,
             instance: instance.cloned(),
             version: self.version,

@@ -293,6 +293,47 @@ fn only_http_client_builds_clients() {
     }
 }
 
+/// Times that records carry come from `support::clock`. These files compare with programs of the machine, or with other services.
+#[test]
+fn only_listed_files_read_the_clock_of_the_machine() {
+    let allowed = [
+        "/support/",
+        "/cli/",
+        "/providers",
+        "/container-images/",
+        "/http1/",
+        "/faults/",
+        "/instances/journal.rs",
+        "/actors/src/executor.rs",
+        "/machines/src/layout.rs",
+        "/move_to_etcd/check.rs",
+    ];
+    let metadata = metadata();
+    let mut paths: Vec<_> = workspace(&metadata)
+        .filter(|package| !["cluster-tests", "benchmark", "fuzz"].contains(&package.name.as_str()))
+        .map(|package| package.manifest_path.with_file_name("src"))
+        .collect();
+    assert!(!paths.is_empty());
+    while let Some(path) = paths.pop() {
+        let name = format!("/{}", path.strip_prefix(&metadata.workspace_root).unwrap());
+        if matches!(path.file_stem(), Some("tests" | "conformance"))
+            || allowed.iter().any(|part| name.contains(part))
+        {
+            continue;
+        }
+        if let Ok(entries) = path.read_dir_utf8() {
+            paths.extend(entries.map(|entry| entry.unwrap().into_path()));
+        } else if path.extension() == Some("rs") {
+            let text = fs::read_to_string(&path).unwrap();
+            let code = text.split("mod tests {").next().unwrap();
+            assert!(
+                !code.contains("SystemTime::now"),
+                "{name} must use support::clock"
+            );
+        }
+    }
+}
+
 fn may_name(name: &str, dependency: &str) -> bool {
     if let Some((_, named)) = BESIDE.iter().find(|(beside, _)| *beside == name) {
         return named.contains(&dependency);

@@ -6,6 +6,7 @@ mod applications;
 mod aws_api;
 mod backups;
 mod clients;
+mod clocks;
 mod cloud;
 mod compose;
 mod console;

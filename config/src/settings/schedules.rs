@@ -29,10 +29,10 @@ section! {
         pub firing_max: usize = 32,
         /// Maximum number of missed slots that are counted in one step, for the metric and the log. If there are more, the log says only that.
         pub counted_max: usize = 1_000,
-        /// Interval at which nodes share their clock time through the store, while there are schedules.
+        /// Interval at which the nodes of a cluster share their clocks through the store. It grows by this much for every 16 nodes.
         #[serde(with = "humantime_serde")]
         pub clock_interval: Duration = Duration::from_secs(5),
-        /// Difference between this node's clock and the cluster's clock from which the node logs a warning.
+        /// Difference between this node's clock and the cluster time from which the node follows the other nodes, and logs an error.
         #[serde(with = "humantime_serde")]
         pub clock_skew_max: Duration = Duration::from_secs(2),
     }

@@ -14,7 +14,7 @@ use protocol::Space;
 use protocol::retention::Retained;
 use protocol::time::duration_ms;
 use serde::Serialize;
-use support::clock::now_ms;
+use support::clock::retention_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
@@ -175,7 +175,7 @@ impl AuditLog {
     }
 
     fn retention_cutoff_id(&self) -> u128 {
-        entry::first_id_at(now_ms().saturating_sub(duration_ms(self.0.max_age)))
+        entry::first_id_at(retention_ms().saturating_sub(duration_ms(self.0.max_age)))
     }
 
     async fn read_all(&self) -> Result<Vec<Entry>, Error> {

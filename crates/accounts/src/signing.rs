@@ -9,7 +9,7 @@ use config::store::{self, Listing, Precondition, Transaction, Write};
 use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use ring::signature::{Ed25519KeyPair, KeyPair};
-use support::clock::now_ms;
+use support::clock::{now_ms, retention_ms};
 
 use crate::accounts::{rewritten, value};
 use crate::records::Millis;
@@ -86,8 +86,11 @@ impl Accounts {
         let listing = self.inner.store.list(signing::PREFIX).await?;
         let (now, age) = (now_ms(), duration_ms(self.inner.settings.signing_key_age));
         let records = read(&listing);
-        let is_young =
-            |(_, record): (&u64, &Record)| record.active_from_ms.saturating_add(age) > now;
+        // A key from a clock that was ahead would not sign until that time has come.
+        let is_young = |(_, record): (&u64, &Record)| {
+            record.active_from_ms.saturating_add(age) > now
+                && record.active_from_ms <= now + duration_ms(ACTIVATION_DELAY + RETIREMENT_GRACE)
+        };
         if !records.last_key_value().is_some_and(is_young) {
             match self.create_signing_key(&listing).await {
                 // Another node has created it already, or this one has.
@@ -95,7 +98,8 @@ impl Accounts {
                 Err(error) => return Err(error),
             }
         }
-        for (number, _) in records.iter().filter(|(_, record)| !is_valid(record, now)) {
+        let is_retired = |(_, record): &(&u64, &Record)| !is_valid(record, retention_ms());
+        for (number, _) in records.iter().filter(is_retired) {
             self.inner
                 .store
                 .delete(&signing::record_key(*number), None)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use config::store::{Transaction, Write};
-use support::clock::now_ms;
+use support::clock::retention_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
@@ -82,7 +82,7 @@ impl Accounts {
 
     /// The keys of expired sessions, and of failed logins that are too old or too many.
     fn expired_record_keys(&self) -> Vec<String> {
-        let (replica, now) = (self.replica(), now_ms());
+        let (replica, now) = (self.replica(), retention_ms());
         let settings = &self.inner.settings;
         let mut keys = Vec::new();
         for (user, sessions) in &replica.sessions {

@@ -1,17 +1,21 @@
 //! The progress of schedules in the store: up to which slot they are processed. Each change is a transaction that requires the
 //! revision that was read.
 
+use protocol::schedule::Plan;
 use protocol::{Generation, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The prefix of the records; a record's key is `scheduler/progress/<space>/<id>`.
 pub const PROGRESS_PREFIX: &str = "scheduler/progress/";
 
+/// A stored time that is this far ahead is from a clock that has been corrected since.
+pub const SET_BACK_MIN_MS: u64 = 60_000;
+
 /// Up to which slot a schedule is processed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// Slots up to this moment are processed, in milliseconds since 1970. It never decreases.
+    /// Slots up to this moment are processed, in milliseconds since 1970. It decreases only after a clock was corrected.
     pub until_ms: u64,
     /// The node that is firing the slot of that moment; `None` when its event is queued.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,6 +50,14 @@ pub struct Fired {
 }
 
 impl Progress {
+    /// Whether a clock that was ahead has passed over several slots that are still to come. The schedule then begins again. A single
+    /// such slot has fired early, and is not repeated.
+    pub fn is_from_the_future(&self, plan: &Plan, now_ms: u64) -> bool {
+        let second_slot = || plan.next_after(plan.next_after(now_ms)?);
+        self.until_ms > now_ms + SET_BACK_MIN_MS
+            && second_slot().is_some_and(|slot_ms| slot_ms <= self.until_ms)
+    }
+
     /// Reads a record; an unreadable one counts as missing.
     pub fn read(value: &[u8]) -> Option<Self> {
         serde_json::from_slice(value)

@@ -212,7 +212,7 @@ fn next_generation(data_dir: &Path) -> Result<Generation, Error> {
             .map_err(|_| malformed(&path, "a number", &text))?,
         None => 0,
     };
-    let generation = support::clock::now_ms().max(stored.saturating_add(1));
+    let generation = support::clock::local_ms().max(stored.saturating_add(1));
     write(&path, &generation.to_string())?;
     Ok(Generation(generation))
 }

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -369,7 +369,7 @@ impl CompletionEvent<'_> {
             alias: alias.cloned(),
             origin: Origin::End(self.id),
             ordinal: 0,
-            accepted_at: SystemTime::now(),
+            accepted_at: support::clock::now(),
             not_before: None,
             may_overflow: false,
         }

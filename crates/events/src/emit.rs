@@ -326,7 +326,7 @@ impl Emitter {
                 _ => write(event),
             };
             last = Some((event, bytes.clone()));
-            let accepted_at = *accepted_at.get_or_insert_with(SystemTime::now);
+            let accepted_at = *accepted_at.get_or_insert_with(support::clock::now);
             deliveries.push(delivery(subscription, bytes, ordinal, accepted_at));
         }
     }

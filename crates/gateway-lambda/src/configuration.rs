@@ -237,12 +237,12 @@ fn set_metadata(function: &mut Function, name: &str, text: Option<&str>) {
 
 /// Stores the current time as that of the function's last change.
 pub(crate) fn note_change(function: &mut Function) {
-    set_metadata(function, MODIFIED, Some(&time(SystemTime::now())));
+    set_metadata(function, MODIFIED, Some(&time(support::clock::now())));
 }
 
 /// Stores the current time as that of the last change to a function's event invoke configuration, or removes it.
 pub(crate) fn note_delivery(function: &mut Function, is_set: bool) {
-    let now = is_set.then(|| time(SystemTime::now()));
+    let now = is_set.then(|| time(support::clock::now()));
     set_metadata(function, DELIVERY_MODIFIED, Some(&now.unwrap_or_default()));
 }
 

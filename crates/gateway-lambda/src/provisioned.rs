@@ -1,7 +1,5 @@
 //! Provisioned concurrency: the instances of a version or an alias that are kept running, like `scaling.min`.
 
-use std::time::SystemTime;
-
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
@@ -63,7 +61,7 @@ pub(crate) async fn put(
     sent.finish("")?;
     let provisioned = Provisioned {
         instances,
-        modified: configuration::time(SystemTime::now()),
+        modified: configuration::time(support::clock::now()),
     };
     let edit = |function: &mut Function| {
         if !function.is_pooled() {

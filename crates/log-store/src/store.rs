@@ -15,7 +15,7 @@ use protocol::{FunctionId, Space, Version};
 use redb::Database;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use support::clock::now_ms;
+use support::clock::retention_ms;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
@@ -353,7 +353,7 @@ impl Shared {
 
     /// The time up to which records are too old.
     pub(crate) fn expired_ms(&self) -> u64 {
-        now_ms().saturating_sub(duration_ms(self.args.age_max))
+        retention_ms().saturating_sub(duration_ms(self.args.age_max))
     }
 
     pub(crate) fn count_dropped(&self, kind: Kind, count: u64) {

@@ -1,11 +1,11 @@
 //! The cluster's certificate authority, and the keys of machines.
 
 use std::fmt;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData,
+    KeyUsagePurpose, PublicKeyData, SerialNumber,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -17,10 +17,10 @@ use crate::Error;
 #[cfg(test)]
 mod tests;
 
-const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+const LIFETIME_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
-/// A certificate is valid from this long before it was made, for clients whose clock is behind.
-const BACKDATING: Duration = Duration::from_secs(60 * 60);
+/// A node's certificate is valid from this long before it was made, so that a wrong clock does not lock a machine out of etcd.
+const BACKDATING: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// For how many replacements a client's old authority keeps working. Verifiers limit the length of a chain; that of rustls to six.
 const CROSS_SIGNED_MAX: usize = 4;
@@ -84,7 +84,10 @@ impl Authority {
     ) -> Result<String, Error> {
         let mut parameters = CertificateParams::new(hosts)?;
         parameters.distinguished_name.push(DnType::CommonName, node);
-        set_validity(&mut parameters, lifetime);
+        let now = support::clock::now();
+        parameters.not_before = (now - BACKDATING.min(lifetime)).into();
+        parameters.not_after = (now + lifetime.min(LIFETIME_MAX)).into();
+        parameters.serial_number = Some(random_serial());
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.use_authority_key_identifier_extension = true;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -119,23 +122,21 @@ impl Authority {
     }
 }
 
+/// An authority is valid from 1975 to 4096, whatever the clock showed when it was made.
 fn authority_parameters(name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    set_validity(&mut parameters, AUTHORITY_LIFETIME);
+    parameters.serial_number = Some(random_serial());
     parameters
 }
 
-fn set_validity(parameters: &mut CertificateParams, lifetime: Duration) {
-    let now = SystemTime::now();
-    parameters.not_before = (now - BACKDATING.min(lifetime / 10)).into();
-    parameters.not_after = (now + lifetime.min(AUTHORITY_LIFETIME)).into();
-    // The default is derived from the key, which a renewal keeps. Browsers refuse a serial number that was used twice.
+/// The default is derived from the key, which a renewal keeps. Browsers refuse a serial number that was used twice.
+fn random_serial() -> SerialNumber {
     let mut serial: [u8; 16] = rand::random();
     serial[0] = serial[0] & 0x3f | 0x40;
-    parameters.serial_number = Some(serial.to_vec().into());
+    serial.to_vec().into()
 }
 
 /// What identifies a machine: the hash of its public key.

@@ -82,9 +82,11 @@ impl Exporter {
             let key = (backlog.space.clone(), backlog.function_id.clone());
             let levels = all.entry(self.register(Some(key))).or_default();
             levels.queued += backlog.waiting + backlog.leased;
-            levels.oldest = levels
-                .oldest
-                .max(backlog.oldest.elapsed().unwrap_or_default());
+            levels.oldest = levels.oldest.max(
+                support::clock::now()
+                    .duration_since(backlog.oldest)
+                    .unwrap_or_default(),
+            );
         }
         for (key, series) in &self.0 {
             let levels = all.remove(key).unwrap_or_default();

@@ -325,5 +325,5 @@ fn seconds(duration: Duration) -> i32 {
 }
 
 fn now_seconds() -> u64 {
-    support::clock::now_ms() / 1000
+    support::clock::local_ms() / 1000
 }

@@ -170,7 +170,7 @@ impl Outputs {
     ) {
         let (space, function_id) = (&function.space, &function.function_id);
         let entry = Entry {
-            at_ms: now_us() / 1000,
+            at_ms: support::clock::now_ms(),
             node: &self.shared.node,
             stream: Stream::Hearth.as_str(),
             instance: instance.map_or("", short_id),
@@ -225,7 +225,7 @@ impl Outputs {
 
     fn notice(&self, text: &str) -> Bytes {
         render(&Entry::<&str> {
-            at_ms: now_us() / 1000,
+            at_ms: support::clock::now_ms(),
             node: &self.shared.node,
             stream: Stream::Hearth.as_str(),
             instance: "",

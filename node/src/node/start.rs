@@ -87,6 +87,8 @@ impl Node {
             None => wire::store(settings).await?,
         };
         Box::pin(wire::move_to_etcd(settings, &identity, &*store)).await?;
+        let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
+        config::clock::start(settings, identity.node_id(), &store, (&tracker, &stop)).await;
         let startup = Startup {
             settings,
             identity: &identity,
@@ -97,8 +99,8 @@ impl Node {
             base: wire::local_state(settings, ports.clients.addresses()),
             store,
             firewall_failures: watch::Sender::default(),
-            stop: CancellationToken::new(),
-            tracker: TaskTracker::new(),
+            stop,
+            tracker,
         };
         startup.run(admin_token, keyring, plugins, ports).await
     }

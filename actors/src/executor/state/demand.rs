@@ -1,6 +1,6 @@
 //! Notes the demand for functions, and decides how many instances of those without `scaling.idleSeconds` stay or start ahead.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use protocol::InstanceKey;
 use protocol::api::ScalingForecast;
@@ -130,7 +130,8 @@ impl State {
             planned.decision = Some(decision);
             let wall_ms = |due: Seconds| {
                 unix_ms(
-                    SystemTime::now() + Duration::try_from_secs_f64(due - now).unwrap_or_default(),
+                    support::clock::now()
+                        + Duration::try_from_secs_f64(due - now).unwrap_or_default(),
                 )
             };
             pool.set_forecast(ScalingForecast {

@@ -134,7 +134,11 @@ async fn flood_displaces_only_its_own_entries() {
 #[tokio::test]
 async fn entries_are_selected_and_removed_by_time() {
     let store = store();
-    let (log, now, day_ms) = (log_of(&store, 100), now_ms(), 86_400_000_u64);
+    let (log, now, day_ms) = (
+        log_of(&store, 100),
+        support::clock::now_ms(),
+        86_400_000_u64,
+    );
     log.record(request(&member(), "team", "0", 200));
     let mut template = log
         .list(&of_space("team"), 1)

@@ -9,7 +9,7 @@ use futures_util::future::join;
 use protocol::package::LayerVersion;
 use protocol::workflow::ARCHIVES_PREFIX;
 use protocol::{Function, PublishedVersion, Record, Space};
-use support::clock::now_ms;
+use support::clock::retention_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
@@ -132,7 +132,7 @@ impl Packages {
     /// How much longer no archive is removed, because the store's history changed. Trees are, since archives restore them.
     pub(super) fn keeps_all_for(&self) -> Option<Duration> {
         let changed_at_ms = self.0.args.store.history().epoch().began_at_ms?;
-        let passed = Duration::from_millis(now_ms().saturating_sub(changed_at_ms));
+        let passed = Duration::from_millis(retention_ms().saturating_sub(changed_at_ms));
         let left = self.settings().keep_after_restore.saturating_sub(passed);
         (!left.is_zero()).then_some(left)
     }

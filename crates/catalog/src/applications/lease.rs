@@ -189,5 +189,7 @@ fn key_of(application: &Application, id: &str) -> String {
 
 fn is_valid(entry: Option<&Entry>) -> bool {
     let lease = entry.and_then(parse::<StoredLease>);
-    lease.is_some_and(|lease| now_ms() < lease.expires_at_ms)
+    // A much later end is from a clock that has been corrected since.
+    let now_ms = now_ms();
+    lease.is_some_and(|lease| (now_ms + 1..now_ms + 4 * LIFETIME_MS).contains(&lease.expires_at_ms))
 }

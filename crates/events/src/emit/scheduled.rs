@@ -1,7 +1,5 @@
 //! Queues the events of schedules.
 
-use std::time::SystemTime;
-
 use async_trait::async_trait;
 use protocol::event::{self, Payload};
 use protocol::{Effect, Event, Failure, FunctionId, ScheduleRecord, SubscriptionId};
@@ -98,7 +96,7 @@ fn delivery_to(function_id: &FunctionId, schedule: &ScheduleRecord, event: &Even
         alias: schedule.alias.clone(),
         origin: Origin::Subscription(SubscriptionId::of_schedule(&schedule.schedule_id)),
         ordinal: 0,
-        accepted_at: SystemTime::now(),
+        accepted_at: support::clock::now(),
         not_before: None,
         may_overflow: false,
     }

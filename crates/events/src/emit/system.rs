@@ -171,7 +171,7 @@ impl Emitter {
             metrics::counter!("gateway_events_received_total", "space" => space, "type" => name)
                 .increment(1);
         }
-        let now = SystemTime::now();
+        let now = support::clock::now();
         let mut event = system_event(name, data(), now);
         event.attributes.chain.clone_from(&cause.attributes.chain);
         let encoded = write(&event);

@@ -7,7 +7,7 @@ use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use config::{Revision, Store};
 use protocol::retention;
 use protocol::time::duration_ms;
-use support::clock::now_ms;
+use support::clock::{now_ms, retention_lag_ms};
 use support::failure_log::FailureLog;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -53,7 +53,7 @@ impl Emitter {
 
 /// Sweeps, unless there are no keys, or another node did within `executions.sweep_interval`.
 async fn sweep_if_due(store: &dyn Store, settings: &ExecutionsSettings) -> Result<(), StoreError> {
-    if store.list_page(PREFIX, None, 1).await?.is_empty() {
+    if !support::clock::is_known() || store.list_page(PREFIX, None, 1).await?.is_empty() {
         return Ok(());
     }
     let now = now_ms();
@@ -87,7 +87,8 @@ pub(super) async fn sweep(
         let is_last = entries.len() < PAGE;
         after = entries.last().map(|last| last.key.clone());
         for entry in entries {
-            match KeyRecord::read_current(&entry, now, settings.key_window) {
+            let read = |at_ms| KeyRecord::read_current(&entry, at_ms, settings.key_window);
+            match read(now).or_else(|| read(now.saturating_sub(retention_lag_ms()))) {
                 Some(record) => current.push((record.created_at_ms, entry.revision, entry.key)),
                 None => expired.push((entry.key, entry.revision)),
             }

@@ -103,7 +103,7 @@ impl Executions {
         }
         // Many large payloads must not fill the store before the next sweep.
         if self.untrimmed_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > bytes_max / 4 {
-            self.trim_payloads(now_ms()).await?;
+            self.trim_payloads(support::clock::retention_ms()).await?;
         }
         Ok(())
     }

@@ -99,7 +99,7 @@ pub async fn submit(
 ) -> Result<(ExecutionId, Option<Status>), Error> {
     let function = function(emitter, &request)?;
     let executions = emitter.executions();
-    let accepted_at = SystemTime::now();
+    let accepted_at = support::clock::now();
     let delay_max = executions.settings().delay_max;
     let not_before = options.start.not_before(accepted_at, delay_max)?;
     if function.is_durable() {

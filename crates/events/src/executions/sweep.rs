@@ -9,6 +9,7 @@ use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::execution::{Status, Trouble};
 use protocol::time::duration_ms;
 use protocol::{Component, ErrorCode, ExecutionId, Space, retention};
+use support::clock::retention_ms;
 
 use super::accept::KeyRecord;
 use super::{
@@ -100,7 +101,7 @@ impl Executions {
             .put(LAST_SWEEP_KEY, mark, Some(precondition))
             .await
         {
-            Ok(_) => self.sweep(now, notifier).await.map(Some),
+            Ok(_) => self.sweep(retention_ms(), notifier).await.map(Some),
             Err(StoreError::Precondition { .. }) => Ok(None),
             Err(error) => Err(error),
         }

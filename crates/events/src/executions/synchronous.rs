@@ -1,7 +1,7 @@
 //! Records of synchronous runs, whose caller waits for them. They are in no queue: the node that begins one ends it, and if that
 //! node dies, the sweep does.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use config::store::{Precondition, Write};
@@ -40,7 +40,7 @@ impl Executions {
         function_id: &FunctionId,
         limit: Duration,
     ) -> Result<Run, Error> {
-        let now = SystemTime::now();
+        let now = support::clock::now();
         let id = ExecutionId::at(now);
         let mut record = Record {
             execution: Execution {
@@ -95,7 +95,7 @@ impl Executions {
             let json = serde_json::to_vec(result).expect("a result can be serialized");
             Bytes::from(json)
         });
-        let now = unix_ms(SystemTime::now());
+        let now = support::clock::now_ms();
         let changed = self.close(run, retry_for, |record| {
             let execution = &mut record.execution;
             end(execution, ended.status, now);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use actors::router::site::rank;
 use bytes::Bytes;
 use catalog::Registry;
-use catalog::progress::{Claim, Progress};
+use catalog::progress::{Claim, Progress, SET_BACK_MIN_MS};
 use catalog::registry::{RegisteredSchedule, Table};
 use cluster::Members;
 use config::Revision;
@@ -150,16 +150,6 @@ impl State {
         }
     }
 
-    /// The other nodes that may fire.
-    pub(super) fn others(&self) -> &[NodeId] {
-        &self.others
-    }
-
-    /// Whether there is no enabled schedule.
-    pub(super) fn is_idle(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     /// Updates the schedules that have changed.
     pub(super) fn on_registry(&mut self, registry: &Registry, now_ms: u64) {
         let schedules = registry.table::<ScheduleRecord>();
@@ -213,11 +203,19 @@ impl State {
     /// Replaces all stored progress.
     pub(super) fn on_all_progress(&mut self, all: HashMap<Key, Known>, now_ms: u64) {
         self.progress = all;
-        self.on_clock(now_ms);
+        self.reschedule_all(now_ms);
     }
 
-    /// The cluster time has become known: schedules that have not started start now.
-    pub(super) fn on_clock(&mut self, now_ms: u64) {
+    /// Forgets the slots that only seemed to be missed.
+    pub(super) fn on_clock_set_back(&mut self, now_ms: u64) {
+        for entry in self.entries.values_mut() {
+            entry.passed_ms = entry.passed_ms.min(now_ms);
+        }
+        self.reschedule_all(now_ms);
+    }
+
+    /// Schedules that have not started start now.
+    fn reschedule_all(&mut self, now_ms: u64) {
         let keys: Vec<Key> = self.entries.keys().cloned().collect();
         for key in keys {
             self.restart_without_progress(&key, now_ms);
@@ -360,10 +358,16 @@ impl State {
             let at_ms = entry.begins_at_ms() + behind;
             return Some((at_ms, AttemptKind::Begin(entry.noted_ms)));
         };
+        if progress.is_from_the_future(&entry.registered.plan, now_ms) {
+            return Some((now_ms, AttemptKind::Begin(now_ms)));
+        }
         if let Some(claim) = &progress.claim {
             let slot_ms = progress.until_ms;
             if entry.queued == Some(slot_ms) && self.is_own(claim) {
                 return Some((now_ms, AttemptKind::Settle { slot_ms }));
+            }
+            if claim.at_ms > now_ms + SET_BACK_MIN_MS {
+                return Some((now_ms, AttemptKind::Fire { slot_ms }));
             }
             let at_ms = claim.at_ms + duration_ms(self.lifetime_of(claim)) + behind;
             return Some((at_ms, AttemptKind::Fire { slot_ms }));

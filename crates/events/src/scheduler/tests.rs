@@ -12,7 +12,6 @@ use serde_json::json;
 use super::*;
 use crate::fixtures::until;
 
-const HOUR_MS: u64 = 3_600_000;
 /// The clocks' time when the first test of a thread begins.
 const BEGUN_MS: u64 = 1_700_000_000_400;
 
@@ -30,20 +29,12 @@ fn correct() -> u64 {
     BEGUN_MS + u64::try_from(now.duration_since(begun).as_millis()).unwrap()
 }
 
-fn ahead() -> u64 {
-    correct() + HOUR_MS
-}
-
-fn behind() -> u64 {
-    correct() - HOUR_MS
-}
-
 fn node_id(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-/// A node: its name, its clock, and whether its queue is full.
-type Launch = (&'static str, fn() -> u64, bool);
+/// A node: its name, and whether its queue is full.
+type Launch = (&'static str, bool);
 
 /// The fired slots: node, slot, and the time by the correct clock.
 type Fires = Arc<Mutex<Vec<(&'static str, u64, u64)>>>;
@@ -83,7 +74,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn start(clocks: &[Launch]) -> Self {
+    async fn start(nodes: &[Launch]) -> Self {
         let registry = Publisher::new(Registry {
             is_loaded: true,
             ..Registry::default()
@@ -98,8 +89,8 @@ impl Cluster {
         cluster
             .create(&json!({"scheduleId": "a", "every": "1s", "eventType": "tick"}))
             .await;
-        for launch in clocks {
-            let others = clocks.iter().map(|(other, ..)| *other);
+        for launch in nodes {
+            let others = nodes.iter().map(|(other, ..)| *other);
             let others: Vec<_> = others.filter(|other| *other != launch.0).collect();
             let store = Arc::clone(&cluster.store);
             cluster.launch(*launch, &others, store);
@@ -107,7 +98,7 @@ impl Cluster {
         cluster
     }
 
-    fn launch(&mut self, (name, clock, refuses): Launch, others: &[&str], store: Arc<dyn Store>) {
+    fn launch(&mut self, (name, refuses): Launch, others: &[&str], store: Arc<dyn Store>) {
         let others = members(others.iter().map(|other| member(other, &[])));
         let (sender, receiver) = watch::channel(others);
         // The members never change here.
@@ -126,7 +117,7 @@ impl Cluster {
                 fires: Arc::clone(&self.fires),
                 refuses,
             }),
-            clock,
+            clock: correct,
         }));
     }
 
@@ -180,12 +171,7 @@ fn in_time(fires: &[(&'static str, u64, u64)]) {
 
 #[tokio::test(start_paused = true)]
 async fn three_nodes_fire_each_slot_once() {
-    let cluster = Cluster::start(&[
-        ("n1", correct, false),
-        ("n2", correct, false),
-        ("n3", correct, false),
-    ])
-    .await;
+    let cluster = Cluster::start(&[("n1", false), ("n2", false), ("n3", false)]).await;
     let fires = cluster.fires_evenly(10).await;
     in_time(&fires);
     cluster.stop().await;
@@ -193,58 +179,17 @@ async fn three_nodes_fire_each_slot_once() {
 
 #[tokio::test(start_paused = true)]
 async fn single_node_fires_without_delay() {
-    let cluster = Cluster::start(&[("n1", correct, false)]).await;
+    let cluster = Cluster::start(&[("n1", false)]).await;
     in_time(&cluster.fires_evenly(3).await);
-    let clocks = cluster.store.list(CLOCKS_PREFIX).await.unwrap();
-    cluster.fires_evenly(20).await;
-    let later = cluster.store.list(CLOCKS_PREFIX).await.unwrap();
-    assert_eq!(
-        clocks.entries, later.entries,
-        "a single node does not publish its clock"
-    );
     cluster.stop().await;
-}
-
-/// Whichever node is the first for the schedule, it uses the median clock.
-#[tokio::test(start_paused = true)]
-async fn clock_skew_fires_nothing_early_or_twice() {
-    for wrong in [ahead, behind] {
-        for place in 0..3 {
-            let mut clocks: Vec<Launch> = vec![
-                ("n1", correct, false),
-                ("n2", correct, false),
-                ("n3", correct, false),
-            ];
-            clocks[place].1 = wrong;
-            let cluster = Cluster::start(&clocks).await;
-            in_time(&cluster.fires_evenly(5).await);
-            cluster.stop().await;
-        }
-    }
-}
-
-/// Of two clocks the earlier one is used, whichever node is the first for the schedule.
-#[tokio::test(start_paused = true)]
-async fn earlier_of_two_clocks_decides() {
-    for clocks in [
-        [("n1", correct as fn() -> u64, false), ("n2", ahead, false)],
-        [("n1", ahead, false), ("n2", correct, false)],
-    ] {
-        let cluster = Cluster::start(&clocks).await;
-        in_time(&cluster.fires_evenly(5).await);
-        cluster.stop().await;
-    }
 }
 
 /// A node with a full queue leaves the slot to the next one.
 #[tokio::test(start_paused = true)]
 async fn slot_refused_by_queue_is_fired_by_other_node() {
     for full in 0..2 {
-        let mut nodes = [
-            ("n1", correct as fn() -> u64, false),
-            ("n2", correct, false),
-        ];
-        nodes[full].2 = true;
+        let mut nodes = [("n1", false), ("n2", false)];
+        nodes[full].1 = true;
         let cluster = Cluster::start(&nodes).await;
         let fires = cluster.fires_evenly(5).await;
         assert!(fires.iter().all(|(node, ..)| *node != nodes[full].0));
@@ -261,20 +206,18 @@ async fn slow_store_delays_slots_without_losing_any() {
         commit_delay: Duration::from_millis(1100).into(),
         ..FaultyStore::default()
     };
-    cluster.launch(("n1", correct, false), &[], Arc::new(store));
+    cluster.launch(("n1", false), &[], Arc::new(store));
     cluster.fires_evenly(5).await;
     cluster.stop().await;
 }
 
-/// A node that stops deletes its clock, and records the slots that it has claimed.
+/// A node that stops records the slots that it has claimed.
 #[tokio::test(start_paused = true)]
-async fn stopped_scheduler_leaves_no_claim_or_clock_record() {
-    let cluster = Cluster::start(&[("n1", correct, false), ("n2", correct, false)]).await;
+async fn stopped_scheduler_leaves_no_claim() {
+    let cluster = Cluster::start(&[("n1", false), ("n2", false)]).await;
     cluster.fires_evenly(3).await;
     let store = Arc::clone(&cluster.store);
     cluster.stop().await;
-    let clocks = store.list(CLOCKS_PREFIX).await.unwrap();
-    assert!(clocks.entries.is_empty(), "{clocks:?}");
     let progress = store.list(PROGRESS_PREFIX).await.unwrap();
     let progress = Progress::read(&progress.entries[0].value).unwrap();
     assert_eq!(progress.claim, None);
@@ -380,7 +323,7 @@ async fn skipped_slot_is_neither_repeated_nor_shown_as_fired() {
 
 #[tokio::test(start_paused = true)]
 async fn paused_node_fires_nothing_until_it_is_resumed() {
-    let cluster = Cluster::start(&[("n1", correct, false)]).await;
+    let cluster = Cluster::start(&[("n1", false)]).await;
     let count = cluster.fires_evenly(2).await.len();
     cluster.paused.send_replace(true);
     tokio::time::sleep(Duration::from_secs(3)).await;

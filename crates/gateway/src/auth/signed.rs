@@ -2,8 +2,6 @@
 //!
 //! The access key is checked before the body is read. The signature covers the body, so it is verified afterwards.
 
-use std::time::SystemTime;
-
 use accounts::{Caller, Denied, Scope};
 use bytes::Bytes;
 use config::settings::Secret;
@@ -73,7 +71,7 @@ impl Guard {
             });
         };
         let skew_max = self.shared.lambda.clock_skew_max;
-        let checked = claim.check(service, &parts.headers, SystemTime::now(), skew_max);
+        let checked = claim.check(service, &parts.headers, support::clock::now(), skew_max);
         checked.map_err(refused)?;
         if claim.has_session_token {
             return Err(unrecognized());

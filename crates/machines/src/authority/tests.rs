@@ -6,6 +6,10 @@ use rustls::server::ParsedCertificate;
 use super::*;
 
 fn is_accepted(issuer: &Authority, trusted: &Authority) -> bool {
+    is_accepted_at(issuer, trusted, UnixTime::now())
+}
+
+fn is_accepted_at(issuer: &Authority, trusted: &Authority, time: UnixTime) -> bool {
     let key = KeyPair::generate().unwrap();
     let pem = issuer
         .issue(&key, "n1", vec!["10.0.0.1".into()], BACKDATING)
@@ -17,14 +21,8 @@ fn is_accepted(issuer: &Authority, trusted: &Authority) -> bool {
     roots.add(trusted.der()).unwrap();
     let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
     let leaf = ParsedCertificate::try_from(&chain[0]).unwrap();
-    verify_server_cert_signed_by_trust_anchor(
-        &leaf,
-        &roots,
-        &chain[1..],
-        UnixTime::now(),
-        algorithms.all,
-    )
-    .is_ok()
+    verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &chain[1..], time, algorithms.all)
+        .is_ok()
 }
 
 #[test]
@@ -40,5 +38,16 @@ fn old_authority_accepts_the_next_four_and_no_new_one_accepts_an_old_one() {
                 "{issuer_at} for {trusted_at}"
             );
         }
+    }
+}
+
+#[test]
+fn certificate_is_accepted_by_a_clock_that_is_a_month_off() {
+    let first = Authority::generate().unwrap();
+    let second = first.successor().unwrap();
+    let (now, month) = (UnixTime::now().as_secs(), 30 * 24 * 3600);
+    for seconds in [now - month, now + month] {
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        assert!(is_accepted_at(&second, &first, time), "{time:?}");
     }
 }

@@ -16,6 +16,8 @@ use support::Disk;
 pub(super) struct Facts<'a> {
     pub(super) settings: &'a Settings,
     pub(super) now_ms: u64,
+    /// The size of a recent jump of the time that too few clocks confirm, or 0.
+    pub(super) clock_jump_ms: u64,
     /// The versions of the live nodes, this one included.
     pub(super) versions: BTreeSet<String>,
     /// The number of different IP addresses of all nodes.

@@ -14,7 +14,7 @@ use events::Emitter;
 use futures_util::future::join_all;
 use protocol::NodeId;
 use serde::{Deserialize, Serialize};
-use support::clock::now_ms;
+use support::clock::{self, local_ms, now_ms};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
@@ -45,7 +45,7 @@ impl Doctor {
         let settings = &self.args.settings;
         let machine = &settings.machine;
         ProbeAnswer {
-            now_ms: Some(now_ms()),
+            now_ms: Some(local_ms()),
             join_port: machine.managed.then_some(machine.port),
             etcd_ports: if manages_etcd(settings) {
                 vec![machine.etcd_client_port, machine.etcd_peer_port]
@@ -124,6 +124,9 @@ impl Doctor {
         Facts {
             settings: &args.settings,
             now_ms: now_ms(),
+            clock_jump_ms: clock::is_known()
+                .then(clock::retention_lag_ms)
+                .unwrap_or_default(),
             versions,
             machines: listed_count.unwrap_or(hosts.len()),
             peers,
@@ -276,10 +279,10 @@ fn split_live<'a>(members: &'a Members, own: &NodeId) -> (Vec<&'a Member>, Vec<&
 async fn probe_live(member: &Member, queries: &PeerQueries) -> LivePeer {
     let address = member.peer.address;
     let ask = async {
-        let sent_ms = now_ms();
+        let sent_ms = local_ms();
         let query = encode(&Query::Probe);
         let answer = queries.ask(&member.peer, query, PROBE_TIMEOUT).await;
-        (sent_ms, answer, now_ms())
+        (sent_ms, answer, local_ms())
     };
     // A new connection, since a firewall may let an established one pass.
     let (reach, (sent_ms, answer, received_ms)) = tokio::join!(connect(address), ask);

@@ -96,7 +96,7 @@ impl InstanceLog {
         text: &str,
     ) -> usize {
         let entry = Entry {
-            at_ms: at_us / 1000,
+            at_ms: support::clock::from_local_ms(at_us / 1000),
             node: &self.outputs.shared.node,
             stream: stream.as_str(),
             instance: &self.instance,

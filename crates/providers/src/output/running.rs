@@ -176,7 +176,7 @@ impl Drop for OwnedRun {
     }
 }
 
-/// The time in microseconds since 1970.
+/// The machine's own time in microseconds since 1970, which the container engine also gives to lines.
 pub fn now_us() -> u64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use metrics::{Counter, Gauge};
@@ -228,7 +228,7 @@ impl State {
             }
             let delay = delivery
                 .not_before
-                .map(|moment| moment.duration_since(SystemTime::now()));
+                .map(|moment| moment.duration_since(support::clock::now()));
             let entry = Entry {
                 lane,
                 room: room_of(&delivery.event),

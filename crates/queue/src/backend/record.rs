@@ -124,6 +124,14 @@ impl<'de> Deserialize<'de> for Id {
 }
 
 impl Row {
+    /// The earliest time of its next lease by this node's clock, which may differ from that of the node that wrote it.
+    pub(super) fn due_here(&self) -> u64 {
+        let is_ahead = |not_before: &u64| *not_before > micros(support::clock::now());
+        let delayed = self.not_before.filter(is_ahead);
+        let delayed = delayed.filter(|_| self.attempts == 0 && self.due != 0);
+        delayed.map_or(self.due, super::clock::from_cluster_time)
+    }
+
     /// What the delivery belongs to; `None` if the record does not say.
     pub(super) fn origin(&self) -> Option<Origin> {
         let subscription = self.subscription_id.clone().map(Origin::Subscription);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use actors::calls::Trigger;
 use actors::invoker::{Completed, Request, StartGate};
@@ -123,7 +123,7 @@ impl Workflows {
             head.id, timer.number, timer.due_ms, self.args.node_name
         ));
         let (now, due) = (
-            SystemTime::now(),
+            support::clock::now(),
             UNIX_EPOCH + Duration::from_millis(timer.due_ms),
         );
         Some(Delivery {

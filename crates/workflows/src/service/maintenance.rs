@@ -11,7 +11,7 @@ use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use futures_util::{StreamExt, stream};
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Space};
-use support::clock::now_ms;
+use support::clock::{now_ms, retention_lag_ms};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ impl Workflows {
     /// # Cancel safety
     /// Safe: another node, or the next start, completes the work.
     pub async fn run_maintenance(&self, paused: watch::Receiver<bool>) {
-        let is_active = || !*paused.borrow();
+        let is_active = || !*paused.borrow() && support::clock::is_known();
         let timers = repeat("queueing the timers of workflows", || async {
             if is_active() {
                 self.queue_timers(now_ms()).await
@@ -110,8 +110,13 @@ impl Workflows {
             // It has moved since it was listed.
             return Ok(());
         }
-        if before.is_settled() || before.expires_at_ms() <= now_ms {
+        let lag_ms = retention_lag_ms();
+        let has_expired = before.expires_at_ms() + lag_ms <= now_ms;
+        if has_expired || (before.is_settled() && lag_ms == 0) {
             return self.remove(&before, revision).await;
+        }
+        if before.is_settled() {
+            return Ok(());
         }
         let mut head = before.clone();
         head.timer.mark_queued(now_ms);

@@ -243,7 +243,7 @@ fn resolve<'a>(
         .expect("the registry has what it resolves")
         .function;
     let target = Target {
-        id: ExecutionId::at(SystemTime::now()),
+        id: ExecutionId::at(support::clock::now()),
         function_id: function_id.clone(),
         version: version.or_else(|| equal_version(registry, function)),
         durable: function.durable,

@@ -505,7 +505,7 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_clock_skew_seconds",
         &[],
-        "by how many seconds this node's clock was ahead of the cluster time, which schedules use, when it was last published; negative if behind",
+        "by how many seconds this node's clock is ahead of the cluster time, or 0 within `schedules.clock_skew_max`; negative if behind",
     ),
     counter(
         "hearth_system_events_dropped_total",

@@ -226,7 +226,7 @@ fn disabled_or_deleted_schedule_does_not_fire() {
     ] {
         let mut alone = Alone::new(&json!({}));
         alone.state.on_registry(&off, T + 10);
-        assert!(alone.state.is_idle());
+        assert!(alone.state.entries.is_empty());
         assert_eq!(alone.takes(T + 5 * SECOND), []);
         assert_eq!(alone.sleeps(T + 5 * SECOND), None);
     }
@@ -442,4 +442,22 @@ fn missed_slots_are_counted_up_to_limit() {
     ] {
         assert_eq!(slots_between(&plan, T, before, 100), expected);
     }
+}
+
+#[test]
+fn schedule_goes_on_after_the_clock_was_set_back() {
+    const DAY: u64 = 24 * 3600 * SECOND;
+    let mut alone = Alone::new(&json!({"missed": "skip"}));
+    assert_eq!(alone.takes(T + DAY), []);
+    alone.state.on_clock_set_back(T + 500);
+    assert_eq!(alone.takes(T + SECOND), fire(T + SECOND));
+
+    let now_ms = T + 2 * SECOND;
+    alone.ends(AttemptResult::Stored(known(T + DAY, 4)), now_ms);
+    assert_eq!(alone.takes(now_ms), [AttemptKind::Begin(now_ms)]);
+
+    let mut daily = Alone::new(&json!({"every": "24h"}));
+    let (key, slot_ms) = (daily.key.clone(), T.next_multiple_of(DAY));
+    daily.state.on_progress(&key, Some(known(slot_ms, 4)), T);
+    assert_eq!(daily.takes(slot_ms), [], "its one slot has fired early");
 }

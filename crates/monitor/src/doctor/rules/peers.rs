@@ -1,15 +1,16 @@
 //! The rules about other nodes: whether they live and can be reached, their clocks and their versions.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem, replace_machine};
 use crate::doctor::facts::{Etcd, Facts, LivePeer, Reach, manages_etcd};
 
-/// Schedules fire this much early or late.
+/// Schedules may fire this much early or late.
 const CLOCK_WARNING_MS: u64 = 1_000;
-/// Tokens and new certificates begin to fail on other nodes.
+/// The node follows the others, but its functions do not, and a second wrong clock may outvote the right ones.
 const CLOCK_ERROR_MS: u64 = 30_000;
 
 pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
@@ -125,6 +126,15 @@ fn open_ports(facts: &Facts<'_>, peer: SocketAddr) -> String {
 
 /// A clock is wrong if it differs from those of most peers. Of two nodes that differ, both report it.
 pub(super) fn clock(facts: &Facts<'_>) -> Outcome {
+    if facts.clock_jump_ms > 0 {
+        let jump = humantime::format_duration(Duration::from_secs(facts.clock_jump_ms / 1000));
+        let text = format!(
+            "the clock has jumped ahead by {jump}, so old records are kept for up to a day longer"
+        );
+        let remedy =
+            "if `date` is wrong, run `timedatectl set-ntp true`; otherwise this ends within a day";
+        return Some(vec![Problem::new(Warning, text, remedy).here(facts)]);
+    }
     let leads = facts.peers.iter().filter_map(|peer| peer.clock_lead_ms);
     let mut leads: Vec<i64> = leads.collect();
     leads.sort_by_key(|lead| lead.unsigned_abs());

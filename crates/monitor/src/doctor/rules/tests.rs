@@ -76,6 +76,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
     Facts {
         settings,
         now_ms: NOW_MS,
+        clock_jump_ms: 0,
         versions: BTreeSet::from(["1.0.0".to_owned()]),
         machines: 3,
         peers: vec![peer("b"), peer("c")],
@@ -211,6 +212,12 @@ fn dead_nodes_and_closed_ports_are_told_apart() {
     let without_etcd = |reach| LivePeer { etcd_ports: vec![(7403, reach)], ..peer("d") };
     check(managed, |f| f.peers.push(without_etcd(Refused)), "", "");
     check(managed, |f| f.peers.push(without_etcd(Silent)), "warning ports d", "TCP port 7403");
+}
+
+#[test]
+fn unconfirmed_jump_of_the_clock_is_a_warning() {
+    let jump = |facts: &mut Facts<'_>| facts.clock_jump_ms = 2 * DAY_MS;
+    check(&by_hand(), jump, "warning clock a", "jumped ahead by 2days");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use protocol::Space;
 
-use super::record::micros as wall_micros;
+use super::clock::{due_of, retention_lag};
 use super::segment::Place;
 use crate::backend::books::{Change, Ledger};
 use crate::backend::lane::LaneKey;
@@ -58,7 +58,7 @@ pub(super) fn accepted(lane: LaneKey, delivery: Delivery, since: u64) -> (Delive
         attempts: 0,
         status: Status::Waiting,
         since,
-        due: delivery.not_before.map_or(0, wall_micros),
+        due: due_of(&delivery),
         cached: None,
     };
     let id = delivery.id;
@@ -144,7 +144,10 @@ impl Index {
     /// When there is something to do: a paused delivery is due, a lease may expire, or a dead letter is too old.
     pub(super) fn next_due(&self) -> Option<u64> {
         let oldest = self.dead.first_key_value();
-        let too_old = oldest.map(|(_, dead)| dead.at.saturating_add(self.retention.age_max + 1));
+        let too_old = oldest.map(|(_, dead)| {
+            dead.at
+                .saturating_add(self.retention.age_max + retention_lag() + 1)
+        });
         self.lease_table.next_due().into_iter().chain(too_old).min()
     }
 

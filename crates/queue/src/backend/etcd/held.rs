@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use super::keys::{Keys, SessionId};
 use super::transaction::Op;
+use crate::backend::clock::due_of;
 use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{Entry, LeaseTable, Status};
 use crate::backend::limits::room_of;
-use crate::backend::record::{Death, Put, micros as wall_micros};
+use crate::backend::record::{Death, Put};
 use crate::backend::{Delivery, DeliveryId, Lease, Limits};
 use bytes::Bytes;
 use protocol::Failure;
@@ -81,7 +82,7 @@ impl Batch {
     ) -> Self {
         let all = (0..).zip(deliveries.into_iter().zip(lanes)).zip(since);
         let entries = all.map(|((place, (delivery, (lane, _))), since)| {
-            let due = delivery.not_before.map_or(0, wall_micros);
+            let due = due_of(&delivery);
             entry(number, place, delivery, lane, (since, due, 0))
         });
         Self {
@@ -101,7 +102,7 @@ impl Batch {
                 place,
                 delivery,
                 lane,
-                (row.since, row.due, row.attempts),
+                (row.since, row.due_here(), row.attempts),
             )
         });
         Self {

@@ -27,7 +27,8 @@ impl Shared {
             return Ok(());
         }
         let all = self.all_dead().await?;
-        let age_max = micros(self.options.dead_age_max);
+        let age_max = micros(self.options.dead_age_max)
+            .saturating_add(crate::backend::clock::retention_lag());
         let oldest = self.clock.now().saturating_sub(age_max);
         let (old, young) = all.split_at(all.partition_point(|dead| dead.position < oldest));
         let dropped = [old, &self.excess(young, spaces).await?].concat();

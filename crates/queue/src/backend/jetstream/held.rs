@@ -11,10 +11,11 @@ use tokio::sync::Mutex;
 
 use super::streams::BatchKey;
 use crate::backend::books::{Change, Ledger};
+use crate::backend::clock::due_of;
 use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{Entry, LeaseTable, Status};
 use crate::backend::limits::room_of;
-use crate::backend::record::{Put, Record, micros as wall_micros};
+use crate::backend::record::{Put, Record};
 use crate::backend::{Counters, Delivery, DeliveryId, Lease, Limits, Stats};
 
 /// The number of ended records that are remembered.
@@ -186,7 +187,7 @@ impl HeldDeliveries {
                 has_duplicates = true;
                 continue;
             }
-            let due = delivery.not_before.map_or(0, wall_micros);
+            let due = due_of(&delivery);
             let (id, entry) = entry(batch, delivery, lane, (since, due, 0));
             self.lease_table.insert(id, entry, now);
             self.ledger.note(change, 1);
@@ -211,7 +212,12 @@ impl HeldDeliveries {
                 continue;
             }
             let lane = LaneKey::of(&delivery);
-            let (id, entry) = entry(batch, delivery, lane, (row.since, row.due, row.attempts));
+            let (id, entry) = entry(
+                batch,
+                delivery,
+                lane,
+                (row.since, row.due_here(), row.attempts),
+            );
             self.lease_table.insert_over_limit(id, entry, now);
             if is_suspect {
                 self.lease_table.mark_suspect(id);

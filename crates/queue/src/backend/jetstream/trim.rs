@@ -2,7 +2,7 @@
 //! refuses more, and their writers wait.
 
 use std::collections::{BTreeMap, HashSet};
-use std::time::SystemTime;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::StreamExt;
 use protocol::Space;
@@ -188,7 +188,8 @@ impl Shared {
 
     fn is_too_old(&self, letter: &Stored) -> bool {
         let died = dead::read(letter).map(|letter| letter.died_at);
-        let age = died.and_then(|at| SystemTime::now().duration_since(at).ok());
+        let now = UNIX_EPOCH + Duration::from_millis(support::clock::retention_ms());
+        let age = died.and_then(|at| now.duration_since(at).ok());
         age.is_some_and(|age| age > self.options.dead_age_max)
     }
 

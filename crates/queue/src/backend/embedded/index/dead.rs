@@ -160,7 +160,9 @@ impl Index {
 
     fn next_to_drop(&mut self, now: u64) -> Option<DeliveryId> {
         let (_, oldest) = self.dead.first_key_value()?;
-        if now.saturating_sub(oldest.at) > self.retention.age_max {
+        if now.saturating_sub(oldest.at)
+            > self.retention.age_max + crate::backend::clock::retention_lag()
+        {
             return Some(oldest.id);
         }
         self.retained

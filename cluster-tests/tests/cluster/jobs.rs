@@ -4,8 +4,10 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use cluster_tests::{Does, Node, NodeOptions, Record, Sandbox, Webhook, until};
+use cluster_tests::scene::taken_over;
+use cluster_tests::{Does, Node, NodeOptions, Record, Sandbox, Webhook, outage, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -129,6 +131,36 @@ async fn kill_interrupts_only_running_jobs_in_etcd() {
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_interrupts_only_running_jobs_in_nats() {
     only_running_jobs_are_interrupted(Sandbox::builder().nodes(1).nats().start().await).await;
+}
+
+/// The paused node holds the job in its queue, and runs it.
+async fn job_outlasts_a_pause_of_four_seconds(sandbox: Sandbox) {
+    let (worker, paused) = (Worker::register(&sandbox).await, sandbox.node(0));
+    let other = sandbox.add_node(NodeOptions {
+        is_process_denied: true,
+        ..NodeOptions::default()
+    });
+    sandbox.wait_settled().await;
+    let id = job(&paused, 0).await;
+    worker.wait_for_runs(1).await;
+    paused.stop();
+    outage(Duration::from_secs(4)).await;
+    paused.cont();
+    sandbox.wait_settled().await;
+    worker.open_gate();
+    reaches(&other, &id, "succeeded").await;
+    worker.assert_each_ran_once(1);
+    assert_eq!(taken_over(&[other]).await, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_in_etcd_outlasts_a_pause() {
+    job_outlasts_a_pause_of_four_seconds(Sandbox::processes(1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_in_nats_outlasts_a_pause() {
+    job_outlasts_a_pause_of_four_seconds(Sandbox::builder().nodes(1).nats().start().await).await;
 }
 
 /// A node that runs functions, and one that forwards its jobs there.

@@ -65,7 +65,7 @@ async fn leased_deliveries_of_dead_node_are_taken_over() {
     killed.kill9();
     scene.takes.now(Does::Answer(""));
     let took = scene.taken_over(killed, &nodes[..2], 100.0).await;
-    assert!(took < Duration::from_secs(4), "{took:?}");
+    assert!(took < Duration::from_secs(8), "{took:?}");
     scene.checks(&nodes[..2]).await;
 }
 

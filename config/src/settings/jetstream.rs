@@ -49,7 +49,7 @@ section! {
         pub in_flight_max: usize = 1_024,
         /// Time without a heartbeat of a node after which other nodes take over its deliveries. A node sends five heartbeats in this time.
         #[serde(with = "humantime_serde")]
-        pub session_timeout: Duration = Duration::from_secs(5),
+        pub session_timeout: Duration = Duration::from_secs(10),
         /// Interval at which a node searches the queue for deliveries that no live node holds.
         #[serde(with = "humantime_serde")]
         pub sweep_interval: Duration = Duration::from_secs(60),

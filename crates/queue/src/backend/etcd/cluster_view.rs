@@ -21,7 +21,8 @@ use protocol::NodeId;
 /// The pause between two reads.
 const EVERY: Duration = Duration::from_millis(500);
 /// If gossip takes a node for dead, its session is ended once etcd has not heard the node for this share of its lease.
-const SILENT_SHARE: (i64, i64) = (3, 10);
+/// By default that outlasts a pause of 4 s which begins just before a renewal.
+const SILENT_SHARE: (i64, i64) = (6, 10);
 
 /// The state of the cluster's queue in etcd, without the deliveries, all as of one revision.
 #[derive(Debug, Default)]

@@ -414,7 +414,8 @@ impl Current {
         Self {
             id,
             until,
-            standstill_max: ttl / 5,
+            // The silence after which peers take over, less the time between two renewals.
+            standstill_max: ttl / 2,
             awake_at: Instant::now(),
             is_doubtful: false,
         }

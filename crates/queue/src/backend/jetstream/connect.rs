@@ -25,7 +25,7 @@ pub(super) async fn client(settings: &JetStreamSettings, name: &str) -> Result<C
         .client_capacity(REQUESTS)
         .connection_timeout(settings.operation_timeout)
         // The client reconnects after two pings without an answer.
-        .ping_interval(settings.session_timeout / 5)
+        .ping_interval((settings.session_timeout / 5).min(std::time::Duration::from_secs(1)))
         .reconnect_delay_callback(pause)
         .event_callback(async |event| log_event(&event));
     connect(options, settings).await

@@ -191,8 +191,8 @@ impl Sessions {
 
     /// Whether another session that did not end is alive.
     fn classify(&self, session: &str, heard: Instant, state: &State) -> SessionState {
-        // A session whose heartbeats arrive is alive, whatever gossip says.
-        let is_silent = heard.elapsed() > self.timeout / 2;
+        // A session whose heartbeats arrive is alive, whatever gossip says. By default, this outlasts a pause of 4 s.
+        let is_silent = heard.elapsed() > self.timeout * 7 / 10;
         let is_dead = |(node, generation)| self.failure_detector.is_dead(&node, generation);
         if is_silent && parse_name(session).is_some_and(is_dead) {
             return SessionState::Dead;
@@ -326,10 +326,12 @@ mod tests {
         check("n9+1", SessionState::Alive);
         sessions.record_heartbeat("n9+1", false);
         check("n9+1", SessionState::Alive);
-        pass(3).await;
-        check("n9+1", SessionState::Dead);
+        pass(2).await;
         // It has just started, and gossip takes it for dead until a few heartbeats have arrived.
         check("n9+2", SessionState::Alive);
+        pass(1).await;
+        // It may only be paused.
+        check("n9+1", SessionState::Alive);
         pass(1).await;
         assert_eq!(sessions.observing_since(), None);
         assert!(!sessions.record_heartbeat("n3+1", false));

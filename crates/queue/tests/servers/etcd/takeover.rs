@@ -126,8 +126,8 @@ async fn work_of_a_dead_node_is_taken_over() {
     })
     .await;
     let took = known.elapsed();
-    // The others wait for 3 s without a keep-alive. The last one was at most a second before the death, so the session lasts 9 s more.
-    assert!(took < Duration::from_secs(8), "{took:?}");
+    // The others wait for 6 s without a keep-alive. The last one was at most a second before the death, so the session lasts 9 s more.
+    assert!(took < Duration::from_secs(9), "{took:?}");
     assert!(second.stats().waiting > 50 && third.stats().waiting > 50);
     let all = finish(&[&second, &third], &ids).await;
     assert_eq!(all.len(), 300);

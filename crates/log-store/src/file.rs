@@ -5,7 +5,9 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use redb::{Builder, Database, ReadableDatabase, ReadableTable, Table, TableDefinition};
+use redb::{
+    Builder, Database, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction,
+};
 
 use crate::buffer::Batch;
 
@@ -62,7 +64,7 @@ pub(crate) fn open(path: &Path) -> Result<(Database, Sizes), redb::Error> {
         .set_cache_size(CACHE_BYTES)
         .set_check_integrity_on_open(true)
         .create(path)?;
-    let transaction = database.begin_write()?;
+    let transaction = begin_write(&database)?;
     transaction.open_table(BATCHES)?;
     transaction.open_table(SIZES)?;
     transaction.commit()?;
@@ -88,7 +90,7 @@ pub(crate) fn commit(
     sizes: &mut Sizes,
     change: &Change<'_>,
 ) -> Result<(), redb::Error> {
-    let transaction = database.begin_write()?;
+    let transaction = begin_write(database)?;
     let is_changed = {
         let mut tables = Tables {
             batches: transaction.open_table(BATCHES)?,
@@ -104,6 +106,13 @@ pub(crate) fn commit(
         transaction.abort()?;
     }
     Ok(())
+}
+
+fn begin_write(database: &Database) -> Result<WriteTransaction, redb::Error> {
+    let mut transaction = database.begin_write()?;
+    // Otherwise a file that was not closed opens only if all its pages are intact.
+    transaction.set_quick_repair(true);
+    Ok(transaction)
 }
 
 impl Tables<'_> {

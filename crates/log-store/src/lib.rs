@@ -8,6 +8,7 @@ mod export;
 mod file;
 mod record;
 mod reserve;
+mod salvage;
 mod search;
 mod store;
 #[cfg(test)]

@@ -237,6 +237,64 @@ async fn damaged_file_is_replaced() {
     assert_eq!(texts(&store, shop()).await, ["new"]);
 }
 
+#[test]
+fn damage_loses_only_its_page_also_after_a_crash() {
+    let dir = tempfile::tempdir().unwrap();
+    let (database, mut sizes) = file::open(&dir.path().join("open.redb")).unwrap();
+    let batches = (0..600).map(|number| Batch {
+        last_ms: now_ms(),
+        records: format!("batch-{number:03}-").repeat(300).into_bytes(),
+        len: 1,
+        dropped: 0,
+    });
+    let batches: Vec<_> = batches.collect();
+    let series = |number: u64| ("shop".to_owned(), format!("f{}", number % 2), 0);
+    let added = (1..)
+        .zip(&batches)
+        .map(|(number, batch)| (series(number), None, number, batch));
+    let change = Change {
+        added: added.collect(),
+        bytes_max: u64::MAX,
+        ..Change::default()
+    };
+    file::commit(&database, &mut sizes, &change).unwrap();
+    let crashed = std::fs::read(dir.path().join("open.redb")).unwrap();
+    drop(database);
+    let closed = std::fs::read(dir.path().join("open.redb")).unwrap();
+
+    for (name, mut bytes) in [("crashed", crashed), ("closed", closed)] {
+        for page in bytes.chunks_mut(4096) {
+            if page.windows(10).any(|text| text == b"batch-300-") {
+                page.fill(0xff);
+            }
+        }
+        let damaged = dir.path().join(name);
+        std::fs::write(&damaged, bytes).unwrap();
+        let (database, mut sizes) = file::open(&damaged.with_extension("new")).unwrap();
+        let copied = crate::salvage::copy(&damaged, &database, &mut sizes);
+        assert!((595..600).contains(&copied), "{name}: {copied}");
+    }
+}
+
+#[tokio::test]
+async fn lines_outlast_a_flipped_bit() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, path) = (start(dir.path()), dir.path().join("logs.redb"));
+    add_line(&store, key("shop", "web"), now_ms() - 1, "intact");
+    add_line(&store, key("shop", "pay"), now_ms(), "order 1000");
+    store.close().await;
+    let mut bytes = std::fs::read(&path).unwrap();
+    for at in 0..bytes.len() {
+        if bytes[at..].starts_with(b"order 1000") {
+            bytes[at + 9] ^= 1;
+        }
+    }
+    std::fs::write(&path, bytes).unwrap();
+    let found = texts(&start(dir.path()), shop()).await;
+    assert!(found.contains(&"intact".to_owned()), "{found:?}");
+    assert!(!path.with_extension("damaged").exists());
+}
+
 #[tokio::test]
 async fn file_that_cannot_be_written_fails_only_searches() {
     let dir = tempfile::tempdir().unwrap();

@@ -19,6 +19,7 @@ use crate::buffer::{Batch, Key, Pending};
 use crate::file::{self, Change, Series, Sizes};
 use crate::record::{FunctionKey, Kind};
 use crate::reserve::SizeLimit;
+use crate::salvage;
 use crate::store::{Error, Shared};
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -240,7 +241,7 @@ impl Writer {
         if self.is_open() {
             self.close();
             if fault.is_damage {
-                self.remove_damaged(&fault);
+                self.replace_damaged(&fault);
             }
             // The next write tries again, and reports why.
             let _ = self.open();
@@ -253,7 +254,7 @@ impl Writer {
         let path = &self.shared.args.path;
         let (database, sizes) = match guarded(|| file::open(path)) {
             Err(fault) if fault.is_damage => {
-                self.remove_damaged(&fault);
+                self.replace_damaged(&fault);
                 guarded(|| file::open(path))?
             }
             opened => opened?,
@@ -270,11 +271,18 @@ impl Writer {
         let _ = catch_unwind(AssertUnwindSafe(|| drop(database)));
     }
 
-    fn remove_damaged(&self, fault: &Fault) {
+    /// The file is renamed first, so that one which crashes the node does so only once.
+    fn replace_damaged(&self, fault: &Fault) {
         let path = &self.shared.args.path;
-        let is_removed = std::fs::remove_file(path).is_ok();
-        let file = path.display();
-        tracing::warn!(%file, error = fault.why, is_removed, "file of logs and calls is damaged, starting a new one");
+        let damaged = path.with_extension("damaged");
+        let batches_kept = guarded(|| {
+            support::files::rename(path, &damaged)?;
+            let (database, mut sizes) = file::open(path)?;
+            Ok(salvage::copy(&damaged, &database, &mut sizes))
+        });
+        let is_removed = std::fs::remove_file(&damaged).is_ok();
+        let (file, batches_kept) = (path.display(), batches_kept.unwrap_or_default());
+        tracing::warn!(%file, error = fault.why, batches_kept, is_removed, "file of logs and calls is damaged, keeping what can be read");
     }
 
     fn is_open(&self) -> bool {

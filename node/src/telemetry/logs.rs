@@ -14,6 +14,7 @@ use opentelemetry::InstrumentationScope;
 use opentelemetry::logs::{AnyValue, LogRecord, Logger, LoggerProvider};
 use opentelemetry_otlp::{Protocol, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::logs::{LogBatch, LogExporter, SdkLogRecord, SdkLogger, SdkLoggerProvider};
+use support::Backoff;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -30,6 +31,9 @@ const BATCH_OVERHEAD_BYTES: usize = 256;
 const REQUEST_LINES: u64 = 2_048;
 const REQUEST_BYTES: usize = 1 << 20;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pauses between the attempts of a request while the collector is down, and their longest sum.
+const RETRY_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(500), Duration::from_secs(5));
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The lines that wait for the collector.
 #[derive(Debug)]
@@ -177,7 +181,7 @@ impl Worker {
         }
     }
 
-    /// Sends one request. The exporter retries it within its time limit.
+    /// Sends one request, and repeats it while the collector is down. Further lines wait in the queue.
     fn send(&mut self, batches: &[LineBatch], line_count: u64) {
         let mut records = Vec::new();
         for batch in batches {
@@ -187,17 +191,26 @@ impl Worker {
         }
         let scope = InstrumentationScope::builder("hearth").build();
         let scoped: Vec<_> = records.iter().map(|record| (record, &scope)).collect();
-        let outcome = futures_executor::block_on(self.exporter.export(LogBatch::new(&scoped)));
-        let collector = &self.collector;
-        let Err(error) = outcome else {
-            if let Some(seconds) = self.failures.reset(Instant::now()) {
-                tracing::info!(%collector, seconds, "export of logs works again");
+        let (collector, mut backoff) = (&self.collector, RETRY_BACKOFF);
+        let deadline = Instant::now() + RETRY_TIME_MAX;
+        let export = || futures_executor::block_on(self.exporter.export(LogBatch::new(&scoped)));
+        while let Err(error) = export() {
+            let is_retried = is_temporary(&error.to_string()) && Instant::now() < deadline;
+            if let Some(FailureSummary { times, seconds }) = self.failures.record(Instant::now()) {
+                let outcome = if is_retried {
+                    "retrying"
+                } else {
+                    "lines are lost"
+                };
+                tracing::warn!(%collector, %error, times, seconds, "export of logs failed, {outcome}");
             }
-            return;
-        };
-        self.dropped.increment(line_count);
-        if let Some(FailureSummary { times, seconds }) = self.failures.record(Instant::now()) {
-            tracing::warn!(%collector, %error, times, seconds, "export of logs failed, lines are lost");
+            if !is_retried {
+                return self.dropped.increment(line_count);
+            }
+            std::thread::sleep(backoff.next_pause());
+        }
+        if let Some(seconds) = self.failures.reset(Instant::now()) {
+            tracing::info!(%collector, seconds, "export of logs works again");
         }
     }
 
@@ -225,12 +238,20 @@ impl Worker {
     }
 }
 
+/// Whether OTLP allows a retry after this error. The exporter tells the kind only in the text.
+fn is_temporary(error: &str) -> bool {
+    let ends = ["network error", "429", "502", "503", "504"];
+    ends.iter().any(|end| error.ends_with(end))
+}
+
 fn queued_size(batch: &LineBatch) -> usize {
     batch.encoded.len() + BATCH_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use metrics_exporter_prometheus::PrometheusBuilder;
 
     use super::*;
@@ -254,6 +275,27 @@ mod tests {
         check(&[base, own], Some("http://l"));
         check(&[own, (exporter, "none")], None);
         check(&[own, ("OTEL_SDK_DISABLED", "true")], None);
+    }
+
+    #[test]
+    fn lines_wait_until_the_collector_is_back() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}/v1/logs", listener.local_addr().unwrap());
+        let queue = start_worker(&Settings::default(), &endpoint).unwrap();
+        queue.offer(LineBatch {
+            function: ("shop".parse().unwrap(), "web".parse().unwrap()),
+            line_count: 1,
+            encoded: Vec::new(),
+        });
+        // The exporter itself makes four attempts. Each connection is closed without an answer.
+        let (sender, attempts) = channel();
+        std::thread::spawn(move || listener.incoming().try_for_each(|_| sender.send(())));
+        for _ in 0..5 {
+            attempts.recv_timeout(Duration::from_secs(30)).unwrap();
+        }
+        assert!(is_temporary("HTTP export failed with status code: 503"));
+        assert!(!is_temporary("HTTP export failed with status code: 401"));
     }
 
     #[test]

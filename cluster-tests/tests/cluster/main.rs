@@ -26,6 +26,7 @@ mod hostile;
 mod jobs;
 mod limits;
 mod logs;
+mod machine_repairs;
 mod machines;
 mod many_records;
 mod membership;

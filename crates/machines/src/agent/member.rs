@@ -29,12 +29,30 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a restart for a new authority waits for each voter before this one, whose member may be broken.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// After this many exits in a row that point to its data, a member is rebuilt from the others.
+const DAMAGED_EXITS_MIN: u32 = 3;
+/// Causes of an exit for which new data is no remedy.
+const OTHER_CAUSES: [&str; 11] = [
+    "address already in use",
+    "cannot assign requested address",
+    "no space left",
+    "read-only file system",
+    "permission denied",
+    "too many open files",
+    "out of memory",
+    "cannot run",
+    "flag provided",
+    "downgrade",
+    "tls:",
+];
+
 struct Supervisor {
     agent: Arc<Agent>,
     launcher: Launcher,
     running: Option<Running>,
     backoff: Backoff,
     start_at: Instant,
+    damaged_exits: u32,
     /// When the members last agreed with the roster, and its version then.
     checked: Option<(Instant, u64)>,
     /// When the member of a removed machine was last listed.
@@ -56,6 +74,7 @@ pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: Cancellatio
         running: None,
         backoff: RESTART_BACKOFF,
         start_at: Instant::now(),
+        damaged_exits: 0,
         checked: None,
         listed_at: None,
     };
@@ -92,6 +111,9 @@ impl Supervisor {
             return Ok(());
         }
         let role = self.agent.role(state.roster()).unwrap_or(EtcdRole::Client);
+        if self.damaged_exits >= DAMAGED_EXITS_MIN && self.running.is_none() {
+            self.set_damaged_data_aside(state.roster()).await?;
+        }
         let has_data = self.launcher.layout.has_etcd_data();
         if self
             .running
@@ -123,6 +145,25 @@ impl Supervisor {
             .reconcile(&state)
             .await?
             .then(|| (Instant::now(), version));
+        Ok(())
+    }
+
+    /// Only while the other voters have a quorum, and with it all that was committed. The member then joins them anew.
+    async fn set_damaged_data_aside(&mut self, roster: &Roster) -> Result<(), Error> {
+        let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
+        let statuses = self.agent.statuses(voters).await;
+        let healthy = statuses.iter().filter_map(|(_, status)| status.as_ref());
+        if healthy.filter(|status| status.is_healthy).count() * 2 <= statuses.len() {
+            return Ok(());
+        }
+        members::list(&self.agent.store.members).await?;
+        tracing::warn!(
+            "the data of this machine's member of etcd is damaged, fetching it from the others"
+        );
+        let layout = self.launcher.layout.clone();
+        blocking(move || layout.mark_voter().and_then(|()| layout.discard_etcd())).await?;
+        (self.damaged_exits, self.start_at) = (0, Instant::now());
+        self.backoff.reset();
         Ok(())
     }
 
@@ -276,7 +317,14 @@ impl Supervisor {
         }
         if since.elapsed() >= STABLE_AFTER {
             self.backoff.reset();
+            self.damaged_exits = 0;
         }
+        let is_voter = self.agent.role(self.agent.state().roster()) == Some(EtcdRole::Voter);
+        self.damaged_exits = if is_voter && is_damage(&why) {
+            self.damaged_exits + 1
+        } else {
+            0
+        };
         (self.running, self.start_at) = (None, Instant::now() + self.backoff.next_pause());
         self.report_stop();
     }
@@ -301,6 +349,12 @@ impl Supervisor {
     }
 }
 
+/// Whether a member that gave up by itself may have done so because of its data.
+fn is_damage(exit: &str) -> bool {
+    let has_failed = exit.starts_with("exit status") && !exit.starts_with("exit status: 0");
+    has_failed && !OTHER_CAUSES.iter().any(|cause| exit.contains(cause))
+}
+
 /// Whether the voters before this one have restarted, are down, or have had their time.
 fn is_turn_to_restart(earlier: &[Option<Status>], generation: u64, waited: Duration) -> bool {
     let has_restarted = |status: &Status| {
@@ -313,6 +367,20 @@ fn is_turn_to_restart(earlier: &[Option<Status>], generation: u64, waited: Durat
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_exits_that_may_come_from_the_data_count_as_damage() {
+        for (exit, expected) in [
+            ("exit status: 2: panic: failed to open database", true),
+            ("exit status: 1: walpb: crc mismatch", true),
+            ("exit status: 1: bind: address already in use", false),
+            ("exit status: 2: write wal: no space left on device", false),
+            ("signal: 9 (SIGKILL): ", false),
+            ("exit status: 0: ", false),
+        ] {
+            assert_eq!(is_damage(exit), expected, "{exit}");
+        }
+    }
 
     #[test]
     fn broken_member_delays_the_restart_of_later_voters_for_a_limited_time() {

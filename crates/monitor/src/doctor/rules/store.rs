@@ -101,7 +101,13 @@ fn member_problem(
         };
         found(Warning, "stays a learner, which has no vote", remedy)
     } else if is_down(member) {
-        found(Error, "does not answer", repair)
+        let damaged = "If it exits because its data is damaged, the node fetches that from the other voters; without their quorum, run `hearth cluster recover` on an intact voter, or with --from";
+        let remedy = if is_managed {
+            format!("{repair}. {damaged}")
+        } else {
+            repair
+        };
+        found(Error, "does not answer", remedy)
     } else if let Some(error) = errors.next() {
         found(Error, &format!("reports: {}", error.trim()), repair)
     } else if member.is_unasked {

@@ -1,0 +1,47 @@
+//! What happens to managed machines in a year: damaged disks, copies, new addresses, changed settings, drills and recoveries.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+
+use cluster_tests::machines::{
+    Machine, PRINT_SECRET, Site, WAIT_MAX, assert_answers, deploy, wait_healthy,
+};
+use cluster_tests::{Record, Webhook, until};
+
+/// Sets up a cluster with a function that prints its secret.
+async fn set_up(site: &Site, machines: &[&Machine]) -> Webhook {
+    let token = machines[0].init(&[]).await;
+    machines[0].start().await;
+    for machine in &machines[1..] {
+        machine.join(&token).await;
+    }
+    wait_healthy(machines).await;
+    let function = Record::command("password", ["sh", "-c", PRINT_SECRET]);
+    deploy(site, machines[0], &function.stdio()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_damaged_member_is_rebuilt_from_the_others() {
+    let site = Site::loopback();
+    let [first, second, third] = site.machines();
+    let all = [&first, &second, &third];
+    set_up(&site, &all).await;
+    third.kill9();
+    let database = fs::File::options()
+        .write(true)
+        .open(third.file("data/etcd/member/snap/db"));
+    database.unwrap().write_all_at(&[0; 16_384], 0).unwrap();
+    let node = third.spawn();
+    until("it notices the damage", WAIT_MAX, || async {
+        node.log().contains("is damaged, fetching it")
+    })
+    .await;
+    wait_healthy(&all).await;
+    assert_answers(&all).await;
+    let mut files = fs::read_dir(third.data_dir()).unwrap().flatten();
+    assert!(files.any(|file| {
+        file.file_name()
+            .to_string_lossy()
+            .starts_with("etcd.before-")
+    }));
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser};
 use config::Settings;
+use futures_util::future::OptionFuture;
 use machines::RunningAgent;
 use node::args::{Arguments, Command, event_gateway};
 use node::shutdown::Signals;
@@ -162,20 +163,17 @@ async fn serve(
     };
     agent.inspect(|agent| agent.admit_machines());
     notify_systemd(NotifyState::Ready);
-    let removed = async {
-        match agent {
-            Some(agent) => agent.removed().await,
-            None => std::future::pending().await,
-        }
-    };
-    let has_failed = tokio::select! {
-        () = std::future::ready(()), if is_requested => false,
-        () = signals.next() => false,
-        () = removed => false,
-        () = handle.failed() => true,
+    let removed = OptionFuture::from(agent.map(RunningAgent::removed));
+    let ousted = OptionFuture::from(agent.map(RunningAgent::ousted));
+    let (has_failed, finishes_jobs) = tokio::select! {
+        () = std::future::ready(()), if is_requested => (false, true),
+        () = signals.next() => (false, true),
+        Some(()) = removed => (false, true),
+        Some(()) = ousted => (false, false),
+        () = handle.failed() => (true, false),
     };
     notify_systemd(NotifyState::Stopping);
-    if !has_failed {
+    if finishes_jobs {
         let report = |jobs: &str| {
             notify_systemd(NotifyState::ExtendTimeoutUsec(STOP_EXTENSION_MICROS));
             notify_systemd(NotifyState::Status(&format!(

@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
 
 use cluster_tests::machines::{
     Machine, PRINT_SECRET, Site, WAIT_MAX, assert_answers, deploy, wait_healthy,
@@ -44,4 +46,30 @@ async fn long_damaged_member_is_rebuilt_from_the_others() {
             .to_string_lossy()
             .starts_with("etcd.before-")
     }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_a_running_machine_is_refused() {
+    let site = Site::loopback();
+    let [original, copy] = site.machines();
+    set_up(&site, &[&original]).await;
+    let (from, to) = (original.file(""), copy.file(""));
+    // The files of etcd and of the logs may change meanwhile.
+    Command::new("cp")
+        .arg("-a")
+        .args([&from, &to])
+        .output()
+        .unwrap();
+    let text = |path: &Path| path.to_str().unwrap().to_owned();
+    let settings = original.read("node.toml").replace(&text(&from), &text(&to));
+    fs::write(copy.file("node.toml"), settings).unwrap();
+
+    let node = copy.spawn();
+    assert_eq!(node.exited(WAIT_MAX).await.code(), Some(64));
+    assert!(
+        node.log().contains("this machine is a copy of n1"),
+        "{}",
+        node.log()
+    );
+    assert_answers(&[&original]).await;
 }

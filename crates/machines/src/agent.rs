@@ -34,6 +34,7 @@ mod files;
 mod health;
 mod maintenance;
 mod member;
+mod original;
 mod server;
 mod sync;
 
@@ -59,6 +60,10 @@ pub struct Agent {
     changing: tokio::sync::Mutex<()>,
     progress: Mutex<Progress>,
     is_admitting: AtomicBool,
+    /// Tells this process from that of a copy of the machine.
+    process: u64,
+    /// Cancelled when the node must stop at once.
+    is_ousted: CancellationToken,
     etcd_version: Option<(u32, u32)>,
     _lock: File,
 }
@@ -99,6 +104,8 @@ impl RunningAgent {
         let key = layout.key_or_new()?;
         let machine = Machine::new(settings, key_hash(&key));
         let state = load_state(&layout, &machine)?;
+        let (client, process) = (link::Client::new(&key)?, rand::random());
+        original::check(&client, &machine, process).await?;
         state.write_certificate(&layout, settings, &key)?;
         state.write_files(&layout, &key)?;
         let address = SocketAddr::new(settings.listen.peer.ip(), machine.port);
@@ -118,7 +125,9 @@ impl RunningAgent {
         };
         let agent = Arc::new(Agent {
             settings: settings.clone(),
-            client: link::Client::new(&key)?,
+            client,
+            process,
+            is_ousted: CancellationToken::new(),
             store: RosterStore::new(settings).await?,
             state: watch::Sender::new(Arc::new(state)),
             changing: tokio::sync::Mutex::default(),
@@ -145,6 +154,7 @@ impl RunningAgent {
         self.spawn(sync::run(agent()));
         self.spawn(files::run(agent()));
         self.spawn(coordinator::run(agent()));
+        self.spawn(original::watch(agent()));
         if let Some(launcher) = launcher {
             self.spawn(sync::watch_other_voters(agent()));
             self.spawn(health::run(agent()));
@@ -175,6 +185,11 @@ impl RunningAgent {
         while !self.agent.state().is_removed || self.agent.progress.lock().etcd_trusts.is_some() {
             sleep(TICK).await;
         }
+    }
+
+    /// Resolves when another machine does this one's work, so that the node should not even finish its jobs.
+    pub async fn ousted(&self) {
+        self.agent.is_ousted.cancelled().await;
     }
 
     /// Stops the tasks and etcd.
@@ -237,6 +252,11 @@ impl Agent {
         Arc::clone(&self.state.borrow())
     }
 
+    fn stop_node(&self, reason: &Error) {
+        tracing::error!("the node stops: {reason}");
+        self.is_ousted.cancel();
+    }
+
     /// This machine's role. `None` once it is removed.
     fn role(&self, roster: &Roster) -> Option<EtcdRole> {
         roster
@@ -297,6 +317,7 @@ impl Agent {
             generation: roster.generation,
             step: (has_files && has_trust).then_some(roster.step),
             is_healthy,
+            process: self.process,
         }
     }
 

@@ -55,7 +55,7 @@ pub(crate) enum Response {
 }
 
 /// How a machine is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
     /// The generation of its credentials.
     pub(crate) generation: u64,
@@ -63,6 +63,9 @@ pub(crate) struct Status {
     pub(crate) step: Option<Step>,
     /// Whether it reads from etcd, and its own member is part of the quorum if it has one.
     pub(crate) is_healthy: bool,
+    /// Random for each process. Earlier versions send none.
+    #[serde(default)]
+    pub(crate) process: u64,
 }
 
 /// The cluster would admit the machine, which should check that it reaches this one.

@@ -389,6 +389,7 @@ mod tests {
                 generation: 2,
                 step: Some(Step::Switch),
                 is_healthy,
+                ..Status::default()
             })
         };
         for (earlier, seconds, expected) in [

@@ -2,6 +2,7 @@
 //!
 //! Later sources override earlier ones: defaults, the TOML file, `HEARTH_SECTION__KEY`, flags. Unknown keys are refused.
 
+mod agreed;
 mod auth;
 mod aws;
 mod cloud;

@@ -85,7 +85,7 @@ async fn run(arguments: Arguments) -> ExitCode {
             Err(error) => fail(&error.to_string(), EXIT_SETTINGS),
         },
         Command::Node(node) => match node.load() {
-            Ok(settings) => Box::pin(run_node(settings)).await,
+            Ok(settings) => Box::pin(run_node(settings, node.settings.as_deref())).await,
             Err(error) => fail(&error.to_string(), EXIT_SETTINGS),
         },
         Command::Dev(mut dev) => {
@@ -107,7 +107,7 @@ const STOP_EXTENSION_MICROS: u32 = 60_000_000;
 /// The socket of a container engine that runs as a service.
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
-async fn run_node(settings: Settings) -> ExitCode {
+async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
     let telemetry = match Telemetry::install(&settings) {
         Ok(telemetry) => telemetry,
         Err(error) => return fail(&format!("{error:#}"), EXIT_SETTINGS),
@@ -119,7 +119,7 @@ async fn run_node(settings: Settings) -> ExitCode {
         Err(error) => return fail(&format!("cannot handle signals: {error}"), EXIT_UNAVAILABLE),
     };
     let agent = match settings.machine.managed {
-        true => match Box::pin(RunningAgent::start(&settings)).await {
+        true => match Box::pin(RunningAgent::start(&settings, file)).await {
             Ok(agent) => Some(agent),
             Err(error) if error.code() == ErrorCode::InvalidRequest => {
                 return fail(&error.to_string(), EXIT_SETTINGS);

@@ -73,3 +73,24 @@ async fn copy_of_a_running_machine_is_refused() {
     );
     assert_answers(&[&original]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn joining_machine_gets_current_settings_and_doctor_names_a_difference() {
+    let site = Site::loopback();
+    let [first, second] = site.machines();
+    first.init(&["--set", "lambda.region=old-1"]).await;
+    let token = first.init(&["--set", "lambda.region=new-1"]).await;
+    first.start().await;
+    second
+        .set_up("join", &[&token, "--set", "limits.body_max=1MiB"])
+        .await
+        .assert_ok();
+    assert!(second.read("node.toml").contains("new-1"));
+    second.start().await;
+    until("the difference is named", WAIT_MAX, || async {
+        let mut findings = first.doctor().await.findings;
+        findings.retain(|it| it.check == "settings");
+        findings.len() == 1 && findings[0].problem.starts_with("limits.body_max")
+    })
+    .await;
+}

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -93,19 +94,25 @@ pub struct RunningAgent {
 }
 
 impl RunningAgent {
-    /// Renews the certificate, and starts the tasks. etcd is not ready yet when this returns.
+    /// Renews the certificate, and starts the tasks. etcd is not ready yet when this returns. `file` has the settings.
     ///
     /// # Errors
     /// When the machine is in no cluster, its settings differ from those it joined with, or a port or etcd is unavailable.
-    pub async fn start(settings: &Settings) -> Result<Self, Error> {
+    pub async fn start(settings: &Settings, file: Option<&Path>) -> Result<Self, Error> {
         let layout = Layout::new(&settings.node.data_dir);
         crate::setup::refuse_commands_as_root(settings)?;
         let lock = layout.lock()?;
         let key = layout.key_or_new()?;
         let machine = Machine::new(settings, key_hash(&key));
-        let state = load_state(&layout, &machine)?;
+        let mut state = load_state(&layout, &machine)?;
         let (client, process) = (link::Client::new(&key)?, rand::random());
         original::check(&client, &machine, process).await?;
+        match file.map(|file| crate::setup::read_shared(file, state.roster().is_etcd_shared)) {
+            Some(Ok(shared)) => state.membership.settings = shared,
+            Some(Err(error)) => tracing::warn!(%error, "machines that join get earlier settings"),
+            None => {}
+        }
+        state.save(&layout)?;
         state.write_certificate(&layout, settings, &key)?;
         state.write_files(&layout, &key)?;
         let address = SocketAddr::new(settings.listen.peer.ip(), machine.port);

@@ -15,6 +15,7 @@ pub use init::{Init, init};
 pub use join::join;
 pub use recover::{Recovery, Restored};
 pub(crate) use service::refuse_commands_as_root;
+pub(crate) use settings_file::read_shared;
 
 /// The options that all commands have.
 #[derive(Debug, Clone, Default)]

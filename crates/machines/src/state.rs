@@ -27,7 +27,7 @@ pub(crate) struct Membership {
     pub(crate) settings: SharedSettings,
 }
 
-/// The settings of the first machine that a joining machine takes over.
+/// The settings that a joining machine takes over: those with which this machine's node last started.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SharedSettings {
     /// By their dotted key.

@@ -76,7 +76,7 @@ pub struct MachineArgs {
     /// Directory for settings and data; needs no root, and starts no service [default: /etc/hearth and /var/lib/hearth]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Any setting of the node, such as node.zone=a; repeatable. Machines that join take over those of init that are not about one machine
+    /// Any setting of the node, such as node.zone=a; repeatable. Machines that join take over those that are not about one machine
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
 }

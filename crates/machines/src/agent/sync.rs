@@ -186,7 +186,8 @@ impl Agent {
             if membership.roster.uid == state.roster().uid
                 && membership.roster.is_newer_than(state.roster())
             {
-                state.membership = membership;
+                state.membership.roster = membership.roster;
+                state.membership.credentials = membership.credentials;
             }
         })
         .await

@@ -245,29 +245,7 @@ impl Draft {
 
     /// Collects the settings for other machines, with the files that they name.
     pub(super) fn shared_settings(&self) -> Result<SharedSettings, Error> {
-        let mut shared = SharedSettings::default();
-        for (key, value) in self
-            .values
-            .iter()
-            .filter(|(key, _)| self.is_chosen(key) && settings_file::is_shared(key))
-        {
-            if let Some(path) = value
-                .as_str()
-                .filter(|_| key.ends_with("_file"))
-                .map(Path::new)
-            {
-                let content = layout::read(path)?.ok_or_else(|| {
-                    Error::invalid(
-                        format!("{key} is {}, which does not exist", path.display()),
-                        "correct the setting",
-                    )
-                })?;
-                shared.files.insert(key.clone(), content);
-            } else {
-                shared.values.insert(key.clone(), value.clone());
-            }
-        }
-        Ok(shared)
+        settings_file::collect_shared(self.values.iter().filter(|(key, _)| self.is_chosen(key)))
     }
 
     /// Takes over the settings of the cluster. This machine's own choices win, except for those that say where the records are.

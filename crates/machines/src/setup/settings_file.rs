@@ -2,15 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::path::Path;
 
 use toml::{Table, Value};
+
+use crate::state::SharedSettings;
+use crate::{Error, layout};
 
 const HEAD: &str = "\
 # Settings of this node. `hearth cluster` wrote them, and you can add others: `hearth settings --settings FILE` prints all.
 # The cluster knows this machine by node.name, node.advertise and the ports of [machine], so these cannot change.
 ";
 
-/// Sections that describe one machine. A joining machine takes over all others from the first one.
+/// Sections that describe one machine. A joining machine takes over all others from the one that admits it.
 const OWN_SECTIONS: [&str; 8] = [
     "node",
     "listen",
@@ -29,6 +33,14 @@ const OWN_KEYS: [&str; 5] = [
     "cluster.seeds",
     "docker.host",
     "docker.network",
+];
+
+/// Those that lead to the etcd that the machines run.
+const OWN_ETCD_KEYS: [&str; 4] = [
+    "store.etcd.endpoints_file",
+    "store.etcd.ca_file",
+    "store.etcd.cert_file",
+    "store.etcd.key_file",
 ];
 
 pub(super) type Values = BTreeMap<String, Value>;
@@ -67,8 +79,38 @@ pub(super) fn render(values: &Values) -> String {
     text
 }
 
+/// Reads the settings that a machine gives to those that join through it.
+pub(crate) fn read_shared(file: &Path, is_etcd_shared: bool) -> Result<SharedSettings, Error> {
+    let table = layout::read(file)?.unwrap_or_default().parse();
+    let values = flatten(table.map_err(|error| Error::file("read", file, error))?);
+    let is_kept =
+        |(key, _): &(&String, &Value)| is_etcd_shared || !OWN_ETCD_KEYS.contains(&key.as_str());
+    collect_shared(values.iter().filter(is_kept))
+}
+
+/// Collects the settings for other machines, with the files that they name.
+pub(super) fn collect_shared<'a>(
+    values: impl Iterator<Item = (&'a String, &'a Value)>,
+) -> Result<SharedSettings, Error> {
+    let mut shared = SharedSettings::default();
+    for (key, value) in values.filter(|(key, _)| is_shared(key)) {
+        if let Some(path) = value.as_str().filter(|_| key.ends_with("_file")) {
+            let content = layout::read(Path::new(path))?.ok_or_else(|| {
+                Error::invalid(
+                    format!("{key} is {path}, which does not exist"),
+                    "correct the setting",
+                )
+            })?;
+            shared.files.insert(key.clone(), content);
+        } else {
+            shared.values.insert(key.clone(), value.clone());
+        }
+    }
+    Ok(shared)
+}
+
 /// Whether all machines of a cluster get this setting.
-pub(super) fn is_shared(key: &str) -> bool {
+fn is_shared(key: &str) -> bool {
     !OWN_SECTIONS.contains(&section(key)) && !OWN_KEYS.contains(&key)
 }
 

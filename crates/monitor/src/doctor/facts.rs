@@ -1,6 +1,6 @@
 //! What a node knows about itself and its view of the cluster, as input of the rules.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -82,6 +82,8 @@ pub(super) struct LivePeer {
     pub(super) etcd_ports: Vec<(u16, Reach)>,
     /// Whether the peer has answered that it has neither `listen.http` nor `listen.https`.
     pub(super) lacks_domain_listener: bool,
+    /// Its values of the settings that must agree.
+    pub(super) settings: BTreeMap<String, String>,
 }
 
 #[derive(Debug)]

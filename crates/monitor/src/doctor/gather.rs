@@ -38,6 +38,7 @@ pub(crate) struct ProbeAnswer {
     join_port: Option<u16>,
     etcd_ports: Vec<u16>,
     lacks_domain_listener: bool,
+    settings: BTreeMap<String, String>,
 }
 
 impl Doctor {
@@ -53,6 +54,7 @@ impl Doctor {
                 Vec::new()
             },
             lacks_domain_listener: self.lacks_domain_listener(),
+            settings: settings.agreed_values(),
         }
     }
 
@@ -302,6 +304,7 @@ async fn probe_live(member: &Member, queries: &PeerQueries) -> LivePeer {
         join_port: join_port.pop(),
         etcd_ports,
         lacks_domain_listener: answer.lacks_domain_listener,
+        settings: answer.settings,
     }
 }
 

@@ -1,5 +1,6 @@
-//! The rules about other nodes: whether they live and can be reached, their clocks and their versions.
+//! The rules about other nodes: whether they live and can be reached, their clocks, settings and versions.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -149,6 +150,32 @@ pub(super) fn clock(facts: &Facts<'_>) -> Outcome {
     let text = format!("the clock is {seconds} s {direction} those of its peers");
     let remedy = "synchronize the clocks of all machines: `timedatectl set-ntp true`";
     Some(vec![Problem::new(severity, text, remedy).here(facts)])
+}
+
+pub(super) fn settings(facts: &Facts<'_>) -> Outcome {
+    let mut problems = Vec::new();
+    for (key, own) in &facts.settings.agreed_values() {
+        let mut nodes =
+            BTreeMap::from([(own, BTreeSet::from([facts.settings.node.name.as_str()]))]);
+        for peer in &facts.peers {
+            if let Some(value) = peer.settings.get(key) {
+                nodes.entry(value).or_default().insert(&peer.name);
+            }
+        }
+        if nodes.len() > 1 {
+            let describe = |(value, names): (&String, BTreeSet<&str>)| {
+                format!("{value} on {}", Vec::from_iter(names).join(", "))
+            };
+            let values: Vec<_> = nodes.into_iter().map(describe).collect();
+            let text = format!(
+                "{key} must be the same on all nodes, but is {}",
+                values.join("; ")
+            );
+            let remedy = "set one value in the settings of each node, and restart them one by one";
+            problems.push(Problem::new(Warning, text, remedy));
+        }
+    }
+    Some(problems)
 }
 
 pub(super) fn versions(facts: &Facts<'_>) -> Outcome {

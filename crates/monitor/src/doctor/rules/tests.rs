@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytesize::ByteSize;
@@ -43,6 +43,7 @@ fn peer(name: &str) -> LivePeer {
         join_port: None,
         etcd_ports: Vec::new(),
         lacks_domain_listener: false,
+        settings: BTreeMap::new(),
     }
 }
 
@@ -212,6 +213,22 @@ fn dead_nodes_and_closed_ports_are_told_apart() {
     let without_etcd = |reach| LivePeer { etcd_ports: vec![(7403, reach)], ..peer("d") };
     check(managed, |f| f.peers.push(without_etcd(Refused)), "", "");
     check(managed, |f| f.peers.push(without_etcd(Silent)), "warning ports d", "TCP port 7403");
+}
+
+#[test]
+fn setting_that_must_agree_is_named_with_its_values() {
+    let (own, mut other) = (by_hand(), by_hand());
+    other.lambda.region = "eu-west-9".to_owned();
+    let differ = |facts: &mut Facts<'_>| {
+        facts.peers[0].settings = own.agreed_values();
+        facts.peers[1].settings = other.agreed_values();
+    };
+    check(
+        &own,
+        differ,
+        "warning settings -",
+        "lambda.region must be the same on all nodes, but is \"eu-west-9\" on c; ",
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster_tests::machines::{
     Machine, PRINT_SECRET, Site, WAIT_MAX, assert_answers, deploy, wait_healthy,
 };
@@ -91,6 +92,34 @@ async fn joining_machine_gets_current_settings_and_doctor_names_a_difference() {
         let mut findings = first.doctor().await.findings;
         findings.retain(|it| it.check == "settings");
         findings.len() == 1 && findings[0].problem.starts_with("limits.body_max")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_init_adds_a_tls_name_to_a_stopped_or_running_node() {
+    let site = Site::loopback();
+    let [machine] = site.machines();
+    machine.init(&["--tls-name", "first.test"]).await;
+    machine.init(&["--tls-name", "stopped.test"]).await;
+    machine.start().await;
+    machine.init(&["--tls-name", "running.test"]).await;
+    let refused = machine
+        .set_up("init", &["--tls-name", "https://lb.test"])
+        .await;
+    refused.assert_fails(64, "expected a host name or an IP address");
+    until("the certificate has all names", WAIT_MAX, || async {
+        let pem = machine.read("data/cluster/node.pem");
+        let body: String = pem
+            .lines()
+            .skip(1)
+            .take_while(|line| !line.starts_with('-'))
+            .collect();
+        let certificate = BASE64_STANDARD.decode(body).unwrap();
+        let text = String::from_utf8_lossy(&certificate);
+        ["first.test", "stopped.test", "running.test"]
+            .iter()
+            .all(|name| text.contains(name))
     })
     .await;
 }

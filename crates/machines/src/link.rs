@@ -32,6 +32,7 @@ const RESPONSE_BYTES_MAX: u32 = 4 * 1024 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For a machine of the cluster, which answers from memory.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whom a client expects.
 #[derive(Debug, Clone, Copy)]
@@ -85,6 +86,21 @@ impl Client {
             MEMBER_TIMEOUT,
         )
         .await
+    }
+
+    /// Asks a machine of the cluster for a change that it writes to etcd.
+    pub(crate) async fn change(&self, machine: &Machine, request: &Request) -> Result<(), Error> {
+        let (address, expected) = (machine.address(), Expected::Key(&machine.key));
+        let why = match self.send(&address, expected, request, CHANGE_TIMEOUT).await {
+            Ok(Response::Done) => return Ok(()),
+            Ok(Response::Refused(error)) => return Err(error),
+            Ok(_) => "it gave an unexpected answer".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(Error::unreachable(
+            format!("the node {} has not made the change: {why}", machine.name),
+            "check that it runs this version of Hearth, and try again",
+        ))
     }
 
     /// The status of a machine, if it answers.

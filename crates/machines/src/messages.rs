@@ -17,6 +17,8 @@ pub(crate) enum Request {
     Membership,
     /// Answered with the [`Membership`], or for a trial with a [`Trial`].
     Join(Box<Join>),
+    /// Adds names to the certificates of all nodes.
+    AddTlsNames(Vec<String>),
 }
 
 /// A machine that wants to join.
@@ -51,6 +53,7 @@ pub(crate) enum Response {
         generation: u64,
         version: u64,
     },
+    Done,
     Refused(Error),
 }
 

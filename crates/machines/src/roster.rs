@@ -331,6 +331,14 @@ impl Roster {
         Ok(())
     }
 
+    pub(crate) fn add_tls_names(&mut self, names: &[String]) {
+        for name in names {
+            if !self.tls_names.contains(name) {
+                self.tls_names.push(name.clone());
+            }
+        }
+    }
+
     /// Asks for new credentials. Join tokens end, since they name the authority.
     pub(crate) fn request_rotation(&mut self) {
         self.tokens.clear();

@@ -39,7 +39,7 @@ pub enum SetupCommand {
         /// Client URLs of a shared etcd, separated by commas [default: the cluster runs the installed etcd]
         #[arg(long, value_name = "URL", value_delimiter = ',')]
         etcd: Vec<String>,
-        /// Further name in the certificates of all nodes, such as that of a load balancer; repeatable
+        /// Further name in the certificates of all nodes, such as that of a load balancer; repeatable, and a later init adds to them
         #[arg(long, value_name = "HOST")]
         tls_name: Vec<String>,
     },

@@ -14,16 +14,24 @@ use crate::state::State;
 #[derive(Debug, Clone)]
 struct Issued {
     authority: String,
+    tls_names: Vec<String>,
     /// By the wall clock, which also counts while the machine is suspended.
     at_ms: u64,
 }
 
+impl Issued {
+    fn now(state: &State) -> Self {
+        Self {
+            authority: state.roster().authority.clone(),
+            tls_names: state.roster().tls_names.clone(),
+            at_ms: now_ms(),
+        }
+    }
+}
+
 pub(super) async fn run(agent: Arc<Agent>) {
     let mut states = agent.state.subscribe();
-    let mut issued = Issued {
-        authority: agent.state().roster().authority.clone(),
-        at_ms: now_ms(),
-    };
+    let mut issued = Issued::now(&agent.state());
     let mut failures = TaskLog::new("files of the cluster not written");
     loop {
         let state = Arc::clone(&states.borrow_and_update());
@@ -43,13 +51,11 @@ async fn update(agent: &Arc<Agent>, state: Arc<State>, issued: &mut Issued) -> R
     let is_due = now_ms()
         .checked_sub(issued.at_ms)
         .is_none_or(|age| age >= half_life);
-    if is_due || issued.authority != state.roster().authority {
+    let roster = state.roster();
+    if is_due || issued.authority != roster.authority || issued.tls_names != roster.tls_names {
         let (own, current) = (Arc::clone(agent), Arc::clone(&state));
         blocking(move || current.write_certificate(&own.layout, &own.settings, &own.key)).await?;
-        *issued = Issued {
-            authority: state.roster().authority.clone(),
-            at_ms: now_ms(),
-        };
+        *issued = Issued::now(&state);
         tracing::info!("certificate renewed");
     }
     let before = agent.progress.lock().files.clone();

@@ -77,6 +77,13 @@ impl Agent {
             },
             Request::Status => Response::Status(self.status()),
             Request::Membership => Response::Membership(Box::new(state.membership.clone())),
+            Request::AddTlsNames(names) => {
+                let add = |roster: &mut Roster| {
+                    roster.add_tls_names(&names);
+                    Ok(())
+                };
+                done(self.change_roster(add).await)
+            }
         }
     }
 
@@ -120,6 +127,10 @@ impl Agent {
             settings: state.membership.settings.clone(),
         })))
     }
+}
+
+fn done(outcome: Result<(), Error>) -> Response {
+    outcome.map_or_else(Response::Refused, |()| Response::Done)
 }
 
 /// Names and hosts end up in the arguments of etcd.

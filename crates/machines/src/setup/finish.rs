@@ -195,9 +195,8 @@ impl Prepared {
         Ok(())
     }
 
-    /// Waits until the node reads from etcd, and has its vote if the cluster needs it.
-    async fn wait_until_settled(&mut self, settings: &Settings) -> Result<(), Error> {
-        let client = link::Client::new(&self.key)?;
+    /// This machine, at an address that needs no translation.
+    pub(super) fn local_machine(&self, settings: &Settings) -> Machine {
         let mut own = Machine::new(settings, key_hash(&self.key));
         let bound = settings.listen.peer.ip();
         own.host = if bound.is_unspecified() {
@@ -205,6 +204,13 @@ impl Prepared {
         } else {
             bound.to_string()
         };
+        own
+    }
+
+    /// Waits until the node reads from etcd, and has its vote if the cluster needs it.
+    async fn wait_until_settled(&mut self, settings: &Settings) -> Result<(), Error> {
+        let client = link::Client::new(&self.key)?;
+        let own = self.local_machine(settings);
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while Instant::now() < deadline {
             if let Ok(Response::Membership(membership)) =

@@ -15,11 +15,12 @@ use crate::authority::{key_hash, random_hex};
 use crate::credentials::{Credentials, Step};
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
+use crate::messages::Request;
 use crate::ports::Bound;
 use crate::roster::{AdminTokenHash, Machine, Roster};
 use crate::state::{Bootstrap, Membership, State};
 use crate::token::Token;
-use crate::{Error, layout};
+use crate::{Error, layout, link};
 
 const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -67,7 +68,9 @@ pub async fn init(target: &Target, options: &Init) -> Result<MachineSetup, Error
             if !draft.before.machine.managed {
                 Stopped::ensure(&draft).await?;
             }
-            Prepared::resume(draft, state, target).await?
+            let mut prepared = Prepared::resume(draft, state, target).await?;
+            add_tls_names(&mut prepared, &options.tls_names).await?;
+            prepared
         }
         None => Box::pin(create(draft, target, options)).await?,
     };
@@ -192,6 +195,45 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
         lock: Some(lock),
         notes,
     })
+}
+
+/// Adds names to a cluster that exists.
+async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), Error> {
+    names.iter().try_for_each(|name| check_tls_name(name))?;
+    let roster = prepared.state.roster();
+    if names.iter().all(|name| roster.tls_names.contains(name)) {
+        return Ok(());
+    }
+    let (settings, is_alone) = (prepared.draft.settings()?, roster.machines.len() == 1);
+    if prepared.lock.is_none() {
+        let (own, request) = (
+            prepared.local_machine(&settings),
+            Request::AddTlsNames(names.to_vec()),
+        );
+        link::Client::new(&prepared.key)?
+            .change(&own, &request)
+            .await?;
+    } else if is_alone {
+        let roster = &mut prepared.state.membership.roster;
+        roster.add_tls_names(names);
+        roster.version += 1;
+        prepared.state.save(&prepared.draft.layout)?;
+    } else {
+        return Err(Error::conflict(
+            "--tls-name has a new name, and the node that would tell the other machines does not run",
+            "start the node, and repeat the command",
+        ));
+    }
+    let reserved = reserved_hosts(settings.domains.reserved.clone(), names);
+    if reserved != settings.domains.reserved {
+        if !is_alone {
+            prepared.notes.push(format!(
+                "Set domains.reserved = {reserved:?} on the other machines, and restart them. Until then, a member can make that name a domain."
+            ));
+        }
+        prepared.draft.set("domains.reserved", reserved);
+    }
+    Ok(())
 }
 
 /// Adds the host names of `--tls-name`: a domain with one would get the requests for the events API, with their credentials.

@@ -5,7 +5,7 @@ use std::pin::Pin;
 
 use cli::{MachineArgs, SetupCommand, SetupError};
 use machines::Error;
-use machines::setup::{self, Init, Recovery, Restored, Target};
+use machines::setup::{self, Init, Recover, Recovery, Restored, Target};
 use protocol::api::MachineSetup;
 
 /// Sets up this machine.
@@ -39,8 +39,16 @@ pub fn run(
                 ))
                 .await
             }
-            SetupCommand::Recover { machine, from } => {
-                Box::pin(recover(&target(machine), from)).await
+            SetupCommand::Recover {
+                machine,
+                from,
+                force,
+            } => {
+                let options = Recover {
+                    has_source: from.is_some(),
+                    is_forced: force,
+                };
+                Box::pin(recover(&target(machine), from, options)).await
             }
         };
         outcome.map_err(|error| SetupError {
@@ -68,8 +76,12 @@ fn target(machine: MachineArgs) -> Target {
     }
 }
 
-async fn recover(target: &Target, from: Option<String>) -> Result<MachineSetup, Error> {
-    let recovery = Box::pin(Recovery::begin(target, from.is_some())).await?;
+async fn recover(
+    target: &Target,
+    from: Option<String>,
+    options: Recover,
+) -> Result<MachineSetup, Error> {
+    let recovery = Box::pin(Recovery::begin(target, options)).await?;
     let location = match from {
         None => return Box::pin(recovery.finish(None)).await,
         Some(file) if Path::new(&file).is_file() => {

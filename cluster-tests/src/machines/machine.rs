@@ -109,6 +109,11 @@ impl Machine {
         self.0.address
     }
 
+    /// The address of its member of etcd, for clients.
+    pub fn etcd_address(&self) -> SocketAddr {
+        self.0.etcd_address
+    }
+
     /// A path below its `--dir`.
     pub fn file(&self, name: &str) -> PathBuf {
         self.0.dir.join(name)

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster_tests::machines::{
@@ -122,4 +122,78 @@ async fn repeated_init_adds_a_tls_name_to_a_stopped_or_running_node() {
             .all(|name| text.contains(name))
     })
     .await;
+}
+
+/// Other ports are another address, and need no other network.
+async fn change_address(site: &Site, machine: &Machine) -> String {
+    machine.kill9();
+    let [spare] = site.machines();
+    let port = spare.address().port();
+    let ports = [
+        format!("machine.port={port}"),
+        format!("machine.etcd_peer_port={}", spare.etcd_address().port()),
+    ];
+    let printed = machine
+        .set_up("recover", &["--set", &ports[0], "--set", &ports[1]])
+        .await
+        .assert_ok();
+    machine.start().await;
+    printed
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_machine_keeps_its_data_at_a_new_address() {
+    let site = Site::loopback();
+    let [machine] = site.machines();
+    set_up(&site, &[&machine]).await;
+    change_address(&site, &machine).await;
+    wait_healthy(&[&machine]).await;
+    let settings = machine.read("node.toml");
+    let port = settings
+        .lines()
+        .find_map(|line| line.strip_prefix("machine.etcd_peer_port = "));
+    let url = format!("https://127.0.0.1:{}", port.unwrap());
+    until("etcd knows the new address", WAIT_MAX, || async {
+        let listed = machine
+            .etcdctl_as_node(&["member", "list"], Stdio::null())
+            .await;
+        listed.output().contains(&url)
+    })
+    .await;
+    assert_answers(&[&machine]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_voter_gets_a_new_address_among_two_and_among_three() {
+    let site = Site::loopback();
+    let [first, second, third] = site.machines();
+    set_up(&site, &[&first, &second]).await;
+    let authority = first.read("ca.pem");
+    change_address(&site, &second).await;
+    wait_healthy(&[&first, &second]).await;
+    assert_answers(&[&first, &second]).await;
+    let log = second.node().log();
+    assert!(!log.contains("the clocks of the other nodes"), "{log}");
+
+    third
+        .join(&first.cluster(&["token"]).await.assert_ok())
+        .await;
+    let all = [&first, &second, &third];
+    wait_healthy(&all).await;
+    let printed = change_address(&site, &third).await;
+    assert!(
+        printed.contains("only the address of this machine has changed"),
+        "{printed}"
+    );
+    wait_healthy(&all).await;
+    assert_answers(&all).await;
+    assert_eq!(third.read("ca.pem"), authority);
+
+    all.iter().for_each(|machine| machine.kill9());
+    let [spare] = site.machines();
+    let port = format!("machine.port={}", spare.address().port());
+    first
+        .set_up("recover", &["--set", &port])
+        .await
+        .assert_fails(1, "may have a quorum");
 }

@@ -39,6 +39,8 @@ mod original;
 mod server;
 mod sync;
 
+pub(crate) use original::refuse_copy;
+
 /// How often each task looks for work.
 const TICK: Duration = Duration::from_millis(500);
 
@@ -106,7 +108,7 @@ impl RunningAgent {
         let machine = Machine::new(settings, key_hash(&key));
         let mut state = load_state(&layout, &machine)?;
         let (client, process) = (link::Client::new(&key)?, rand::random());
-        original::check(&client, &machine, process).await?;
+        refuse_copy(&client, &machine, process).await?;
         match file.map(|file| crate::setup::read_shared(file, state.roster().is_etcd_shared)) {
             Some(Ok(shared)) => state.membership.settings = shared,
             Some(Err(error)) => tracing::warn!(%error, "machines that join get earlier settings"),
@@ -247,7 +249,8 @@ fn load_state(layout: &Layout, machine: &Machine) -> Result<State, Error> {
         return Err(Error::invalid(
             cause,
             format!(
-                "change node.name, node.advertise and [machine] back, or remove this machine and {join}"
+                "change node.name, node.advertise and [machine] back, or tell the cluster the new address: `hearth cluster recover --advertise {}`",
+                machine.host
             ),
         ));
     }

@@ -19,6 +19,10 @@ pub(crate) enum Request {
     Join(Box<Join>),
     /// Adds names to the certificates of all nodes.
     AddTlsNames(Vec<String>),
+    /// The sender has this new address.
+    Move(Box<Machine>),
+    /// The sender has new credentials, and is at this address, which the receiver may not know.
+    CatchUp(Box<Machine>),
 }
 
 /// A machine that wants to join.

@@ -77,7 +77,7 @@ impl Bound {
 
 pub(crate) fn bind_error(key: &str, address: SocketAddr, error: &io::Error) -> Error {
     let remedy = match error.kind() {
-        ErrorKind::AddrNotAvailable => "give --listen an address of this machine".to_owned(),
+        ErrorKind::AddrNotAvailable => "give --listen an address of this machine; if that has a new one, run `hearth cluster recover --advertise ADDRESS`".to_owned(),
         _ if key.starts_with("listen.") => format!(
             "stop the program that listens there, or choose another port with --set {key}=HOST:PORT"
         ),

@@ -119,6 +119,11 @@ impl Machine {
         format!("https://{}", host_and_port(&self.host, self.etcd_peer_port))
     }
 
+    /// Whether it has the host and the ports of the other.
+    pub(crate) fn is_at(&self, other: &Self) -> bool {
+        self.host == other.host && self.ports() == other.ports()
+    }
+
     fn ports(&self) -> [u16; 4] {
         [
             self.port,
@@ -228,7 +233,7 @@ impl Roster {
         is_name_chosen: bool,
     ) -> Result<(), Error> {
         if let Some(known) = self.machine(&machine.key) {
-            if known.host == machine.host && known.ports() == machine.ports() {
+            if known.is_at(&machine) {
                 return Ok(());
             }
             let cause = format!(
@@ -251,22 +256,7 @@ impl Roster {
                 "remove one, or make another cluster",
             ));
         }
-        let shares_port = |other: &&Machine| {
-            other.host.eq_ignore_ascii_case(&machine.host)
-                && other
-                    .ports()
-                    .iter()
-                    .any(|port| machine.ports().contains(port))
-        };
-        if let Some(Machine { name, host, .. }) = self.machines.iter().find(shares_port) {
-            let remedy = format!(
-                "give --advertise the address of this machine; if it replaces {name}, run `hearth cluster remove {name}` first"
-            );
-            return Err(Error::conflict(
-                format!("the address {host} is in use by the machine {name}"),
-                remedy,
-            ));
-        }
+        self.check_address(&machine)?;
         let wanted = machine.name.clone();
         let mut number = 1;
         while let Some(Machine { name, host, .. }) = self
@@ -289,6 +279,42 @@ impl Roster {
         machine.role = EtcdRole::Client;
         self.machines.push(machine);
         Ok(())
+    }
+
+    /// Gives a machine its new address. As a client, it joins etcd anew; as a voter, it keeps its member.
+    pub(crate) fn relocate(&mut self, moved: &Machine, role: EtcdRole) -> Result<(), Error> {
+        self.check_address(moved)?;
+        let mut machines = self.machines.iter_mut();
+        if let Some(known) = machines.find(|known| known.key == moved.key && !known.is_at(moved)) {
+            *known = Machine {
+                name: known.name.clone(),
+                role,
+                unknown: known.unknown.clone(),
+                ..moved.clone()
+            };
+        }
+        Ok(())
+    }
+
+    fn check_address(&self, machine: &Machine) -> Result<(), Error> {
+        let shares_port = |other: &&Machine| {
+            other.key != machine.key
+                && other.host.eq_ignore_ascii_case(&machine.host)
+                && other
+                    .ports()
+                    .iter()
+                    .any(|port| machine.ports().contains(port))
+        };
+        let Some(Machine { name, host, .. }) = self.machines.iter().find(shares_port) else {
+            return Ok(());
+        };
+        let remedy = format!(
+            "give --advertise the address of this machine; if it replaces {name}, run `hearth cluster remove {name}` first"
+        );
+        Err(Error::conflict(
+            format!("the address {host} is in use by the machine {name}"),
+            remedy,
+        ))
     }
 
     /// Removes a machine, unless etcd needs it for its quorum.

@@ -8,12 +8,13 @@ mod finish;
 mod init;
 mod join;
 mod recover;
+mod relocate;
 mod service;
 mod settings_file;
 
 pub use init::{Init, init};
 pub use join::join;
-pub use recover::{Recovery, Restored};
+pub use recover::{Recover, Recovery, Restored};
 pub(crate) use service::refuse_commands_as_root;
 pub(crate) use settings_file::read_shared;
 

@@ -51,11 +51,14 @@ pub enum SetupCommand {
         #[command(flatten)]
         machine: MachineArgs,
     },
-    /// Make a working cluster from this machine after etcd has lost its quorum, or from a backup
+    /// Make a working cluster from this machine after etcd has lost its quorum or the machine its address, or from a backup
     Recover {
         /// Directory or `s3://BUCKET/PREFIX` of scheduled backups, one backup in it, or a snapshot of etcd [default: this machine's member of etcd]
         #[arg(long, value_name = "LOCATION")]
         from: Option<String>,
+        /// With a new address, recover from this machine although the other voters may still have a quorum
+        #[arg(long, conflicts_with = "from")]
+        force: bool,
         #[command(flatten)]
         machine: MachineArgs,
     },

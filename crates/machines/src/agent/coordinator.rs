@@ -13,7 +13,7 @@ use super::{Agent, TICK, TaskLog};
 use crate::Error;
 use crate::credentials::Step;
 use crate::etcd::members;
-use crate::messages::Status;
+use crate::messages::{Request, Status};
 use crate::roster::{Machine, Roster};
 use crate::state::State;
 
@@ -156,6 +156,17 @@ impl Agent {
         };
         // A machine that is down catches up when it returns.
         let statuses = self.statuses(&roster.machines).await;
+        // After a recovery at a new address, the survivors do not know whom to ask.
+        for (machine, status) in &statuses {
+            if status
+                .as_ref()
+                .is_some_and(|it| it.generation < roster.generation && !it.is_healthy)
+            {
+                let request = Request::CatchUp(Box::new(self.machine.clone()));
+                // The next round repeats it.
+                let _ = self.client.call(machine, &request).await;
+            }
+        }
         let step = (roster.generation, roster.step);
         waits.step.take_if(|(waited, _)| *waited != step);
         let is_late = waits

@@ -92,9 +92,11 @@ pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: Cancellatio
 /// The members that belong to no machine that should run one.
 pub(super) fn strays(roster: &Roster, listed: &[Listed]) -> Vec<Listed> {
     let is_stray = |member: &&Listed| {
-        !roster
-            .etcd_machines()
-            .any(|machine| machine.etcd_peer_url() == member.peer_url)
+        // A voter with a new address changes the URL of its member itself.
+        !roster.etcd_machines().any(|machine| {
+            machine.etcd_peer_url() == member.peer_url
+                || (machine.role == EtcdRole::Voter && machine.name == member.name)
+        })
     };
     listed.iter().filter(is_stray).cloned().collect()
 }
@@ -196,7 +198,12 @@ impl Supervisor {
         };
         let url = agent.machine.etcd_peer_url();
         let has_data = self.launcher.layout.has_etcd_data();
+        let moved = listed.iter().find(|member| {
+            member.name == agent.machine.name && role == EtcdRole::Voter && has_data
+        });
         let change = match listed.iter().find(|member| member.peer_url == url) {
+            // It has started at a new address.
+            None if moved.is_some() => moved.map(|own| Change::Update(own.id, url)),
             None => {
                 self.discard_data().await?;
                 self.change_role(EtcdRole::Voter, EtcdRole::Learner).await?;

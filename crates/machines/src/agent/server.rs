@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use config::Settings;
 use protocol::ErrorCode;
+use protocol::api::EtcdRole;
 use support::clock::now_ms;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -84,7 +85,26 @@ impl Agent {
                 };
                 done(self.change_roster(add).await)
             }
+            Request::Move(machine) => done(self.relocate(&Machine { key, ..*machine }).await),
+            Request::CatchUp(machine) => {
+                if !self.status().is_healthy {
+                    self.catch_up_with(&Machine { key, ..*machine }).await;
+                }
+                Response::Done
+            }
         }
+    }
+
+    async fn relocate(&self, machine: &Machine) -> Result<(), Error> {
+        check_names(machine)?;
+        self.change_roster(|roster| roster.relocate(machine, EtcdRole::Client))
+            .await?;
+        tracing::info!(
+            machine = machine.name,
+            host = machine.host,
+            "machine has a new address"
+        );
+        Ok(())
     }
 
     async fn join(&self, join: &Join) -> Result<Response, Error> {

@@ -143,24 +143,28 @@ impl Agent {
     /// Asks the machines of a roster for a newer state than this machine has.
     async fn catch_up(&self, roster: &Roster) {
         for machine in self.sources(roster) {
-            let state = self.state();
-            let own = state.roster();
-            let outcome = match self.client.call(&machine, &Request::Membership).await {
-                Ok(Response::Membership(theirs)) if theirs.roster.is_newer_than(own) => {
-                    self.take_over(*theirs).await
-                }
-                Ok(Response::NoMember {
-                    generation,
-                    version,
-                }) if (generation, version) > (own.generation, own.version) => {
-                    self.progress.lock().is_locked_out |= generation > own.generation;
-                    self.mark_removed().await
-                }
-                _ => continue,
-            };
-            if let Err(error) = outcome {
-                tracing::debug!(%error, "state of the cluster not saved");
+            self.catch_up_with(&machine).await;
+        }
+    }
+
+    pub(super) async fn catch_up_with(&self, machine: &Machine) {
+        let state = self.state();
+        let own = state.roster();
+        let outcome = match self.client.call(machine, &Request::Membership).await {
+            Ok(Response::Membership(theirs)) if theirs.roster.is_newer_than(own) => {
+                self.take_over(*theirs).await
             }
+            Ok(Response::NoMember {
+                generation,
+                version,
+            }) if (generation, version) > (own.generation, own.version) => {
+                self.progress.lock().is_locked_out |= generation > own.generation;
+                self.mark_removed().await
+            }
+            _ => return,
+        };
+        if let Err(error) = outcome {
+            tracing::debug!(%error, "state of the cluster not saved");
         }
     }
 

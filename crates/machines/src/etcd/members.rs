@@ -57,6 +57,8 @@ pub(crate) enum Change {
     /// Gives a learner a vote. etcd refuses that until it has caught up.
     Promote(u64),
     Remove(u64),
+    /// Gives a member another peer URL.
+    Update(u64, String),
 }
 
 impl Change {
@@ -77,6 +79,7 @@ impl Change {
                     .map(drop),
                 Self::Promote(id) => cluster.member_promote(*id).await.map(drop),
                 Self::Remove(id) => cluster.member_remove(*id).await.map(drop),
+                Self::Update(id, url) => cluster.member_update(*id, [url.clone()]).await.map(drop),
             }
         };
         let outcome = attempt.run(change).await;

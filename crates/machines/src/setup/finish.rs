@@ -117,7 +117,7 @@ impl Prepared {
         Err(Error::conflict(
             cause,
             format!(
-                "repeat the command with those options; to begin again, {}",
+                "repeat the command with those options, or give it a new address with `hearth cluster recover --advertise ADDRESS`; to begin again, {}",
                 leave(&draft)
             ),
         ))

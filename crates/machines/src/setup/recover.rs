@@ -14,6 +14,7 @@ use rcgen::KeyPair;
 use super::Target;
 use super::draft::Draft;
 use super::finish::{Prepared, Stopped};
+use super::relocate::relocate;
 use crate::authority::key_hash;
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
@@ -30,6 +31,16 @@ pub struct Recovery {
     settings: Settings,
     key: KeyPair,
     state: Option<State>,
+    options: Recover,
+}
+
+/// The options that only `recover` has.
+#[derive(Debug, Clone, Copy)]
+pub struct Recover {
+    /// Whether a backup or a snapshot replaces the machine's own data.
+    pub has_source: bool,
+    /// Whether a machine with a new address may go on without voters that could have a quorum.
+    pub is_forced: bool,
 }
 
 /// What replaces the machine's own data.
@@ -50,7 +61,8 @@ impl Recovery {
     ///
     /// # Errors
     /// When an option is wrong, or etcd has a quorum.
-    pub async fn begin(target: &Target, has_source: bool) -> Result<Self, Error> {
+    pub async fn begin(target: &Target, options: Recover) -> Result<Self, Error> {
+        let has_source = options.has_source;
         let mut draft = Draft::open(target)?;
         draft.refuse_manual_cluster()?;
         let (key, state) = (draft.layout.key_or_new()?, State::load(&draft.layout)?);
@@ -78,8 +90,13 @@ impl Recovery {
             draft,
             key,
             state,
+            options,
         };
-        if let Some(state) = &recovery.state {
+        if let Some(state) = recovery
+            .state
+            .as_ref()
+            .filter(|_| has_source || !recovery.has_moved())
+        {
             recovery.find_survivors(state.roster(), has_source).await?;
         }
         Ok(recovery)
@@ -95,6 +112,14 @@ impl Recovery {
     /// # Errors
     /// When the machine has no usable data, the snapshot is damaged, or a shared etcd has no records of the cluster.
     pub async fn finish(mut self, restored: Option<Restored>) -> Result<MachineSetup, Error> {
+        if restored.is_none()
+            && self.has_moved()
+            && let Some(state) = &self.state
+            && let Some(prepared) =
+                Box::pin(relocate(&self.draft, state, self.options.is_forced)).await?
+        {
+            return Box::pin(prepared.finish()).await;
+        }
         let saved = restored
             .as_ref()
             .map(|restored| self.read_saved(restored))
@@ -186,6 +211,16 @@ impl Recovery {
             notes,
         };
         Box::pin(prepared.finish()).await
+    }
+
+    /// Whether the cluster knows this machine at another address.
+    fn has_moved(&self) -> bool {
+        let machine = Machine::new(&self.settings, key_hash(&self.key));
+        let known = self
+            .state
+            .as_ref()
+            .and_then(|state| state.roster().machine(&machine.key));
+        known.is_some_and(|known| !known.is_at(&machine))
     }
 
     /// Refuses a shared etcd without the cluster's records, since a recovery does not restore them.
@@ -331,17 +366,10 @@ impl Recovery {
                 remedy,
             ));
         };
-        if (&known.name, known.etcd_peer_url()) != (&machine.name, machine.etcd_peer_url()) {
-            let remedy = format!(
-                "leave out --name and --advertise, or restore a file of {} with --from",
-                layout.snapshots.display()
-            );
+        if known.name != machine.name {
             return Err(Error::invalid(
-                format!(
-                    "etcd knows this machine as {} at {}",
-                    known.name, known.host
-                ),
-                remedy,
+                format!("etcd knows this machine as {}", known.name),
+                "leave out --name",
             ));
         }
         Ok((lock, Bootstrap::ForceNew))

@@ -11,7 +11,7 @@ use crate::{Error, layout};
 
 const HEAD: &str = "\
 # Settings of this node. `hearth cluster` wrote them, and you can add others: `hearth settings --settings FILE` prints all.
-# The cluster knows this machine by node.name, node.advertise and the ports of [machine], so these cannot change.
+# The cluster knows this machine by node.name, node.advertise and the ports of [machine], so do not edit these. `hearth cluster recover --advertise` changes the address.
 ";
 
 /// Sections that describe one machine. A joining machine takes over all others from the one that admits it.

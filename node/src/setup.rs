@@ -41,8 +41,14 @@ pub fn run(
             }
             SetupCommand::Recover {
                 machine,
+                undo: true,
+                ..
+            } => Box::pin(setup::undo_recovery(&target(machine))).await,
+            SetupCommand::Recover {
+                machine,
                 from,
                 force,
+                ..
             } => {
                 let options = Recover {
                     has_source: from.is_some(),

@@ -197,3 +197,40 @@ async fn long_voter_gets_a_new_address_among_two_and_among_three() {
         .await
         .assert_fails(1, "may have a quorum");
 }
+
+/// Takes a backup, and returns its destination.
+async fn back_up(site: &Site, machine: &Machine) -> String {
+    let backups = site.dir().join("backups").display().to_string();
+    machine
+        .cluster(&["backup", "schedule", &backups])
+        .await
+        .assert_ok();
+    machine.cluster(&["backup", "now"]).await.assert_ok();
+    backups
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machine_that_returns_after_a_recovery_stops_until_that_is_undone() {
+    let site = Site::loopback();
+    let [old, new] = site.machines();
+    set_up(&site, &[&old]).await;
+    let backups = back_up(&site, &old).await;
+    old.kill9();
+    old.set_up("recover", &["--undo"])
+        .await
+        .assert_fails(1, "no recovery on another machine");
+    new.set_up("recover", &["--from", &backups])
+        .await
+        .assert_ok();
+    new.start().await;
+
+    for code in [0, 64] {
+        let node = old.spawn();
+        assert_eq!(node.exited(WAIT_MAX).await.code(), Some(code));
+        assert!(node.log().contains("was recovered without this machine"));
+    }
+    old.set_up("recover", &["--undo"]).await.assert_ok();
+    old.start().await;
+    wait_healthy(&[&old]).await;
+    assert_answers(&[&old, &new]).await;
+}

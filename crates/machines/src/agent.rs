@@ -35,6 +35,7 @@ mod files;
 mod health;
 mod maintenance;
 mod member;
+mod notices;
 mod original;
 mod server;
 mod sync;
@@ -164,6 +165,7 @@ impl RunningAgent {
         self.spawn(files::run(agent()));
         self.spawn(coordinator::run(agent()));
         self.spawn(original::watch(agent()));
+        self.spawn(notices::run(agent()));
         if let Some(launcher) = launcher {
             self.spawn(sync::watch_other_voters(agent()));
             self.spawn(health::run(agent()));
@@ -221,6 +223,9 @@ fn load_state(layout: &Layout, machine: &Machine) -> Result<State, Error> {
             format!("remove this machine from its cluster, and {join}"),
         ));
     };
+    if let Some(notice) = &state.replaced_by {
+        return Err(notice.error());
+    }
     let Some(known) = state
         .roster()
         .machine(&machine.key)

@@ -69,6 +69,10 @@ impl Authority {
         Ok(next)
     }
 
+    pub(crate) fn key_pem(&self) -> &str {
+        &self.key
+    }
+
     /// The SHA-256 of the certificate, in hexadecimal.
     pub(crate) fn hash(&self) -> String {
         sha256_hex(&self.der())

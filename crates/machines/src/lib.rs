@@ -11,6 +11,7 @@ mod etcd;
 mod layout;
 mod link;
 mod messages;
+mod notice;
 mod ports;
 mod roster;
 pub mod setup;

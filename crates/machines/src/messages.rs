@@ -4,10 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 use crate::credentials::Step;
+use crate::notice::Notice;
 use crate::roster::Machine;
 use crate::state::Membership;
 
-/// A request. All but `Join` need the key of a machine of the roster.
+/// A request. All but `Join` and `Replaced` need the key of a machine of the roster.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
@@ -23,6 +24,8 @@ pub(crate) enum Request {
     Move(Box<Machine>),
     /// The sender has new credentials, and is at this address, which the receiver may not know.
     CatchUp(Box<Machine>),
+    /// The cluster was recovered without the receiver.
+    Replaced(Notice),
 }
 
 /// A machine that wants to join.

@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::authority::sha256_hex;
 use crate::credentials::Step;
+use crate::notice::PendingNotice;
 use crate::token::{Token, TokenRecord};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 /// More voters would make each write slower.
 const VOTERS_MAX: usize = 3;
@@ -44,6 +45,9 @@ pub(crate) struct Roster {
     pub(crate) admin_token: AdminTokenHash,
     /// Further names in all certificates, such as that of a load balancer.
     pub(crate) tls_names: Vec<String>,
+    /// For the machines that recoveries left behind.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) notices: Vec<PendingNotice>,
     /// Fields of later versions.
     #[serde(flatten)]
     pub(crate) unknown: serde_json::Map<String, serde_json::Value>,

@@ -14,7 +14,7 @@ mod settings_file;
 
 pub use init::{Init, init};
 pub use join::join;
-pub use recover::{Recover, Recovery, Restored};
+pub use recover::{Recover, Recovery, Restored, undo_recovery};
 pub(crate) use service::refuse_commands_as_root;
 pub(crate) use settings_file::read_shared;
 

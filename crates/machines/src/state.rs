@@ -16,6 +16,7 @@ use crate::Error;
 use crate::authority::key_hash;
 use crate::credentials::Credentials;
 use crate::layout::{self, Layout};
+use crate::notice::Notice;
 use crate::roster::Roster;
 
 /// What all machines of a cluster have. A machine gets it when it joins, and from a peer when it has fallen behind.
@@ -57,6 +58,12 @@ pub(crate) struct State {
     pub(crate) first_token: Option<String>,
     /// Whether the cluster has removed this machine.
     pub(crate) is_removed: bool,
+    /// The recovery that has left this machine behind.
+    #[serde(default)]
+    pub(crate) replaced_by: Option<Notice>,
+    /// The one that the operator has undone here.
+    #[serde(default)]
+    pub(crate) ignored_notice: Option<Notice>,
 }
 
 /// How the first member of etcd starts.
@@ -85,6 +92,8 @@ impl State {
             proposed: None,
             first_token: None,
             is_removed: false,
+            replaced_by: None,
+            ignored_notice: None,
         }
     }
 

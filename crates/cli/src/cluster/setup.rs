@@ -59,6 +59,9 @@ pub enum SetupCommand {
         /// With a new address, recover from this machine although the other voters may still have a quorum
         #[arg(long, conflicts_with = "from")]
         force: bool,
+        /// Let this machine run again after a recovery on another one has stopped it
+        #[arg(long, conflicts_with_all = ["from", "force"])]
+        undo: bool,
         #[command(flatten)]
         machine: MachineArgs,
     },
@@ -177,6 +180,9 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
         }
         SetupCommand::Join { .. } => {
             format!("This machine has joined the cluster, as node {node}.")
+        }
+        SetupCommand::Recover { undo: true, .. } => {
+            format!("This machine runs its former cluster again, as node {node}.")
         }
         SetupCommand::Recover { .. } => {
             format!("The cluster is recovered on this machine, as node {node}.")

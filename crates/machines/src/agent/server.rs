@@ -72,6 +72,7 @@ impl Agent {
                 join.machine.key = key;
                 self.join(&join).await.unwrap_or_else(Response::Refused)
             }
+            Request::Replaced(notice) => done(self.accept_notice(notice).await),
             _ if roster.machine(&key).is_none() => Response::NoMember {
                 generation: roster.generation,
                 version: roster.version,

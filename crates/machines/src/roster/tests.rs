@@ -7,7 +7,7 @@ fn machine(number: u8) -> Machine {
     Machine::new(&settings, format!("key{number}"))
 }
 
-fn voters(count: u8) -> Roster {
+pub(crate) fn voters(count: u8) -> Roster {
     let voter = |number| Machine {
         role: EtcdRole::Voter,
         ..machine(number)
@@ -24,6 +24,7 @@ fn voters(count: u8) -> Roster {
         tokens: Vec::new(),
         admin_token: AdminTokenHash::of("token"),
         tls_names: Vec::new(),
+        notices: Vec::new(),
         unknown: serde_json::Map::new(),
     }
 }

@@ -58,6 +58,8 @@ pub(super) struct Prepared {
     /// `None` if the node is running, and keeps the files current.
     pub(super) lock: Option<File>,
     pub(super) notes: Vec<String>,
+    /// False if etcd needs machines that are still to be started.
+    pub(super) waits_for_etcd: bool,
 }
 
 impl Prepared {
@@ -105,6 +107,7 @@ impl Prepared {
                     key,
                     state,
                     lock,
+                    waits_for_etcd: true,
                     notes: Vec::new(),
                 });
             }
@@ -134,7 +137,9 @@ impl Prepared {
         self.lock = None;
         if self.draft.is_service {
             service::enable(&self.draft, &settings, is_changed).await?;
-            self.wait_until_settled(&settings).await?;
+            if self.waits_for_etcd {
+                self.wait_until_settled(&settings).await?;
+            }
             if settings.process.allow {
                 self.notes.push("The service does not run as root, because process.allow is set. Containers therefore need Docker or Podman.".to_owned());
             }

@@ -159,6 +159,7 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
         tokens: Vec::new(),
         admin_token: AdminTokenHash::of(&admin_token),
         tls_names: options.tls_names.clone(),
+        notices: Vec::new(),
         unknown: serde_json::Map::new(),
     };
     let token = roster.add_token(
@@ -193,6 +194,7 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
         key,
         state,
         lock: Some(lock),
+        waits_for_etcd: true,
         notes,
     })
 }

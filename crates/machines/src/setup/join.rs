@@ -127,6 +127,7 @@ async fn enter(mut draft: Draft, target: &Target, token: &Token) -> Result<Prepa
         key,
         state,
         lock: Some(lock),
+        waits_for_etcd: true,
         notes: Vec::new(),
     })
 }

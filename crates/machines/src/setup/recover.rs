@@ -19,6 +19,7 @@ use crate::authority::key_hash;
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
 use crate::messages::{Request, Response, Status};
+use crate::notice::{Notice, PendingNotice};
 use crate::ports::Bound;
 use crate::roster::{Machine, Roster};
 use crate::state::{Bootstrap, Membership, State};
@@ -175,18 +176,22 @@ impl Recovery {
             })
             .filter(is_kept);
         roster.machines = std::iter::once(machine.clone()).chain(kept).collect();
-        let lost = old
+        let mut lost = old.roster.machines.clone();
+        lost.retain(|machine| roster.machine(&machine.key).is_none());
+        let names: Vec<_> = lost.iter().map(|machine| machine.name.as_str()).collect();
+        let notes = notes(&names, roster.is_etcd_shared, restored.as_ref());
+        // Machines ask the voters that they know, and so learn of a recovery on one of these.
+        let is_known = old
             .roster
-            .machines
-            .iter()
-            .filter(|machine| roster.machine(&machine.key).is_none());
-        let notes = notes(
-            &lost
-                .map(|machine| machine.name.as_str())
-                .collect::<Vec<_>>(),
-            roster.is_etcd_shared,
-            restored.as_ref(),
-        );
+            .with_role(EtcdRole::Voter)
+            .any(|it| it.key == machine.key && it.is_at(&machine));
+        if !lost.is_empty() && !is_known {
+            roster.notices.push(PendingNotice {
+                notice: Notice::new(&old, &machine.host),
+                machines: lost,
+                made_at_ms: support::clock::now_ms(),
+            });
+        }
 
         let state = State::new(
             Membership {
@@ -208,6 +213,7 @@ impl Recovery {
             key: self.key,
             state,
             lock: Some(lock),
+            waits_for_etcd: true,
             notes,
         };
         Box::pin(prepared.finish()).await
@@ -376,11 +382,35 @@ impl Recovery {
     }
 }
 
+/// `hearth cluster recover --undo`: lets a machine run again that a recovery elsewhere has stopped.
+///
+/// # Errors
+/// When no recovery has stopped it.
+pub async fn undo_recovery(target: &Target) -> Result<MachineSetup, Error> {
+    let draft = Draft::open(target)?;
+    let state = State::load(&draft.layout)?;
+    let Some(mut state) = state.filter(|state| state.replaced_by.is_some()) else {
+        return Err(Error::conflict(
+            "no recovery on another machine has stopped this one",
+            "run the command on each former machine whose node refuses to start",
+        ));
+    };
+    state.ignored_notice = state.replaced_by.take();
+    let mut prepared = Prepared::resume(draft, state, target).await?;
+    if prepared.lock.is_none() {
+        return Err(prepared.draft.layout.in_use());
+    }
+    prepared.state.save(&prepared.draft.layout)?;
+    prepared.notes.push("Do the same on the other former machines. Stop the recovered cluster, or both run the same schedules and jobs.".to_owned());
+    prepared.waits_for_etcd = false;
+    Box::pin(prepared.finish()).await
+}
+
 fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&Restored>) -> Vec<String> {
     let mut notes = vec!["The cluster has a new secret and a new authority. Give clients the new ca.pem. An old one still works if the recovered data is from its time or later.".to_owned()];
     if !lost.is_empty() {
         notes.push(format!(
-            "These machines are no longer members, and can join again with a new token: {}. If one was stolen, it knew all stored secrets: replace them.",
+            "These machines are no longer members. They stop if they return, and can join again with a new token: {}. If one was stolen, it knew all stored secrets: replace them.",
             lost.join(", ")
         ));
     }

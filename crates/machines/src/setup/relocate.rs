@@ -71,6 +71,7 @@ pub(super) async fn relocate(
         key,
         state,
         lock: Some(lock),
+        waits_for_etcd: true,
         notes: vec![format!(
             "No data or key was replaced: only the address of this machine has changed, to {}.",
             machine.address()

@@ -148,6 +148,12 @@ impl Events {
         self.custom.pause();
     }
 
+    /// The same for system events too.
+    pub(crate) fn pause_all(&self) {
+        self.custom.pause();
+        self.system.pause();
+    }
+
     /// Stops the delivery, at the latest at the deadline. Running deliveries finish. Queued ones stay on disk, or in etcd for the
     /// other nodes; those in memory are delivered until the deadline, and then lost. Must run after the last emit; only system
     /// events about these last deliveries follow.

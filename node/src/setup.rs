@@ -48,11 +48,13 @@ pub fn run(
                 machine,
                 from,
                 force,
+                drill,
                 ..
             } => {
                 let options = Recover {
                     has_source: from.is_some(),
                     is_forced: force,
+                    is_drill: drill,
                 };
                 Box::pin(recover(&target(machine), from, options)).await
             }
@@ -96,6 +98,7 @@ async fn recover(
                 origin: file,
                 taken_at_ms: None,
                 state: None,
+                code_count: None,
             })))
             .await;
         }
@@ -117,6 +120,7 @@ async fn recover(
             origin: fetched.snapshot_origin,
             taken_at_ms: Some(fetched.taken_at_ms),
             state: fetched.state,
+            code_count: Some(fetched.code_count),
         })))
         .await
     };

@@ -91,6 +91,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) aws: AwsClient,
     /// The URL of the engine if `docker.host` is not set.
     pub(crate) default_engine: Option<String>,
+    /// Without this the node has no provider at all.
+    pub(crate) runs_functions: bool,
 }
 
 /// Identifies the instances of this node for the listener that they call.
@@ -342,15 +344,17 @@ impl Backends<'_> {
             tasks: tracker.clone(),
             stop: stop.clone(),
         };
-        let container = containers::open(setup, self.default_engine.clone()).await?;
-        let launchers = Launchers {
-            container,
-            process: self.processes(&outputs, secrets, tracker, stop)?,
-        };
+        let (mut container, mut process) = (None, None);
+        if self.runs_functions {
+            container = containers::open(setup, self.default_engine.clone()).await?;
+            process = self.processes(&outputs, secrets, tracker, stop)?;
+        }
+        let launchers = Launchers { container, process };
         #[cfg(feature = "http")]
-        let remotes = self.remotes(answer_limits, tracker, stop)?;
+        let remotes = Some(self.remotes(answer_limits, tracker, stop)?);
         #[cfg(not(feature = "http"))]
-        let remotes = actors::Remotes::default();
+        let remotes: Option<actors::Remotes> = None;
+        let remotes = remotes.filter(|_| self.runs_functions).unwrap_or_default();
         Ok(Parts {
             settings: Arc::clone(settings),
             node_id: self.identity.node_id().clone(),

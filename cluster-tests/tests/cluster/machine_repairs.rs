@@ -10,6 +10,8 @@ use cluster_tests::machines::{
     Machine, PRINT_SECRET, Site, WAIT_MAX, assert_answers, deploy, wait_healthy,
 };
 use cluster_tests::{Record, Webhook, until};
+use reqwest::Method;
+use serde_json::json;
 
 /// Sets up a cluster with a function that prints its secret.
 async fn set_up(site: &Site, machines: &[&Machine]) -> Webhook {
@@ -233,4 +235,63 @@ async fn machine_that_returns_after_a_recovery_stops_until_that_is_undone() {
     old.start().await;
     wait_healthy(&[&old]).await;
     assert_answers(&[&old, &new]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drill_serves_the_records_and_sends_nothing() {
+    let site = Site::loopback();
+    let [production, spare] = site.machines();
+    let hook = set_up(&site, &[&production]).await;
+    let schedule = json!({"scheduleId": "tick", "every": "1s", "functionId": "hook"});
+    let schedules = "/v1/spaces/default/schedules";
+    assert_eq!(
+        production
+            .node()
+            .config(Method::POST, schedules, Some(&schedule))
+            .await
+            .status,
+        201
+    );
+    let backups = back_up(&site, &production).await;
+    let drill = ["--from", &backups, "--drill"];
+    production
+        .set_up("recover", &drill)
+        .await
+        .assert_fails(1, "whose data a drill would replace");
+
+    let printed = spare.set_up("recover", &drill).await.assert_ok();
+    assert!(
+        printed.contains("the checksums of the snapshot"),
+        "{printed}"
+    );
+    spare.start().await;
+    wait_healthy(&[&spare]).await;
+    let copy = spare.node();
+    assert!(copy.knows("password").await);
+    for function in ["password", "hook"] {
+        let answer = copy.invoke(function, json!({})).await;
+        assert!(answer.status >= 500, "{answer:?}");
+    }
+    let event = copy.emit("tick", &json!({})).await.invocation.unwrap();
+    hook.wait_for_events(hook.ids().len() + 3).await;
+    assert!(!hook.has(&event));
+    assert!(
+        hook.ids().values().all(|count| *count == 1),
+        "{:?}",
+        hook.ids()
+    );
+    assert_eq!(fs::read_dir(&backups).unwrap().count(), 1);
+    let findings = spare.doctor().await.findings;
+    assert!(
+        findings
+            .iter()
+            .any(|it| it.problem.contains("copy of a drill")),
+        "{findings:#?}"
+    );
+    wait_healthy(&[&production]).await;
+    spare.kill9();
+    spare
+        .set_up("recover", &["--from", &backups])
+        .await
+        .assert_fails(1, "has the copy of a drill");
 }

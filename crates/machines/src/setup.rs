@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 mod draft;
+mod drill;
 mod finish;
 mod init;
 mod join;

@@ -64,6 +64,9 @@ pub(crate) struct State {
     /// The one that the operator has undone here.
     #[serde(default)]
     pub(crate) ignored_notice: Option<Notice>,
+    /// Whether this is the copy of a backup, which only serves its records.
+    #[serde(default)]
+    pub(crate) is_drill: bool,
 }
 
 /// How the first member of etcd starts.
@@ -94,6 +97,7 @@ impl State {
             is_removed: false,
             replaced_by: None,
             ignored_notice: None,
+            is_drill: false,
         }
     }
 

@@ -60,6 +60,8 @@ pub struct DoctorArgs {
     pub firewall_failures: watch::Receiver<BTreeMap<String, String>>,
     /// The certificates of domains.
     pub certificates: certificates::Service,
+    /// Whether the node is the copy of `hearth cluster recover --drill`.
+    pub is_drill: bool,
 }
 
 /// The state of the checks.

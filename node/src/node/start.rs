@@ -60,6 +60,8 @@ struct Startup<'a> {
     aws: wire::AwsClient,
     default_engine: Option<String>,
     agent: Option<Arc<machines::Agent>>,
+    /// Whether the node only serves the records of a backup. It then starts nothing that runs functions or sends requests.
+    is_drill: bool,
     base: LocalState,
     store: Arc<dyn Store>,
     firewall_failures: watch::Sender<BTreeMap<String, String>>,
@@ -95,6 +97,7 @@ impl Node {
             metrics,
             aws,
             default_engine: self.default_engine,
+            is_drill: self.agent.as_ref().is_some_and(|agent| agent.is_drill()),
             agent: self.agent,
             base: wire::local_state(settings, ports.clients.addresses()),
             store,
@@ -145,7 +148,7 @@ impl Startup<'_> {
         let queue = Arc::clone(queues.custom());
         self.spawn(report_delivery_problems(queue, Arc::clone(&membership)));
         self.spawn(report_processors(control.view.clone()));
-        let paused = watch::Sender::new(drainer::was_drained(self.settings));
+        let paused = watch::Sender::new(self.is_drill || drainer::was_drained(self.settings));
         let workflows = self.start_workflows(control, &queues, paused.subscribe());
         let events = self.start_events(queues, (control, workflows), &plugins, destinations);
         let scheduler = self.start_scheduler(control, &membership, &events, paused.subscribe());
@@ -161,8 +164,10 @@ impl Startup<'_> {
             event_sources: event_sources.clone(),
             paused,
         };
-        drainer.restore();
-        self.spawn(Box::pin(drainer.run()));
+        if !self.is_drill {
+            drainer.restore();
+            self.spawn(Box::pin(drainer.run()));
+        }
         let monitor =
             self.start_monitor(control, &membership, &events, certificates.clone(), vault);
         self.spawn(self.metrics.clone().run_upkeep());
@@ -234,7 +239,7 @@ impl Startup<'_> {
             shutdown: self.stop.clone(),
         });
         let membership = membership.await.map_err(wire::cluster_error)?;
-        if self.settings.discovers_peers() {
+        if self.settings.discovers_peers() && !self.is_drill {
             let (store, node_id) = (Arc::clone(&self.store), self.identity.node_id().clone());
             membership.discover_peers(store, node_id, &self.settings.node.data_dir);
         }
@@ -295,6 +300,7 @@ impl Startup<'_> {
             firewall_failures: self.firewall_failures.clone(),
             aws: self.aws.clone(),
             default_engine: self.default_engine.clone(),
+            runs_functions: !self.is_drill,
         };
         let parts = Box::pin(backends.parts(self.metrics, tracker, stop)).await?;
         let running = actors::supervisor::start(parts).await?;
@@ -340,6 +346,10 @@ impl Startup<'_> {
             plugins,
             destinations,
         );
+        if self.is_drill {
+            events.pause_all();
+            return events;
+        }
         self.spawn(executions.run_maintenance(Arc::clone(&events.emitter) as _));
         self.spawn(Arc::clone(&events.emitter).sweep_event_keys());
         events
@@ -416,6 +426,9 @@ impl Startup<'_> {
     }
 
     fn start_backups(&self, control: &Control) -> Option<backups::Backups> {
+        if self.is_drill {
+            return None;
+        }
         let (node_id, packages) = (self.identity.node_id(), control.catalog.packages()?);
         let (sender, machines) = watch::channel(backups::Machines::default());
         let backups = wire::backups::open(
@@ -436,7 +449,9 @@ impl Startup<'_> {
     fn start_certificates(&self, control: &Control, vault: Vault) -> certificates::Service {
         let registry = control.registry.clone();
         let service = wire::certificates::open(self.settings, &self.store, vault, registry);
-        self.spawn(service.clone().run());
+        if !self.is_drill {
+            self.spawn(service.clone().run());
+        }
         service
     }
 
@@ -465,6 +480,7 @@ impl Startup<'_> {
                 .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
             firewall_failures: self.firewall_failures.subscribe(),
             certificates,
+            is_drill: self.is_drill,
         };
         let monitor = Monitor::new(control.clone(), emitter, shares_dead_letters, doctor);
         self.spawn(Arc::clone(&monitor).run_checks());

@@ -56,6 +56,9 @@ pub enum SetupCommand {
         /// Directory or `s3://BUCKET/PREFIX` of scheduled backups, one backup in it, or a snapshot of etcd [default: this machine's member of etcd]
         #[arg(long, value_name = "LOCATION")]
         from: Option<String>,
+        /// Test a backup beside the running cluster: the copy serves its records, but runs and sends nothing
+        #[arg(long, requires = "from")]
+        drill: bool,
         /// With a new address, recover from this machine although the other voters may still have a quorum
         #[arg(long, conflicts_with = "from")]
         force: bool,
@@ -181,6 +184,9 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
         SetupCommand::Join { .. } => {
             format!("This machine has joined the cluster, as node {node}.")
         }
+        SetupCommand::Recover { drill: true, .. } => {
+            format!("This machine has a copy of the backup for a drill, as node {node}.")
+        }
         SetupCommand::Recover { undo: true, .. } => {
             format!("This machine runs its former cluster again, as node {node}.")
         }
@@ -198,7 +204,10 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
             "On each further machine, within a day:\n  {}",
             there.replace("TOKEN", token)
         )),
-        None if matches!(command, SetupCommand::Join { .. }) => {}
+        None if matches!(
+            command,
+            SetupCommand::Join { .. } | SetupCommand::Recover { drill: true, .. }
+        ) => {}
         None => parts.push(format!(
             "Get a token for further machines:\n  {here} cluster token"
         )),
@@ -210,7 +219,14 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
             format!("From your own computer:\n  hearth context add production --api {api} --ca-hash {ca_hash}\n  hearth context use production"),
         ]);
     }
-    if matches!(command, SetupCommand::Recover { .. }) {
+    if matches!(
+        command,
+        SetupCommand::Recover {
+            drill: false,
+            undo: false,
+            ..
+        }
+    ) {
         parts.push(format!("If a context no longer reaches the cluster:\n  hearth context add NAME --update --api {api} --ca-hash {ca_hash}"));
     }
     parts.extend(setup.notes.iter().cloned());

@@ -45,6 +45,11 @@ impl Agent {
         }
     }
 
+    /// Whether this machine is the copy of `hearth cluster recover --drill`, whose node must run and send nothing.
+    pub fn is_drill(&self) -> bool {
+        self.state.borrow().is_drill
+    }
+
     /// The names of the machines, and the addresses of their peer ports.
     pub fn peers(&self) -> Vec<(String, String)> {
         let peer = |machine: &Machine| {

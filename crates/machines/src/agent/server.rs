@@ -110,6 +110,12 @@ impl Agent {
 
     async fn join(&self, join: &Join) -> Result<Response, Error> {
         let received_ms = now_ms();
+        if self.is_drill() {
+            return Err(Error::conflict(
+                "that machine is a drill, which admits no others",
+                "join the original cluster, or recover without --drill",
+            ));
+        }
         if !self.is_admitting.load(Ordering::Relaxed) {
             return Err(Error::new(
                 ErrorCode::StoreUnavailable,

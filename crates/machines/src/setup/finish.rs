@@ -149,7 +149,7 @@ impl Prepared {
                 .push("The settings have changed: restart the node.".to_owned());
         }
         let roster = self.state.roster();
-        if !roster.is_etcd_shared {
+        if !roster.is_etcd_shared && !self.state.is_drill {
             let count = roster.machines.len();
             let is_pending = count >= 3 && roster.with_role(EtcdRole::Voter).count() < 3;
             let note = if is_pending {

@@ -68,7 +68,7 @@ pub async fn init(target: &Target, options: &Init) -> Result<MachineSetup, Error
             if !draft.before.machine.managed {
                 Stopped::ensure(&draft).await?;
             }
-            let mut prepared = Prepared::resume(draft, state, target).await?;
+            let mut prepared = Box::pin(Prepared::resume(draft, state, target)).await?;
             add_tls_names(&mut prepared, &options.tls_names).await?;
             prepared
         }

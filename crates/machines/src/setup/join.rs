@@ -50,7 +50,7 @@ pub async fn join(target: &Target, token: &str) -> Result<MachineSetup, Error> {
             if !draft.before.machine.managed {
                 Stopped::ensure(&draft).await?;
             }
-            Prepared::resume(draft, state, target).await?
+            Box::pin(Prepared::resume(draft, state, target)).await?
         }
         _ => Box::pin(enter(draft, target, &token)).await?,
     };

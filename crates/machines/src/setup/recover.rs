@@ -11,10 +11,10 @@ use futures_util::future::join_all;
 use protocol::api::{EtcdRole, MachineSetup};
 use rcgen::KeyPair;
 
-use super::Target;
 use super::draft::Draft;
 use super::finish::{Prepared, Stopped};
 use super::relocate::relocate;
+use super::{Target, drill};
 use crate::authority::key_hash;
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
@@ -42,6 +42,8 @@ pub struct Recover {
     pub has_source: bool,
     /// Whether a machine with a new address may go on without voters that could have a quorum.
     pub is_forced: bool,
+    /// Whether to make a copy that only serves its records, beside the original.
+    pub is_drill: bool,
 }
 
 /// What replaces the machine's own data.
@@ -55,6 +57,8 @@ pub struct Restored {
     pub taken_at_ms: Option<u64>,
     /// The `state.json` of a backup. Without it, the state is looked for beside the snapshot.
     pub state: Option<Vec<u8>>,
+    /// The number of files of code in a backup.
+    pub code_count: Option<usize>,
 }
 
 impl Recovery {
@@ -67,6 +71,7 @@ impl Recovery {
         let mut draft = Draft::open(target)?;
         draft.refuse_manual_cluster()?;
         let (key, state) = (draft.layout.key_or_new()?, State::load(&draft.layout)?);
+        let state = drill::check_machine(&draft, state, options.is_drill)?;
         if state.is_none() && !has_source {
             let cause = format!(
                 "this machine is in no cluster: {} does not exist",
@@ -126,7 +131,7 @@ impl Recovery {
             .map(|restored| self.read_saved(restored))
             .transpose()?
             .flatten();
-        let old = match (&self.state, &saved) {
+        let mut old = match (&self.state, &saved) {
             (Some(known), _) | (None, Some(known)) => known.membership.clone(),
             (None, None) => {
                 let remedy = "run the command on a machine of that cluster, or name a scheduled backup of a cluster that `hearth cluster init` made";
@@ -136,6 +141,9 @@ impl Recovery {
                 ));
             }
         };
+        if self.options.is_drill {
+            drill::isolate(&mut old);
+        }
         let survivors = self.find_survivors(&old.roster, restored.is_some()).await?;
         let own_key = key_hash(&self.key);
         if !self.draft.before.machine.managed {
@@ -179,7 +187,10 @@ impl Recovery {
         let mut lost = old.roster.machines.clone();
         lost.retain(|machine| roster.machine(&machine.key).is_none());
         let names: Vec<_> = lost.iter().map(|machine| machine.name.as_str()).collect();
-        let notes = notes(&names, roster.is_etcd_shared, restored.as_ref());
+        let notes = match &restored {
+            Some(restored) if self.options.is_drill => drill::notes(restored),
+            _ => notes(&names, roster.is_etcd_shared, restored.as_ref()),
+        };
         // Machines ask the voters that they know, and so learn of a recovery on one of these.
         let is_known = old
             .roster
@@ -193,7 +204,7 @@ impl Recovery {
             });
         }
 
-        let state = State::new(
+        let mut state = State::new(
             Membership {
                 roster,
                 credentials,
@@ -201,6 +212,7 @@ impl Recovery {
             },
             Some(bootstrap),
         );
+        state.is_drill = self.options.is_drill;
         let layout = &self.draft.layout;
         layout.save_key(&self.key)?;
         if self.restoring().exists() {
@@ -396,7 +408,7 @@ pub async fn undo_recovery(target: &Target) -> Result<MachineSetup, Error> {
         ));
     };
     state.ignored_notice = state.replaced_by.take();
-    let mut prepared = Prepared::resume(draft, state, target).await?;
+    let mut prepared = Box::pin(Prepared::resume(draft, state, target)).await?;
     if prepared.lock.is_none() {
         return Err(prepared.draft.layout.in_use());
     }
@@ -439,6 +451,7 @@ mod tests {
             origin: "/backup/etcd.db".to_owned(),
             taken_at_ms: Some(1000),
             state: None,
+            code_count: None,
         };
         let own = notes(&[], false, Some(&restored));
         assert!(own[0].starts_with("The backup is of 1970-01-01T00:00:01Z"));

@@ -29,6 +29,7 @@ pub(super) struct Facts<'a> {
     pub(super) drained: Vec<String>,
     /// Whether any live node is neither drained nor shutting down.
     pub(super) has_working_node: bool,
+    pub(super) is_drill: bool,
     /// The seeds other than this node, if it knows no peer.
     pub(super) seeds: Vec<(SocketAddr, Reach)>,
     /// Why firewall rules of containers are missing.

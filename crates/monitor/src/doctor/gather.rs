@@ -103,7 +103,7 @@ impl Doctor {
             self.probe_seeds(members.is_empty()),
             machine::read(Arc::clone(&args.settings)),
             Box::pin(self.query_etcd(checks_store)),
-            self.read_backup(checks_store),
+            self.read_backup(checks_store && !args.is_drill),
         );
         dead.extend(unheard);
         let mut versions = BTreeSet::from([args.version.clone()]);
@@ -135,6 +135,7 @@ impl Doctor {
             dead,
             drained,
             has_working_node,
+            is_drill: args.is_drill,
             seeds,
             firewall_failure,
             disk,

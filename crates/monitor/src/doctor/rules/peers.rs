@@ -38,6 +38,11 @@ pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
 }
 
 pub(super) fn drains(facts: &Facts<'_>) -> Outcome {
+    if facts.is_drill {
+        let text = "the node is the copy of a drill, and takes no work";
+        let remedy = "when the drill is over, stop the node and delete its data; `hearth cluster recover --from` without --drill makes a working cluster";
+        return Some(vec![Problem::new(Warning, text, remedy).here(facts)]);
+    }
     let (severity, text) = if facts.has_working_node {
         (Warning, "the node is drained, and takes no work")
     } else {

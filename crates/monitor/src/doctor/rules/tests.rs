@@ -84,6 +84,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         dead: Vec::new(),
         drained: Vec::new(),
         has_working_node: true,
+        is_drill: false,
         seeds: Vec::new(),
         firewall_failure: None,
         disk: Ok(Disk {

@@ -1,0 +1,63 @@
+//! `hearth cluster recover --drill`: what makes the copy of a backup harmless beside its original. The node does the rest: it starts
+//! nothing that runs functions or sends requests.
+
+use super::draft::Draft;
+use super::recover::Restored;
+use crate::Error;
+use crate::state::{Membership, State};
+
+/// The settings that lead to services of the original, or begin with their section.
+const SHARED_SERVICES: [&str; 5] = [
+    "store.etcd.",
+    "queue.backend",
+    "queue.jetstream.",
+    "packages.bucket",
+    "telemetry.",
+];
+
+/// Returns the state that a recovery builds on. A drill replaces an earlier one, and nothing else mixes with a drill.
+pub(super) fn check_machine(
+    draft: &Draft,
+    state: Option<State>,
+    is_drill: bool,
+) -> Result<Option<State>, Error> {
+    let cause = match &state {
+        Some(state) if state.is_drill && is_drill => return Ok(None),
+        Some(state) if state.is_drill => "this machine has the copy of a drill",
+        Some(_) if is_drill => "this machine is in a cluster, whose data a drill would replace",
+        _ => return Ok(state),
+    };
+    let remedy = format!(
+        "use another machine or --dir, or stop the node and move {} and {} away",
+        draft.settings_file.display(),
+        draft.layout.data_dir.display()
+    );
+    Err(Error::conflict(cause, remedy))
+}
+
+/// Takes the other machines and all shared services out of what a backup knows of its cluster.
+pub(super) fn isolate(membership: &mut Membership) {
+    let is_kept = |key: &String| {
+        key == "store.etcd.prefix" || !SHARED_SERVICES.iter().any(|it| key.starts_with(it))
+    };
+    membership.settings.values.retain(|key, _| is_kept(key));
+    membership.settings.files.retain(|key, _| is_kept(key));
+    let roster = &mut membership.roster;
+    roster.is_etcd_shared = false;
+    roster.machines.clear();
+    roster.notices.clear();
+}
+
+pub(super) fn notes(restored: &Restored) -> Vec<String> {
+    let verified = match restored.code_count {
+        Some(count) => {
+            format!("the checksums of the snapshot, of the keys and of {count} files of code")
+        }
+        None => "the checksum of the snapshot, which has no code".to_owned(),
+    };
+    vec![
+        format!("Verified in {}: {verified}; and that etcd restores it.", restored.origin),
+        "Once the node runs, `hearth doctor` checks that the keys open the secrets, and commands such as `hearth function list` read the records.".to_owned(),
+        "The copy runs no function, fires no schedule, delivers nothing, orders no certificate and takes no backup. It has the cluster's keys: delete it after the drill.".to_owned(),
+    ]
+}

@@ -37,6 +37,7 @@ mod maintenance;
 mod member;
 mod notices;
 mod original;
+mod raft_log;
 mod server;
 mod sync;
 
@@ -171,6 +172,7 @@ impl RunningAgent {
             self.spawn(health::run(agent()));
             self.spawn(health::watch_cold_start(agent()));
             self.spawn(maintenance::run(agent()));
+            self.spawn(raft_log::run(agent()));
             self.tasks
                 .spawn(member::run(agent(), launcher, self.stop.clone()));
         }

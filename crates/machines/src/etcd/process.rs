@@ -24,6 +24,9 @@ pub const ETCD_COMMAND: &str = "__etcd";
 /// The largest size that etcd recommends.
 pub(crate) const QUOTA_BYTES: u64 = 8 << 30;
 
+/// The entries of its log between two snapshots. Fewer need less memory.
+pub(crate) const SNAPSHOT_ENTRIES: u64 = 2000;
+
 /// A leader first hands over its role, which takes seconds if the other member is gone.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -132,13 +135,13 @@ impl Launcher {
             format!("--initial-cluster-token={}", self.cluster_uid),
             format!("--force-new-cluster={}", *origin == Origin::Alone),
             format!("--quota-backend-bytes={QUOTA_BYTES}"),
+            format!("--snapshot-count={SNAPSHOT_ENTRIES}"),
             // The source address of a machine with several addresses, or behind an address translation, is not in its certificate.
             format!("--{experimental}peer-skip-client-san-verification=true"),
         ];
-        // The queue in etcd compacts far sooner. Fewer entries between snapshots need less memory.
+        // The queue in etcd compacts far sooner.
         let fixed = [
             "--auto-compaction-retention=1h",
-            "--snapshot-count=10000",
             "--pre-vote=true",
             "--logger=zap",
             "--log-level=warn",

@@ -69,7 +69,7 @@ pub struct Agent {
     process: u64,
     /// Cancelled when the node must stop at once.
     is_ousted: CancellationToken,
-    etcd_version: Option<(u32, u32)>,
+    etcd: Option<Program>,
     _lock: File,
 }
 
@@ -126,8 +126,10 @@ impl RunningAgent {
         let launcher = if state.roster().is_etcd_shared {
             None
         } else {
+            let program = Program::find(&settings.machine.etcd_program).await?;
+            program.check_upgrade(&layout, state.roster().machines.len() > 1)?;
             Some(Launcher {
-                program: Program::find(&settings.machine.etcd_program).await?,
+                program,
                 layout: layout.clone(),
                 machine: machine.clone(),
                 listen: address.ip(),
@@ -144,7 +146,7 @@ impl RunningAgent {
             changing: tokio::sync::Mutex::default(),
             progress: Mutex::default(),
             is_admitting: AtomicBool::new(false),
-            etcd_version: launcher.as_ref().map(|launcher| launcher.program.version),
+            etcd: launcher.as_ref().map(|launcher| launcher.program.clone()),
             layout,
             key,
             machine,
@@ -335,6 +337,7 @@ impl Agent {
             step: (has_files && has_trust).then_some(roster.step),
             is_healthy,
             process: self.process,
+            etcd_version: self.etcd.as_ref().map(|etcd| etcd.version),
         }
     }
 

@@ -27,6 +27,8 @@ pub(crate) struct Layout {
     pub(crate) endpoints: PathBuf,
     /// An admin token that only this node accepts, for commands on the machine.
     pub(crate) local_token: PathBuf,
+    /// The version of etcd that ran last.
+    pub(crate) etcd_version: PathBuf,
     /// The files that settings of the first machine name.
     pub(crate) shared_files: PathBuf,
     pub(crate) etcd: PathBuf,
@@ -48,6 +50,7 @@ impl Layout {
             secret: directory.join("secret"),
             endpoints: directory.join("endpoints"),
             local_token: directory.join("local-token"),
+            etcd_version: directory.join("etcd-version"),
             shared_files: directory.join("files"),
             etcd: data_dir.join("etcd"),
             snapshots: data_dir.join("etcd-snapshots"),

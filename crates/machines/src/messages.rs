@@ -76,6 +76,9 @@ pub(crate) struct Status {
     /// Random for each process. Earlier versions send none.
     #[serde(default)]
     pub(crate) process: u64,
+    /// Major and minor version of its etcd. Earlier versions send none.
+    #[serde(default)]
+    pub(crate) etcd_version: Option<(u32, u32)>,
 }
 
 /// The cluster would admit the machine, which should check that it reaches this one.
@@ -85,6 +88,8 @@ pub(crate) struct Trial {
     pub(crate) is_etcd_shared: bool,
     /// Major and minor version of the etcd that the machine runs.
     pub(crate) etcd_version: Option<(u32, u32)>,
+    #[serde(default)]
+    pub(crate) etcd_patch: Option<u32>,
     /// For the check that this machine's settings fit.
     pub(crate) settings: crate::state::SharedSettings,
 }

@@ -97,22 +97,39 @@ impl Agent {
         }
         let mut clients: Vec<_> = roster.with_role(EtcdRole::Client).collect();
         clients.sort_by_key(|machine| waits.failed.contains(&machine.key));
+        // etcd refuses a member that is older than all its voters.
+        let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
+        let statuses = self.statuses(voters).await;
+        let oldest = statuses
+            .iter()
+            .filter_map(|(_, status)| status.as_ref()?.etcd_version)
+            .min();
+        let mut outcome = Ok(());
         for machine in clients {
-            if self
-                .status_of(machine)
-                .await
-                .is_some_and(|status| status.is_healthy)
+            let Some(status) = self.status_of(machine).await.filter(|it| it.is_healthy) else {
+                continue;
+            };
+            if let Some((major, minor)) =
+                oldest.filter(|it| status.etcd_version.is_some_and(|own| own < *it))
             {
-                let assign = |roster: &mut Roster| {
-                    if roster.lacks_voter() {
-                        roster.change_role(&machine.key, EtcdRole::Client, EtcdRole::Learner);
-                    }
-                    Ok(())
-                };
-                return self.change_roster(assign).await;
+                outcome = Err(Error::conflict(
+                    format!(
+                        "{} cannot become a voter, since its etcd is older than {major}.{minor}",
+                        machine.name
+                    ),
+                    "upgrade etcd there, and restart its node",
+                ));
+                continue;
             }
+            let assign = |roster: &mut Roster| {
+                if roster.lacks_voter() {
+                    roster.change_role(&machine.key, EtcdRole::Client, EtcdRole::Learner);
+                }
+                Ok(())
+            };
+            return self.change_roster(assign).await;
         }
-        Ok(())
+        outcome
     }
 
     async fn give_up_on(&self, learner: &Machine) -> Result<(), Error> {

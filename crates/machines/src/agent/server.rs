@@ -150,7 +150,8 @@ impl Agent {
                 .unwrap_or(&self.machine)
                 .clone(),
             is_etcd_shared: roster.is_etcd_shared,
-            etcd_version: self.etcd_version,
+            etcd_version: self.etcd.as_ref().map(|etcd| etcd.version),
+            etcd_patch: self.etcd.as_ref().map(|etcd| etcd.patch),
             settings: state.membership.settings.clone(),
         })))
     }

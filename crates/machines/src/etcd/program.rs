@@ -8,13 +8,21 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use crate::Error;
+use crate::layout::{self, Layout};
 use crate::link::within;
 use crate::roster::Machine;
 
 const INSTALL: &str = "install it with `apt install etcd-server etcd-client`, `dnf install etcd` or from https://etcd.io; \
                        the service of that package is not needed";
+const INSTALL_LATER: &str = "the package of this distribution is too old: install etcd from https://etcd.io, and name it with \
+                             --set machine.etcd_program=PATH";
+/// Earlier ones may have stored voters as learners, with which 3.6 does not start (<https://etcd.io/docs/latest/upgrades/upgrade_3_6>).
+const LAST_BEFORE_3_6: Version = (3, 5, 26);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// Major, minor and patch.
+pub(crate) type Version = (u32, u32, u32);
 
 /// The program `etcd`.
 #[derive(Debug, Clone)]
@@ -22,6 +30,7 @@ pub(crate) struct Program {
     pub(crate) path: PathBuf,
     /// Major and minor.
     pub(crate) version: (u32, u32),
+    pub(crate) patch: u32,
 }
 
 impl Program {
@@ -37,9 +46,10 @@ impl Program {
         })?;
         let text = String::from_utf8_lossy(&output.stdout);
         match parse_version(&text) {
-            Some(version) if version >= (3, 4) => Ok(Self {
+            Some((major, minor, patch)) if (major, minor) >= (3, 4) => Ok(Self {
                 path: path.to_owned(),
-                version,
+                version: (major, minor),
+                patch,
             }),
             _ => {
                 let line = text.lines().next().unwrap_or_default();
@@ -48,10 +58,37 @@ impl Program {
                         "`{} --version` prints {line:?}, expected etcd 3.4 or later",
                         path.display()
                     ),
-                    INSTALL,
+                    INSTALL_LATER,
                 ))
             }
         }
+    }
+
+    /// Checks that this version can follow that one in a cluster whose members were once learners.
+    pub(crate) fn check_can_follow(&self, (major, minor, patch): Version) -> Result<(), Error> {
+        if self.version < (3, 6) || (major, minor, patch) >= LAST_BEFORE_3_6 {
+            return Ok(());
+        }
+        Err(Error::invalid(
+            format!(
+                "this machine has etcd {}.{}, which may not start with the data of {major}.{minor}.{patch}",
+                self.version.0, self.version.1
+            ),
+            "first run etcd 3.5.26 or a later 3.5 on every voter, from https://etcd.io",
+        ))
+    }
+
+    /// Checks that this version can follow the one that last ran on this machine's data, and records it for the next.
+    pub(crate) fn check_upgrade(&self, layout: &Layout, has_peers: bool) -> Result<(), Error> {
+        let last = layout::read(&layout.etcd_version)?.and_then(|text| parse_version(&text));
+        if let Some(last) = last.filter(|_| has_peers && layout.has_etcd_data()) {
+            self.check_can_follow(last)?;
+        }
+        let ((major, minor), patch) = (self.version, self.patch);
+        layout::write(
+            &layout.etcd_version,
+            &format!("etcd Version: {major}.{minor}.{patch}\n"),
+        )
     }
 
     /// Checks that a member of this version can join one of that version.
@@ -138,10 +175,50 @@ pub(super) fn clear_environment(command: &mut std::process::Command) {
     }
 }
 
-fn parse_version(output: &str) -> Option<(u32, u32)> {
+fn parse_version(output: &str) -> Option<Version> {
     let version = output
         .lines()
         .find_map(|line| line.strip_prefix("etcd Version:"))?;
-    let mut numbers = version.trim().split('.').map(|number| number.parse().ok());
-    Some((numbers.next()??, numbers.next()??))
+    let mut numbers = version
+        .trim()
+        .split(['.', '-', '+'])
+        .map(|number| number.parse().ok());
+    Some((
+        numbers.next()??,
+        numbers.next()??,
+        numbers.next().flatten().unwrap_or(0),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_3_6_follows_only_a_late_3_5_among_several_machines() {
+        let directory = tempfile::tempdir().unwrap();
+        let layout = Layout::new(directory.path());
+        layout::create_directory(&layout.directory).unwrap();
+        layout::create_directory(&layout.etcd.join("member/wal")).unwrap();
+        for (minor, patch, has_peers, is_accepted) in [
+            (5, 16, true, true),
+            (6, 1, true, false),
+            (5, 26, true, true),
+            (6, 1, true, true),
+            (5, 16, true, true),
+            (6, 1, false, true),
+        ] {
+            let program = Program {
+                path: PathBuf::new(),
+                version: (3, minor),
+                patch,
+            };
+            let outcome = program.check_upgrade(&layout, has_peers);
+            assert_eq!(
+                outcome.is_ok(),
+                is_accepted,
+                "3.{minor}.{patch}: {outcome:?}"
+            );
+        }
+    }
 }

@@ -148,9 +148,11 @@ async fn check(draft: &Draft, key: &KeyPair, token: &Token, join: &Join) -> Resu
     joined.take_over(&trial.settings, trial.is_etcd_shared);
     let settings = joined.settings()?;
     if let Some(version) = trial.etcd_version {
-        Program::find(&settings.machine.etcd_program)
-            .await?
-            .check_can_join(version)?;
+        let program = Program::find(&settings.machine.etcd_program).await?;
+        program.check_can_join(version)?;
+        if let Some(patch) = trial.etcd_patch {
+            program.check_can_follow((version.0, version.1, patch))?;
+        }
     }
     Ok(())
 }

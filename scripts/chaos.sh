@@ -2,9 +2,9 @@
 # Kills nodes under load and checks from outside what was promised; see cluster-tests.
 #
 # usage: scripts/chaos.sh [--release] [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N]
-#                         [--seed N] [--report FILE]
+#                         [--life N] [--actions FILE] [--seed N] [--report FILE]
 #
-# Without --minutes, --scenarios and --workflows: 5 minutes, all scenarios and 2,000 workflows.
+# Without a choice: 5 minutes, all scenarios, 2,000 workflows and 3 minutes of life.
 # --release builds with optimisation. --help explains the others.
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
@@ -19,5 +19,5 @@ for argument in "$@"; do
 done
 
 scripts/deps.sh build test
-cargo build --profile "$profile" --package hearth --package cluster-tests --bin hearth --bin chaos --bin workflow
+cargo build --profile "$profile" --package hearth --package cluster-tests --bin hearth --bin chaos --bin shop --bin workflow
 scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/$directory/chaos" "${arguments[@]}"

@@ -14,6 +14,7 @@ pub mod disk;
 pub mod doctor;
 pub mod engine;
 pub mod history;
+pub mod life;
 pub mod load;
 pub mod machines;
 pub mod many;

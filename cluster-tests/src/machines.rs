@@ -4,7 +4,7 @@
 
 use std::io::Write;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,6 +94,12 @@ impl Site {
     /// The directory, which tests can use for files. It is the `TMPDIR` of the nodes.
     pub fn dir(&self) -> &Path {
         self.dir.path()
+    }
+
+    /// Keeps the directory when this is dropped, and returns it.
+    pub fn preserve(&mut self) -> PathBuf {
+        self.dir.disable_cleanup(true);
+        self.dir.path().to_owned()
     }
 
     /// The network.

@@ -12,6 +12,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Stdio};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 use crate::node::Place;
 
 /// A hub with one namespace per node. Deleted when this is dropped.
@@ -100,6 +103,24 @@ impl Network {
             &format!("node{node}"),
             "up",
         ]);
+    }
+
+    /// Sends a signal to all processes in the namespace of a node.
+    ///
+    /// # Panics
+    /// When they cannot be listed.
+    pub fn signal(&self, node: u8, signal: Signal) {
+        let listed = Command::new("ip")
+            .args(["netns", "pids", &self.namespace(node)])
+            .output();
+        let listed = listed.expect("run ip").stdout;
+        for id in String::from_utf8_lossy(&listed)
+            .lines()
+            .filter_map(|id| id.parse().ok())
+        {
+            // It may have ended since.
+            let _ = kill(Pid::from_raw(id), signal);
+        }
     }
 
     /// Cuts the link between two nodes; both still reach all others and the store.

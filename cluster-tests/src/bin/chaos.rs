@@ -1,5 +1,5 @@
 //! Kills nodes for some minutes while clients call, and checks guarantees 1, 2, 4 and 6 from the clients' results. Then runs the
-//! scenarios of `cluster_tests::history`, which check guarantee 3, and that of `cluster_tests::workflows`.
+//! scenarios of `cluster_tests::history`, which check guarantee 3, and those of `cluster_tests::workflows` and `cluster_tests::life`.
 //!
 //! The seed determines the faults, their nodes and their times, but not how the machine schedules processes.
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use cluster_tests::chaos::{Outage, Report, Rng, WarmWindow};
 use cluster_tests::history::{self, Ledger, Scenario, Size, scenario};
+use cluster_tests::life::{self, Plan};
 use cluster_tests::workflows;
 use cluster_tests::{Load, Node, NodeOptions, Record, Sandbox, Targets, example, outage};
 use futures_util::future::join_all;
@@ -20,7 +21,8 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N] [--seed N] [--report FILE]
+const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N] [--life N] [--seed N] [--report FILE]
+chaos --actions FILE
 chaos --judge FILE
 
 --minutes N    starts four nodes on one etcd, kills them for N minutes under load, and reports.
@@ -36,10 +38,14 @@ chaos --judge FILE
 --workflows N  runs N workflows while nodes and etcd's leader are killed,
                paused and cut off, and reports whether each has the right
                result and repeated no acknowledged step. Needs root.
+--life N       runs an application on three machines for N minutes, while users deploy, operators
+               drain, remove and restore, and machines are killed, paused, cut off or get a wrong
+               clock. Needs root.
+--actions FILE runs that scenario with these actions, as a failed run prints them.
 --seed N       repeats the decisions of an earlier run.
 --judge FILE   evaluates the record of an earlier run, and starts nothing.
 
-Without options it runs 5 minutes, all scenarios and 2,000 workflows.
+Without options it runs 5 minutes, all scenarios, 2,000 workflows and 3 minutes of life.
 Exits with 1 if a guarantee was broken.
 ";
 
@@ -51,6 +57,9 @@ const EVENTS_MAX: usize = 10_000_000;
 
 /// The most workflows of a run, all of which the store keeps.
 const WORKFLOWS_MAX: usize = 10_000;
+
+/// The work that must still wait at the end of the scenario `life` does so for an hour.
+const LIFE_MINUTES_MAX: usize = 30;
 
 /// The most scenarios at a time. Each has three nodes and a store.
 const PARALLEL_MAX: usize = 16;
@@ -83,6 +92,7 @@ struct Options {
     events: Option<usize>,
     parallel: usize,
     workflows: Option<usize>,
+    life: Option<Plan>,
     report: PathBuf,
     record: Option<PathBuf>,
     seed: u64,
@@ -135,6 +145,13 @@ async fn main() -> anyhow::Result<ExitCode> {
         let outcome = Box::pin(workflows::scenario::run(program, count, seed)).await;
         print(&outcome.to_string());
         all_promises_held &= outcome.findings.broken.is_empty();
+    }
+    if let Some(plan) = options.life {
+        print(&format!("life, seed {seed}\n"));
+        let programs = std::env::current_exe()?.with_file_name("");
+        let outcome = Box::pin(life::run(plan, &programs)).await;
+        print(&outcome.to_string());
+        all_promises_held &= outcome.is_ok();
     }
     Ok(if all_promises_held {
         ExitCode::SUCCESS
@@ -515,7 +532,7 @@ fn arguments() -> anyhow::Result<Option<Options>> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
     let (mut minutes, mut scenarios, mut seed) = (None, None, now.as_secs());
     let (mut record, mut events, mut parallel) = (None, None, 1);
-    let mut workflows = None;
+    let (mut workflows, mut life_minutes, mut life) = (None, None, None);
     let mut report = PathBuf::from("target/chaos/chaos.md");
     let mut arguments = std::env::args().skip(1);
     while let Some(flag) = arguments.next() {
@@ -535,6 +552,15 @@ fn arguments() -> anyhow::Result<Option<Options>> {
             "--events" => events = Some(count(&flag, &value, EVENTS_MAX)?),
             "--parallel" => parallel = count(&flag, &value, PARALLEL_MAX)?,
             "--workflows" => workflows = Some(count(&flag, &value, WORKFLOWS_MAX)?),
+            "--life" => life_minutes = Some(count(&flag, &value, LIFE_MINUTES_MAX)?),
+            "--actions" => {
+                let text = std::fs::read_to_string(&value)
+                    .with_context(|| format!("--actions {value}"))?;
+                life = Some(
+                    text.parse()
+                        .map_err(|why| anyhow::anyhow!("--actions {value}: {why}"))?,
+                );
+            }
             "--report" => {
                 report = PathBuf::from(&value);
                 let is_markdown = report.extension().is_some_and(|it| it == "md");
@@ -548,7 +574,14 @@ fn arguments() -> anyhow::Result<Option<Options>> {
             _ => bail!("unknown flag {flag}\n{USAGE}"),
         }
     }
-    if minutes.is_none() && scenarios.is_none() && record.is_none() && workflows.is_none() {
+    let has_life = life.is_some() || life_minutes.is_some();
+    if minutes.is_none()
+        && scenarios.is_none()
+        && record.is_none()
+        && workflows.is_none()
+        && !has_life
+    {
+        life_minutes = Some(3);
         workflows = Some(workflows::scenario::WORKFLOWS);
         (minutes, scenarios) = (Some(5), Some(scenario::ALL.to_vec()));
     }
@@ -560,6 +593,12 @@ fn arguments() -> anyhow::Result<Option<Options>> {
         events,
         parallel,
         workflows,
+        life: life.or_else(|| {
+            Some(Plan::draw(
+                seed,
+                Duration::from_secs(life_minutes? as u64 * 60),
+            ))
+        }),
         report,
         record,
         seed,

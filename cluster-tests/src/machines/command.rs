@@ -48,6 +48,13 @@ impl Outcome {
         &self.output
     }
 
+    /// Its exit code, and the end of its standard error in one line.
+    pub fn summary(&self) -> String {
+        let mut last: Vec<_> = self.errors.lines().rev().take(3).collect();
+        last.reverse();
+        format!("exit code {:?}: {}", self.code, last.join(" | "))
+    }
+
     /// Whether it exited with 0.
     pub fn is_ok(&self) -> bool {
         self.code == Some(0)

@@ -189,6 +189,13 @@ impl Machine {
         Outcome::of(command, Stdio::null()).await
     }
 
+    /// Runs `hearth` in a directory for this machine's node, without an address or a token.
+    pub async fn hearth_in(&self, dir: &Path, words: &[&str]) -> Outcome {
+        let mut command = self.hearth_for_node();
+        command.current_dir(dir).args(words);
+        Outcome::of(command, Stdio::null()).await
+    }
+
     /// Runs `hearth doctor` for this machine's node, without an address or a token.
     ///
     /// # Panics

@@ -22,6 +22,7 @@ mod history;
 mod inner;
 mod inside;
 mod lambda_runtime;
+mod life;
 mod machines;
 mod misbehaving;
 mod new;

@@ -1,0 +1,224 @@
+//! The scenario `life`: an application on three managed machines with auth, while users, operators and faults act at once.
+//!
+//! `plan` draws the actions from a seed, `actions` does them, and `clients` keeps the application busy. Both write a `History`, which
+//! `checks` compares with the promises.
+
+mod actions;
+mod application;
+mod checks;
+mod clients;
+mod plan;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::clock::Clock;
+use crate::machines::{Machine, Site, wait_healthy};
+use crate::process::with_environment;
+use application::Application;
+use checks::{Check, History, KNOWN_FAILURES};
+pub use plan::Plan;
+
+/// How long the cluster may take after the last repair to end its work, and to pass `hearth doctor`.
+const SETTLED: Duration = Duration::from_secs(90);
+/// How long an instance may outlast its release or its node.
+const STOPPED: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The violations of each check that the report shows.
+const DETAILS_MAX: usize = 5;
+
+/// One run.
+#[derive(Debug)]
+struct Life {
+    machines: [Machine; 3],
+    clocks: [Clock; 3],
+    application: Application,
+    history: Mutex<History>,
+    locks: actions::Locks,
+    site: Site,
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Outcome {
+    plan: Plan,
+    summary: String,
+    broken: Vec<(Check, String)>,
+    /// The directory with all logs, after a failure.
+    kept: Option<PathBuf>,
+}
+
+/// Runs a plan. `programs` is the directory of the programs `shop` and `workflow`.
+///
+/// # Panics
+/// Without root, or when the cluster or the first release cannot be set up.
+pub async fn run(plan: Plan, programs: &Path) -> Outcome {
+    let life = Arc::new(Box::pin(Life::start(programs)).await);
+    let (tasks, stop, begun) = (TaskTracker::new(), CancellationToken::new(), Instant::now());
+    let clients = tasks.spawn(Box::pin(Arc::clone(&life).run_clients(stop.clone())));
+    let steps = plan.steps().iter().map(|&step| {
+        let life = Arc::clone(&life);
+        let task = tasks.spawn(async move {
+            sleep_until(begun + step.at).await;
+            Box::pin(life.act(step)).await;
+        });
+        async move { task.await.map_err(|error| format!("{step}: {error}")) }
+    });
+    let mut outcomes = join_all(steps).await;
+    stop.cancel();
+    outcomes.push(clients.await.map_err(|error| format!("clients: {error}")));
+    let finish = tasks.spawn(Box::pin(Arc::clone(&life).finish()));
+    outcomes.push(
+        finish
+            .await
+            .map_err(|error| format!("after the last repair: {error}")),
+    );
+
+    let mut life = Arc::into_inner(life).expect("all tasks have ended");
+    let history = life.history.get_mut();
+    let mut broken = history.evaluate(&life.application.read_record());
+    broken.extend(
+        outcomes
+            .into_iter()
+            .filter_map(Result::err)
+            .map(|what| (Check::ActionEnds, what)),
+    );
+    let mut outcome = Outcome {
+        plan,
+        summary: history.summary(),
+        broken,
+        kept: None,
+    };
+    if !outcome.is_ok() {
+        let dir = life.site.preserve();
+        std::fs::write(dir.join("actions"), outcome.plan.to_string()).expect("write the actions");
+        std::fs::write(dir.join("history"), format!("{history:#?}")).expect("write the history");
+        outcome.kept = Some(dir);
+    }
+    outcome
+}
+
+impl Life {
+    async fn start(programs: &Path) -> Self {
+        let site = Site::namespaces(3);
+        let machines: [Machine; 3] = site.machines();
+        let clocks = machines.each_ref().map(|machine| {
+            let clock = Clock::new(site.dir().join(format!("{}-clock", machine.name())));
+            machine.set_env(clock.env());
+            clock
+        });
+        let [first, second, third] = &machines;
+        let token = first.init(&[]).await;
+        first.start().await;
+        tokio::join!(second.join(&token), third.join(&token));
+        wait_healthy(&machines.each_ref()).await;
+        let application = Application::create(site.dir(), programs);
+        let life = Self {
+            machines,
+            clocks,
+            application,
+            history: Mutex::default(),
+            locks: actions::Locks::default(),
+            site,
+        };
+        life.set_up_application().await;
+        life
+    }
+
+    /// Lets the work end, and looks for what is left over.
+    async fn finish(self: Arc<Self>) {
+        wait_healthy(&self.machines.each_ref()).await;
+        self.read_ends().await;
+        self.expect(Check::DoctorIsClean, SETTLED, || async {
+            let mut findings = self.machines[0].doctor().await.findings;
+            // It depends on the machine of the test.
+            findings.retain(|finding| finding.check != "disk");
+            findings.first().map(|finding| format!("{finding:?}"))
+        })
+        .await;
+        let live = self.visit(&self.machines[0]).await.unwrap_or_default();
+        self.expect(Check::OldReleaseStops, STOPPED, || async {
+            let mut old = self
+                .application
+                .releases()
+                .into_iter()
+                .filter(|it| !live.starts_with(&format!("{it} ")));
+            old.find(|release| self.application.is_running(release))
+        })
+        .await;
+        self.history.lock().ended_ms = now_ms();
+        self.machines.iter().for_each(Machine::kill9);
+        let dir = self.site.dir().display().to_string();
+        self.expect(Check::NothingIsLeft, STOPPED, || async {
+            with_environment(&dir).pop()
+        })
+        .await;
+    }
+
+    /// Notes a violation if `find_fault` still finds one after `bound`.
+    async fn expect<F>(&self, check: Check, bound: Duration, mut find_fault: impl FnMut() -> F)
+    where
+        F: Future<Output = Option<String>>,
+    {
+        let deadline = Instant::now() + bound;
+        while let Some(fault) = find_fault().await {
+            if Instant::now() >= deadline {
+                return self.history.lock().broken.push((check, fault));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl Outcome {
+    /// Whether all checks passed, except the known failures.
+    pub fn is_ok(&self) -> bool {
+        self.broken
+            .iter()
+            .all(|(check, _)| KNOWN_FAILURES.contains(check))
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} actions; {}", self.plan.steps().len(), self.summary)?;
+        for (check, promise) in checks::PROMISES {
+            let violations: Vec<_> = self.broken.iter().filter(|it| it.0 == check).collect();
+            let verdict = match (violations.len(), KNOWN_FAILURES.contains(&check)) {
+                (0, false) => "held".to_owned(),
+                (count, true) => format!("known failure, {count} violations"),
+                (count, false) => format!("BROKEN, {count} violations"),
+            };
+            writeln!(f, "{promise}: {verdict}")?;
+            for (_, what) in violations.iter().take(DETAILS_MAX) {
+                writeln!(f, "    {what:.400}")?;
+            }
+        }
+        if let Some(dir) = &self.kept {
+            let dir = dir.display();
+            writeln!(
+                f,
+                "the actions, as second, action, machine and seconds:\n{}",
+                self.plan
+            )?;
+            writeln!(
+                f,
+                "all logs are kept in {dir}; delete lines of {dir}/actions, and replay it with --actions"
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// The true time, which the application writes too.
+fn now_ms() -> u64 {
+    protocol::time::unix_ms(SystemTime::now())
+}

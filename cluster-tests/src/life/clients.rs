@@ -1,0 +1,155 @@
+//! The load: visitors, jobs and workflows through all machines in turn.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::application::DOMAIN;
+use super::checks::{Check, Visit, Work};
+use super::{Life, POLL_INTERVAL, SETTLED, now_ms};
+use crate::api::send;
+use crate::machines::{Machine, WAIT_MAX};
+
+const VISIT_INTERVAL: Duration = Duration::from_millis(400);
+const JOB_INTERVAL: Duration = Duration::from_secs(1);
+const WORKFLOW_INTERVAL: Duration = Duration::from_secs(3);
+/// Longer than any pause.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Longer than any run, and shorter than the error of a wrong clock.
+pub(super) const LONG_WAIT_SECONDS: u32 = 3600;
+
+pub(super) fn job(name: &str, delay_seconds: u32) -> Value {
+    json!({"function_name": "worker:live", "payload": {"job": name}, "delay_seconds": delay_seconds})
+}
+
+pub(super) fn workflow(wait_seconds: u32) -> Value {
+    let shape = json!({"steps": 2, "waitAfter": 1, "waitSeconds": wait_seconds});
+    json!({"function_name": "checkout:live", "payload": shape})
+}
+
+impl Life {
+    pub(super) async fn run_clients(self: Arc<Self>, stop: CancellationToken) {
+        let (life, stop) = (&*self, &stop);
+        let clients = (0..self.machines.len()).map(|machine| async move {
+            let visits = async {
+                while !stop.is_cancelled() {
+                    let begun_ms = now_ms();
+                    let page = life.visit(&life.machines[machine]).await;
+                    life.history.lock().visits.push(Visit {
+                        machine,
+                        span: begun_ms..now_ms(),
+                        page,
+                    });
+                    sleep(VISIT_INTERVAL).await;
+                }
+            };
+            let submit = |kind: &'static str, interval: Duration| async move {
+                for number in (0..).take_while(|_| !stop.is_cancelled()) {
+                    let name = format!("{kind}-{machine}-{number}");
+                    let body = if kind == "job" {
+                        job(&name, 0)
+                    } else {
+                        workflow(2)
+                    };
+                    life.submit(machine, &name, body, "succeeded").await;
+                    sleep(interval * 3).await;
+                }
+            };
+            tokio::join!(
+                visits,
+                submit("job", JOB_INTERVAL),
+                submit("workflow", WORKFLOW_INTERVAL)
+            );
+        });
+        join_all(clients).await;
+    }
+
+    /// The page of the application, or why there is none.
+    pub(super) async fn visit(&self, machine: &Machine) -> Result<String, String> {
+        let node = machine.node();
+        let request = node
+            .client()
+            .get(node.events_url("/"))
+            .header("host", DOMAIN);
+        match send(request.timeout(REQUEST_TIMEOUT)).await {
+            Ok(answer) if answer.is_ok() => Ok(answer.body),
+            Ok(answer) => Err(format!("{} {}", answer.status, answer.body)),
+            Err(lost) => Err(lost.what),
+        }
+    }
+
+    /// Repeats a request with one key, from this machine on, until it is accepted. Returns the execution's path.
+    pub(super) async fn submit(
+        &self,
+        first: usize,
+        name: &str,
+        mut body: Value,
+        expected: &'static str,
+    ) -> Option<String> {
+        body["async"] = json!(true);
+        let (deadline, mut turn) = (Instant::now() + WAIT_MAX, first);
+        loop {
+            let node = self.machines[turn % self.machines.len()].node();
+            let request = node.request(Method::POST, &node.functions_url("/invoke"));
+            let request = request
+                .header("idempotency-key", name)
+                .timeout(REQUEST_TIMEOUT);
+            let answer = send(request.json(&body)).await;
+            match &answer {
+                Ok(answer) if answer.status == 202 => {
+                    let path = format!(
+                        "/v1/spaces/default/executions/{}",
+                        answer.json()["execution"].as_str()?
+                    );
+                    self.history.lock().work.push(Work {
+                        name: name.to_owned(),
+                        path: path.clone(),
+                        accepted_ms: now_ms(),
+                        expected,
+                        status: String::new(),
+                    });
+                    return Some(path);
+                }
+                Ok(answer) if answer.status < 500 && answer.status != 429 => {}
+                _ if Instant::now() >= deadline => {}
+                _ => {
+                    turn += 1;
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+            }
+            let refusal = format!("{name} through {}: {answer:?}", node.name());
+            self.history
+                .lock()
+                .broken
+                .push((Check::WorkIsAccepted, refusal));
+            return None;
+        }
+    }
+
+    /// Reads the status of all work, until each has the expected one or has ended.
+    pub(super) async fn read_ends(&self) {
+        let (node, deadline) = (self.machines[0].node(), Instant::now() + SETTLED);
+        let mut all = std::mem::take(&mut self.history.lock().work);
+        for work in &mut all {
+            loop {
+                let answer = node.config(Method::GET, &work.path, None).await;
+                let execution = answer.json();
+                let status = execution["status"].as_str().unwrap_or("missing");
+                let is_open =
+                    answer.status >= 500 || ["accepted", "queued", "running"].contains(&status);
+                if status == work.expected || !is_open || Instant::now() >= deadline {
+                    work.status = format!("{status} {}", execution["error"]);
+                    break;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        self.history.lock().work = all;
+    }
+}

@@ -1,0 +1,170 @@
+//! The actions of a run: drawn from a seed, or read from the text that a failed run has printed.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::chaos::Rng;
+
+/// What a user, an operator or a fault does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Deploy,
+    DeployBroken,
+    /// Deploys with a function more or less.
+    DeployReshaped,
+    Rollback,
+    Secret,
+    SecretBroken,
+    Cancel,
+    Backlog,
+    Drain,
+    /// Removes a machine, and joins it again.
+    Replace,
+    Rotate,
+    Backup,
+    Restore,
+    Kill,
+    Pause,
+    Cut,
+    ClockAhead,
+    ClockBehind,
+}
+
+/// Each action with its name and its weight.
+const ACTIONS: [(Action, &str, usize); 18] = [
+    (Action::Deploy, "deploy", 3),
+    (Action::DeployBroken, "deploy-broken", 1),
+    (Action::DeployReshaped, "deploy-reshaped", 2),
+    (Action::Rollback, "rollback", 2),
+    (Action::Secret, "secret", 2),
+    (Action::SecretBroken, "secret-broken", 1),
+    (Action::Cancel, "cancel", 2),
+    (Action::Backlog, "backlog", 2),
+    (Action::Drain, "drain", 2),
+    (Action::Replace, "replace", 1),
+    (Action::Rotate, "rotate", 1),
+    (Action::Backup, "backup", 1),
+    (Action::Restore, "restore", 1),
+    (Action::Kill, "kill", 2),
+    (Action::Pause, "pause", 4),
+    (Action::Cut, "cut", 1),
+    (Action::ClockAhead, "clock-ahead", 2),
+    (Action::ClockBehind, "clock-behind", 1),
+];
+
+/// The clients keep the authority that they began with, which accepts only a few successors.
+const NEW_AUTHORITIES_MAX: usize = 3;
+const GAPS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(9));
+const LENGTHS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+/// One action. It begins later if another one of its kind is not over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Step {
+    pub(super) at: Duration,
+    pub(super) action: Action,
+    /// The index of the machine that it hits, or whose command line it uses.
+    pub(super) machine: usize,
+    /// How long a fault lasts.
+    pub(super) length: Duration,
+}
+
+/// The actions of a run. As text, each is a line such as `12.5 kill n2 4.0`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan(Vec<Step>);
+
+impl Plan {
+    /// Draws actions for this time.
+    pub fn draw(seed: u64, length: Duration) -> Self {
+        let weighted = ACTIONS
+            .iter()
+            .flat_map(|&(action, _, weight)| vec![action; weight]);
+        let weighted: Vec<_> = weighted.collect();
+        let (mut rng, mut steps, mut at) = (Rng::new(seed), Vec::<Step>::new(), GAPS.0);
+        while at < length {
+            let action = weighted[rng.below(weighted.len())];
+            let earlier = steps.iter().filter(|step| step.action.replaces_authority());
+            if action.replaces_authority() && earlier.count() >= NEW_AUTHORITIES_MAX {
+                continue;
+            }
+            steps.push(Step {
+                at,
+                action,
+                machine: rng.below(3),
+                length: rng.between(LENGTHS.0, LENGTHS.1),
+            });
+            at += rng.between(GAPS.0, GAPS.1);
+        }
+        Self(steps)
+    }
+
+    pub(super) fn steps(&self) -> &[Step] {
+        &self.0
+    }
+}
+
+impl Action {
+    fn replaces_authority(self) -> bool {
+        matches!(self, Self::Replace | Self::Rotate | Self::Restore)
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = ACTIONS
+            .iter()
+            .find(|it| it.0 == self.action)
+            .map_or("", |it| it.1);
+        let (at, length) = (self.at.as_secs_f64(), self.length.as_secs_f64());
+        write!(f, "{at:.3} {name} n{} {length:.3}", self.machine + 1)
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|step| writeln!(f, "{step}"))
+    }
+}
+
+impl FromStr for Plan {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let lines = (1..)
+            .zip(text.lines())
+            .filter(|(_, line)| !line.trim().is_empty());
+        let steps = lines.map(|(number, line): (usize, &str)| {
+            let names = || ACTIONS.map(|it| it.1).join(", ");
+            parse_step(line).ok_or_else(|| {
+                format!("line {number} is {line:?}, expected one like \"12.5 kill n2 4.0\", with n1 to n3 and one of {}", names())
+            })
+        });
+        steps.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+fn parse_step(line: &str) -> Option<Step> {
+    let seconds = |text: &str| humantime::parse_duration(&format!("{text}s")).ok();
+    let [at, name, machine, length] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    Some(Step {
+        at: seconds(at)?,
+        action: ACTIONS.iter().find(|it| it.1 == name)?.0,
+        machine: ["n1", "n2", "n3"].iter().position(|it| *it == machine)?,
+        length: seconds(length)?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printed_plan_is_read_back_and_a_wrong_line_is_named() {
+        let plan = Plan::draw(7, Duration::from_secs(600));
+        assert_eq!(plan.to_string().parse(), Ok(plan));
+        let error = "1 kill n1 2\n\n3 kill n4 2".parse::<Plan>().unwrap_err();
+        assert!(error.starts_with("line 3 is \"3 kill n4 2\""), "{error}");
+    }
+}

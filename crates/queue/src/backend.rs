@@ -327,6 +327,11 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
         None
     }
 
+    /// Why the stream of NATS has refused deliveries for lack of room in the last minutes, if it has. Cheap.
+    fn recent_overflow(&self) -> Option<String> {
+        None
+    }
+
     /// How many deliveries of a space wait on this node. Cheap.
     fn waiting_of(&self, space: &Space) -> usize;
 

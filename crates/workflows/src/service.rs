@@ -34,6 +34,7 @@ mod start;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 mod usage;
 
 pub use deliver::Call;
@@ -76,6 +77,7 @@ pub struct Workflows {
     cache: Cache,
     usage: Usage,
     failures: Failures,
+    unreadable: unreadable::Unreadable,
     checkpoints: Counter,
 }
 
@@ -89,6 +91,7 @@ impl Workflows {
             cache: Cache::new(args.settings.cache_max.as_u64()),
             usage: Usage::new(args.bytes_max),
             failures: Failures::default(),
+            unreadable: unreadable::Unreadable::default(),
             checkpoints: metrics::counter!("hearth_workflow_checkpoints_total"),
             args,
         }
@@ -102,6 +105,11 @@ impl Workflows {
     /// The spaces whose workflows use more than this part of their share of `workflows.bytes_max`, in no order.
     pub fn spaces_above(&self, percent: u64) -> Vec<Space> {
         self.usage.spaces_above(percent)
+    }
+
+    /// Some of the workflows whose history this node has recently failed to read, since no live node has an archive of it.
+    pub fn lacking_archives(&self) -> Vec<(Space, ExecutionId)> {
+        self.unreadable.list()
     }
 
     /// How many workflows of each function this node has ended as failed or timed out in the last hour.

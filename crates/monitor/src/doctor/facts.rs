@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use config::Settings;
 use config::etcd::MemberHealth;
-use protocol::Space;
 use protocol::certificate::CertificateStatus;
+use protocol::{ExecutionId, Space};
 use serde::Deserialize;
 use support::Disk;
 
@@ -44,6 +44,10 @@ pub(super) struct Facts<'a> {
     pub(super) lacks_secret: bool,
     pub(super) backup: Backup,
     pub(super) workflow_quota: WorkflowQuota,
+    /// The workflows whose history this node could not read.
+    pub(super) lacking_archives: Vec<(Space, ExecutionId)>,
+    /// Why the stream of NATS has recently refused events.
+    pub(super) queue_overflow: Option<String>,
 }
 
 /// The spaces whose workflows lack room in the store.

@@ -146,6 +146,11 @@ impl Doctor {
             lacks_secret: args.vault.lacks_secret(),
             backup,
             workflow_quota: workflow_quota(emitter),
+            lacking_archives: emitter
+                .workflows()
+                .map(|it| it.lacking_archives())
+                .unwrap_or_default(),
+            queue_overflow: emitter.queue().recent_overflow(),
         }
     }
 

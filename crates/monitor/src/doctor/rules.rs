@@ -32,9 +32,11 @@ pub const CHECKS: &[&str] = &[
     "firewall",
     "nodes",
     "ports",
+    "queue",
     "settings",
     "sign_up",
     "versions",
+    "workflow_archives",
     "workflow_quota",
 ];
 
@@ -59,9 +61,11 @@ const RULES: [Rule; CHECKS.len()] = [
     machine::firewall,
     peers::nodes,
     peers::ports,
+    store::queue,
     peers::settings,
     machine::sign_up,
     peers::versions,
+    workflows::archives,
     workflows::quota,
 ];
 

@@ -432,6 +432,10 @@ impl Queue for JetStreamQueue {
         shared.reserve.problem().or(setup_error).or(silence)
     }
 
+    fn recent_overflow(&self) -> Option<String> {
+        self.shared.reserve.recent_overflow()
+    }
+
     fn backlogs(&self) -> Vec<Backlog> {
         self.shared.held.lock().lease_table.backlogs()
     }

@@ -171,17 +171,20 @@ impl Workflows {
             }
             for entry in &page {
                 (number, checksum) = (number + 1, extend_checksum(checksum, &entry.value));
-                events.extend(self.decode(&head.space, entry).await?);
+                events.extend(self.decode(head, entry).await?);
             }
         }
         Ok(((number, checksum) == (head.log.entries, head.log.checksum)).then_some(events))
     }
 
-    async fn decode(&self, space: &Space, entry: &Entry) -> Result<Vec<Event>, Error> {
+    async fn decode(&self, head: &Head, entry: &Entry) -> Result<Vec<Event>, Error> {
         let mut decoded = rmp_serde::from_slice(&entry.value);
         if let (Ok(LogEntry::Archive(archive)), Some(packages)) = (&decoded, &self.args.packages) {
-            decoded =
-                rmp_serde::from_slice(&Box::pin(packages.read_content(space, *archive)).await?);
+            let content = Box::pin(packages.read_content(&head.space, *archive)).await;
+            let is_unavailable = matches!(content, Err(blob_store::Error::Unavailable(_)));
+            self.unreadable
+                .record(&head.space, head.id, is_unavailable && !head.is_settled());
+            decoded = rmp_serde::from_slice(&content?);
         }
         match decoded {
             Ok(LogEntry::Events(events)) => Ok(events),

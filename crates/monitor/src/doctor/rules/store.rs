@@ -1,4 +1,4 @@
-//! The rules about the store and its backups.
+//! The rules about the store, its backups and the queue.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -174,6 +174,14 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
     };
     let text = format!("etcd uses {percent}% or more of its quota of {quota}");
     Some(vec![Problem::new(severity, text, remedy)])
+}
+
+pub(super) fn queue(facts: &Facts<'_>) -> Outcome {
+    let problem = facts.queue_overflow.as_ref().map(|why| {
+        let remedy = "the console's overview shows the functions with a backlog: repair them, or raise the two limits on all nodes and give NATS that room";
+        Problem::new(Error, format!("events and jobs were refused in the last minutes: {why}"), remedy)
+    });
+    Some(Vec::from_iter(problem))
 }
 
 pub(super) fn cluster_secret(facts: &Facts<'_>) -> Outcome {

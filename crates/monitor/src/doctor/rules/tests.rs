@@ -110,6 +110,8 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         lacks_secret: false,
         backup: backup_status(&NOW_MS.to_string(), "null"),
         workflow_quota: WorkflowQuota::default(),
+        lacking_archives: Vec::new(),
+        queue_overflow: None,
     }
 }
 
@@ -174,8 +176,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         backup: Backup::Unscheduled,
         ..healthy(&settings)
     };
-    let expected =
-        "client_tls cluster_secret disk drains firewall nodes sign_up versions workflow_quota";
+    let expected = "client_tls cluster_secret disk drains firewall nodes queue settings sign_up versions workflow_archives workflow_quota";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 
@@ -230,6 +231,16 @@ fn setting_that_must_agree_is_named_with_its_values() {
         "warning settings -",
         "lambda.region must be the same on all nodes, but is \"eu-west-9\" on c; ",
     );
+}
+
+#[test]
+fn full_stream_and_lost_archive_are_errors_with_a_remedy() {
+    let fill = |facts: &mut Facts<'_>| facts.queue_overflow = Some("stream X is full".to_owned());
+    check(&by_hand(), fill, "error queue -", "stream X is full");
+    let id = protocol::ExecutionId::at(support::clock::now());
+    let lose = |facts: &mut Facts<'_>| facts.lacking_archives.push(("shop".parse().unwrap(), id));
+    let command = format!("hearth execution cancel {id} --space shop");
+    check(&by_hand(), lose, "error workflow_archives -", &command);
 }
 
 #[test]

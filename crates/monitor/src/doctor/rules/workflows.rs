@@ -1,4 +1,4 @@
-//! The rule about the room that workflows have in the store.
+//! The rules about workflows: their room in the store, and their archives.
 
 use protocol::api::Severity::{Error, Warning};
 
@@ -22,6 +22,17 @@ pub(super) fn quota(facts: &Facts<'_>) -> Outcome {
         let percent = WorkflowQuota::WARNING_PERCENT;
         let text = format!("the workflows of space {space} use over {percent}% of its share of the store");
         Problem::new(Warning, text, remedy)
+    });
+    Some(problems.collect())
+}
+
+pub(super) fn archives(facts: &Facts<'_>) -> Outcome {
+    let problems = facts.lacking_archives.iter().map(|(space, id)| {
+        let text = format!("workflow {id} of space {space} cannot go on, since no live node has a large checkpoint of it");
+        let remedy = format!(
+            "start the nodes that are down. If their disks are lost, end it with `hearth execution cancel {id} --space {space}`"
+        );
+        Problem::new(Error, text, remedy)
     });
     Some(problems.collect())
 }

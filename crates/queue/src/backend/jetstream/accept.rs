@@ -224,11 +224,13 @@ impl Shared {
 
     /// The error for a new record that the stream has no room for.
     pub(super) fn full(&self, why: &dyn std::fmt::Display) -> Error {
-        Error::Full(Bound::Storage(format!(
+        let why = format!(
             "stream {} of {} is full (queue.jetstream.len_max, queue.jetstream.bytes_max): {why}",
             self.names.held,
             self.api.servers()
-        )))
+        );
+        self.reserve.note_overflow(why.clone());
+        Error::Full(Bound::Storage(why))
     }
 
     fn busy(&self) -> Error {

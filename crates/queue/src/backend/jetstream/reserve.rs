@@ -8,6 +8,7 @@
 //! of the bytes free, and workflows use half of that.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -33,6 +34,9 @@ const WORKFLOW_RESERVE_MIN: Size = Size {
     bytes: RESERVE_RECORDS / 2 * HEAD_BYTES as u64,
 };
 
+/// For how long a refusal is reported. Longer than the interval of the checks.
+const OVERFLOW_REPORTED: Duration = Duration::from_secs(120);
+
 const NO_ANSWER: &str = "NATS did not report in time whether its stream has room";
 
 /// What NATS stores of a record besides its body, in bytes, approximately.
@@ -49,6 +53,8 @@ pub(super) struct Reserve {
     checked: tokio::sync::Mutex<Option<(Instant, bool)>>,
     /// Why the last replacement was refused although the stream was full.
     refusal: Mutex<Option<String>>,
+    /// When and why a new record was last refused.
+    overflow: Mutex<Option<(Instant, String)>>,
 }
 
 /// A number of records, and their bytes.
@@ -71,6 +77,16 @@ impl Reserve {
         self.bytes_left
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .is_ok()
+    }
+
+    pub(super) fn note_overflow(&self, why: String) {
+        *self.overflow.lock() = Some((Instant::now(), why));
+    }
+
+    pub(super) fn recent_overflow(&self) -> Option<String> {
+        let last = self.overflow.lock().clone();
+        let recent = last.filter(|(at, _)| at.elapsed() < OVERFLOW_REPORTED);
+        self.problem().or_else(|| recent.map(|(_, why)| why))
     }
 
     /// Why records cannot be replaced.

@@ -172,6 +172,7 @@ async fn events_beyond_the_stream_limit_are_refused() {
     let Err(Error::Full(Bound::Storage(why))) = refused else {
         panic!("{refused:?}");
     };
+    assert_eq!(queue.recent_overflow().as_ref(), Some(&why));
     assert!(
         why.contains("queue.jetstream.len_max") && why.contains("hearth-c-held"),
         "{why}"

@@ -128,7 +128,8 @@ async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
         },
         false => None,
     };
-    let code = Box::pin(serve(settings, agent.as_ref(), &telemetry, &mut signals)).await;
+    let node = Node::new(settings).with_settings_file(file.map(Path::to_owned));
+    let code = Box::pin(serve(node, agent.as_ref(), &telemetry, &mut signals)).await;
     // Last, since the drain needs etcd.
     if let Some(agent) = agent {
         agent.stop().await;
@@ -139,12 +140,11 @@ async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
 
 /// Runs the node until a signal, a failure or the removal of its machine.
 async fn serve(
-    settings: Settings,
+    mut node: Node,
     agent: Option<&RunningAgent>,
     telemetry: &Telemetry,
     signals: &mut Signals,
 ) -> ExitCode {
-    let mut node = Node::new(settings);
     if let Some(agent) = agent {
         node = node.with_agent(agent.agent());
     }

@@ -129,6 +129,7 @@ pub struct Node {
     settings: Arc<Settings>,
     store: Option<Arc<dyn Store>>,
     default_engine: Option<String>,
+    settings_file: Option<PathBuf>,
     agent: Option<Arc<machines::Agent>>,
 }
 
@@ -160,6 +161,7 @@ impl Node {
             settings: Arc::new(settings),
             store: None,
             default_engine: None,
+            settings_file: None,
             agent: None,
         }
     }
@@ -168,6 +170,13 @@ impl Node {
     #[must_use]
     pub fn with_store(mut self, store: Arc<dyn Store>) -> Self {
         self.store = Some(store);
+        self
+    }
+
+    /// Names the file with the settings, for the backups of a single node.
+    #[must_use]
+    pub fn with_settings_file(mut self, file: Option<PathBuf>) -> Self {
+        self.settings_file = file;
         self
     }
 

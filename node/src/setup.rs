@@ -4,9 +4,12 @@ use std::path::Path;
 use std::pin::Pin;
 
 use cli::{MachineArgs, SetupCommand, SetupError};
+use config::Settings;
 use machines::Error;
-use machines::setup::{self, Init, Recover, Recovery, Restored, Target};
+use machines::setup::{self, Init, NodeRestore, Recover, Recovery, Restored, Target};
 use protocol::api::MachineSetup;
+
+use crate::wire::backups;
 
 /// Sets up this machine.
 pub fn run(
@@ -89,43 +92,64 @@ async fn recover(
     from: Option<String>,
     options: Recover,
 ) -> Result<MachineSetup, Error> {
-    let recovery = Box::pin(Recovery::begin(target, options)).await?;
-    let location = match from {
-        None => return Box::pin(recovery.finish(None)).await,
-        Some(file) if Path::new(&file).is_file() => {
-            return Box::pin(recovery.finish(Some(Restored {
-                snapshot: file.clone().into(),
-                origin: file,
-                taken_at_ms: None,
-                state: None,
-                code_count: None,
-            })))
-            .await;
-        }
-        Some(location) => location,
+    let from = from.map(backup_of_file);
+    let Some(location) = from.as_deref().filter(|from| !Path::new(from).is_file()) else {
+        let snapshot = from.map(|file| Restored {
+            snapshot: file.clone().into(),
+            origin: file,
+            taken_at_ms: None,
+            state: None,
+            code_count: None,
+        });
+        let recovery = Box::pin(Recovery::begin(target, options)).await?;
+        return Box::pin(recovery.finish(snapshot)).await;
     };
-    let download = recovery.settings().node.data_dir.join("backup-download");
+    let single = NodeRestore::open(target, options.is_drill)?;
+    let is_single = Box::pin(backups::is_of_single_node(single.settings(), location)).await;
+    let download = single.settings().node.data_dir.join("backup-download");
     let outcome = async {
-        let fetched = Box::pin(crate::wire::backups::fetch(
-            recovery.settings(),
-            &location,
-            &download,
-        ))
-        .await;
-        let remedy =
-            "give --from the destination of `hearth cluster backup schedule`, or one backup in it";
-        let fetched = fetched.map_err(|error| Error::invalid(format!("{error:#}"), remedy))?;
-        Box::pin(recovery.finish(Some(Restored {
-            snapshot: fetched.snapshot,
-            origin: fetched.snapshot_origin,
-            taken_at_ms: Some(fetched.taken_at_ms),
-            state: fetched.state,
-            code_count: Some(fetched.code_count),
-        })))
-        .await
+        if is_single.map_err(|error| unusable_backup(&error))? {
+            single.check()?;
+            let (restored, cluster) = fetch(single.settings(), location, &download).await?;
+            Box::pin(single.finish(&restored, &cluster)).await
+        } else {
+            let recovery = Box::pin(Recovery::begin(target, options)).await?;
+            let (restored, _) = fetch(recovery.settings(), location, &download).await?;
+            Box::pin(recovery.finish(Some(restored))).await
+        }
     };
-    let outcome = outcome.await;
+    let outcome = Box::pin(outcome).await;
     // It only takes space if it stays.
     let _ = tokio::fs::remove_dir_all(&download).await;
     outcome
+}
+
+/// A file of a backup that is no snapshot of etcd stands for that backup.
+fn backup_of_file(from: String) -> String {
+    let mut names = ["/node.tar", "/manifest.json"].into_iter();
+    let backup = names.find_map(|name| from.strip_suffix(name));
+    backup.map(str::to_owned).unwrap_or(from)
+}
+
+/// Returns the backup with its `cluster.id`.
+async fn fetch(
+    settings: &Settings,
+    location: &str,
+    into: &Path,
+) -> Result<(Restored, String), Error> {
+    let fetched = Box::pin(backups::fetch(settings, location, into)).await;
+    let fetched = fetched.map_err(|error| unusable_backup(&error))?;
+    let restored = Restored {
+        snapshot: fetched.snapshot,
+        origin: fetched.snapshot_origin,
+        taken_at_ms: Some(fetched.taken_at_ms),
+        state: fetched.state,
+        code_count: Some(fetched.code_count),
+    };
+    Ok((restored, fetched.cluster))
+}
+
+fn unusable_backup(error: &anyhow::Error) -> Error {
+    let remedy = "give --from the destination of `hearth cluster backup schedule`, or one backup in it; if that is damaged, an earlier one";
+    Error::invalid(format!("{error:#}"), remedy)
 }

@@ -39,6 +39,7 @@ mod queue_nats;
 mod routing;
 mod scheduled_backups;
 mod silent_peer;
+mod single_node_backup;
 mod startup;
 mod store_outage;
 mod streams;

@@ -45,6 +45,14 @@ impl EmbeddedStore {
         })
     }
 
+    /// Writes the file of a store that has these records, at their revisions. Blocks on the disk.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn write_file(path: &Path, records: &Listing) -> std::io::Result<()> {
+        file::replace(path, records)
+    }
+
     /// Compares the file with what the node knew before its start. Call it before the first commit.
     ///
     /// # Errors

@@ -8,13 +8,13 @@ use protocol::image::Blob;
 
 use crate::copy::{CopyError, copy, describe, read_to_end, verify};
 use crate::location::Location;
-use crate::manifest::{Manifest, SNAPSHOT, STATE, WHOLE_BYTES_MAX};
+use crate::manifest::{Manifest, STATE, WHOLE_BYTES_MAX, snapshot_name};
 use crate::series::{Series, backup_number};
-use crate::{Error, Storage};
+use crate::{Error, Storage, single_node};
 
 /// A backup on this machine.
 pub struct Fetched {
-    /// The snapshot of etcd.
+    /// The snapshot of etcd, or the directory with the files of a single node.
     pub snapshot: PathBuf,
     /// Where the backup has that file.
     pub snapshot_origin: String,
@@ -22,6 +22,8 @@ pub struct Fetched {
     pub state: Option<Vec<u8>>,
     /// When the backup began, in milliseconds since 1970.
     pub taken_at_ms: u64,
+    /// Its `cluster.id`.
+    pub cluster: String,
     /// The number of its archives and blobs.
     pub code_count: usize,
 }
@@ -48,10 +50,7 @@ pub async fn fetch(
     into: &Path,
     packages_dir: &Path,
 ) -> Result<Fetched, Error> {
-    let location = Location::parse("the location", location, s3)?;
-    let (series, backup) = find(&location).await?;
-    let manifest = Manifest::read(&backup).await?;
-    let manifest = manifest.ok_or_else(|| Error::NoBackup(backup.to_string()))?;
+    let (series, backup, manifest) = open(location, s3).await?;
     let mut state = None;
     if let Some(expected) = manifest.state {
         let file = backup.join(STATE);
@@ -59,19 +58,45 @@ pub async fn fetch(
         let bytes = bytes.and_then(|bytes| verify(describe(&bytes), expected).map(|()| bytes));
         state = Some(bytes.map_err(|error| file.unreadable(&error))?);
     }
-    let snapshot = into.join(SNAPSHOT);
-    download(&backup.join(SNAPSHOT), manifest.snapshot, &snapshot).await?;
+    let name = snapshot_name(manifest.is_single_node);
+    let (origin, mut snapshot) = (backup.join(name), into.join(name));
+    download(&origin, manifest.snapshot, &snapshot).await?;
+    if manifest.is_single_node {
+        let archive = std::mem::replace(&mut snapshot, into.join("node"));
+        let unpacked = single_node::unpack(archive, snapshot.clone()).await;
+        unpacked.map_err(|error| origin.failed("unpacking", &error))?;
+    }
     for code in &manifest.code {
         let path = code.path_in(packages_dir);
         download(&series.code_file(code), code.content(), &path).await?;
     }
     Ok(Fetched {
         snapshot,
-        snapshot_origin: backup.join(SNAPSHOT).to_string(),
+        snapshot_origin: origin.to_string(),
         state,
         taken_at_ms: manifest.taken_at_ms,
         code_count: manifest.code.len(),
+        cluster: manifest.cluster,
     })
+}
+
+/// Whether the backup that [`fetch`] would read is of a node with the embedded store.
+///
+/// # Errors
+/// When there is no backup or those of several clusters, or a later version wrote it.
+pub async fn is_of_single_node(location: &str, s3: &Arc<dyn Storage>) -> Result<bool, Error> {
+    let (.., manifest) = open(location, s3).await?;
+    Ok(manifest.is_single_node)
+}
+
+async fn open(
+    location: &str,
+    s3: &Arc<dyn Storage>,
+) -> Result<(Series, Location, Manifest), Error> {
+    let (series, backup) = find(&Location::parse("the location", location, s3)?).await?;
+    let manifest = Manifest::read(&backup).await?;
+    let manifest = manifest.ok_or_else(|| Error::NoBackup(backup.to_string()))?;
+    Ok((series, backup, manifest))
 }
 
 async fn find(location: &Location) -> Result<(Series, Location), Error> {

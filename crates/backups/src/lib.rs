@@ -1,4 +1,4 @@
-//! Scheduled backups of a cluster with etcd: a snapshot and all code, written to a directory or to S3, and read back.
+//! Scheduled backups: a snapshot of the store and all code, written to a directory or to S3, and read back.
 
 mod copy;
 mod directory;
@@ -8,12 +8,13 @@ mod location;
 mod manifest;
 mod series;
 mod service;
+mod single_node;
 mod source;
 #[cfg(test)]
 mod testing;
 
 pub use error::Error;
-pub use fetch::{Fetched, fetch};
+pub use fetch::{Fetched, fetch, is_of_single_node};
 pub use location::{Pieces, Storage};
 pub use service::{Args, Backups, Machines};
 pub use source::{ClusterSource, Source};

@@ -14,6 +14,7 @@ pub(crate) const FORMAT: u32 = 1;
 /// The names of the files in the directory of a backup.
 pub(crate) const MANIFEST: &str = "manifest.json";
 pub(crate) const SNAPSHOT: &str = "etcd.db";
+pub(crate) const NODE_SNAPSHOT: &str = "node.tar";
 pub(crate) const STATE: &str = "state.json";
 
 /// The most bytes of a file that is read into memory: a manifest with about a million files of code.
@@ -28,6 +29,8 @@ pub(crate) struct Manifest {
     pub(crate) cluster: String,
     #[serde(default)]
     pub(crate) lineage: Lineage,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_single_node: bool,
     pub(crate) snapshot: Blob,
     pub(crate) state: Option<Blob>,
     pub(crate) code: Vec<Code>,
@@ -45,6 +48,14 @@ pub(crate) struct Lineage {
 #[derive(Deserialize)]
 struct Header {
     format: u32,
+}
+
+pub(crate) fn snapshot_name(is_single_node: bool) -> &'static str {
+    if is_single_node {
+        NODE_SNAPSHOT
+    } else {
+        SNAPSHOT
+    }
 }
 
 impl Manifest {

@@ -1,7 +1,7 @@
 //! The backups of one cluster in a destination. Only files with these names are ever removed:
 //!
 //! ```text
-//! CLUSTER-RANDOM/backup-NUMBER-TIME/{etcd.db,state.json,manifest.json}
+//! CLUSTER-RANDOM/backup-NUMBER-TIME/{etcd.db,node.tar,state.json,manifest.json}
 //! CLUSTER-RANDOM/code/SPACE/SHA256
 //! ```
 
@@ -19,7 +19,9 @@ use protocol::package::Digest;
 use crate::copy::{CopyError, copy, read_to_end};
 use crate::directory::final_name;
 use crate::location::{Location, whole};
-use crate::manifest::{FORMAT, Lineage, MANIFEST, Manifest, SNAPSHOT, STATE};
+use crate::manifest::{
+    FORMAT, Lineage, MANIFEST, Manifest, NODE_SNAPSHOT, SNAPSHOT, STATE, snapshot_name,
+};
 use crate::{Error, Pieces, Source};
 
 const CODE: &str = "code";
@@ -114,13 +116,15 @@ impl Series {
         if let Some(bytes) = source.state().await? {
             state = Some(write_file(whole(bytes), &location.join(STATE)).await?);
         }
-        let snapshot = write_file(snapshot, &location.join(SNAPSHOT)).await?;
+        let is_single_node = source.is_single_node();
+        let snapshot = write_file(snapshot, &location.join(snapshot_name(is_single_node))).await?;
         let (code, warnings) = self.write_code(source, code).await?;
         let manifest = Manifest {
             format: FORMAT,
             taken_at_ms,
             cluster: cluster.to_owned(),
             lineage,
+            is_single_node,
             snapshot,
             state,
             code,
@@ -234,7 +238,8 @@ async fn write_file(content: Pieces, file: &Location) -> Result<Blob, Error> {
 async fn remove_backup(backup: &Location) -> Result<(), Error> {
     backup.join(MANIFEST).remove().await?;
     for (name, size) in backup.list().await? {
-        if size.is_some() && [MANIFEST, SNAPSHOT, STATE].contains(&final_name(&name)) {
+        if size.is_some() && [MANIFEST, SNAPSHOT, NODE_SNAPSHOT, STATE].contains(&final_name(&name))
+        {
             backup.join(&name).remove().await?;
         }
     }

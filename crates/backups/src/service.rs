@@ -93,7 +93,7 @@ struct Record {
 #[serde(rename_all = "camelCase")]
 struct SeriesRecord {
     name: String,
-    /// The cluster ID of the etcd in which the series began.
+    /// The ID of the store in which the series began.
     #[serde(default)]
     etcd_id: u64,
     #[serde(default)]
@@ -220,7 +220,7 @@ impl Backups {
         let store = &self.0.store;
         retry_on_conflict!("the series of backups", {
             let entry = store.get(SERIES_KEY).await?;
-            let etcd_id = self.0.source.etcd_id().await?;
+            let etcd_id = self.0.source.store_id().await?;
             let (mut ancestors, mut unchanged) = (Vec::new(), Precondition::Absent);
             if let Some(entry) = entry {
                 let known: SeriesRecord = decode(&entry)?;

@@ -10,7 +10,7 @@ use blob_store::{Code, Packages, stream_file};
 use config::Store;
 use config::etcd::{Member, Members, save_snapshot};
 
-use crate::{Error, Pieces};
+use crate::{Error, Pieces, single_node};
 
 /// The file in the data directory that has a snapshot until it is open.
 const SCRATCH_FILE: &str = "backup-snapshot.db";
@@ -19,16 +19,21 @@ const STATE_FILE: &str = "cluster/state.json";
 /// The content of a backup.
 #[async_trait]
 pub trait Source: Debug + Send + Sync {
-    /// The cluster ID of etcd, which the restore of a snapshot changes.
-    ///
-    /// # Errors
-    /// When etcd fails.
-    async fn etcd_id(&self) -> Result<u64, Error>;
+    /// Whether the store is the embedded one, and not etcd.
+    fn is_single_node(&self) -> bool {
+        false
+    }
 
-    /// Takes a snapshot of etcd.
+    /// The ID of the store, which the restore of a snapshot changes.
     ///
     /// # Errors
-    /// When etcd or the disk fails.
+    /// When the store fails.
+    async fn store_id(&self) -> Result<u64, Error>;
+
+    /// Takes a snapshot of the store.
+    ///
+    /// # Errors
+    /// When the store or the disk fails.
     async fn snapshot(&self) -> Result<Pieces, Error>;
 
     /// The machines and keys of the cluster; `None` if it was set up by hand.
@@ -53,12 +58,14 @@ pub trait Source: Debug + Send + Sync {
 /// A running cluster, as one node reaches it.
 #[derive(Debug)]
 pub struct ClusterSource {
-    /// The config store, which is etcd.
+    /// The config store.
     pub store: Arc<dyn Store>,
     /// The archives and images.
     pub packages: Packages,
     /// `node.data_dir`.
     pub data_dir: PathBuf,
+    /// The settings and keys that a single node's snapshot has, by their names in it.
+    pub node_files: Vec<(String, PathBuf)>,
 }
 
 impl ClusterSource {
@@ -69,7 +76,15 @@ impl ClusterSource {
 
 #[async_trait]
 impl Source for ClusterSource {
-    async fn etcd_id(&self) -> Result<u64, Error> {
+    fn is_single_node(&self) -> bool {
+        self.store.etcd().is_none()
+    }
+
+    async fn store_id(&self) -> Result<u64, Error> {
+        if self.is_single_node() {
+            let id = single_node::store_id(&self.data_dir).await;
+            return id.map_err(|error| unreadable(&self.data_dir, &error));
+        }
         // Every answer has the ID. A user who may take snapshots may read any key.
         let get = |member: Arc<Member>| async move { member.kv().await?.get("-", None).await };
         let answer = self.members()?.read(get).await.map_err(|error| {
@@ -86,12 +101,17 @@ impl Source for ClusterSource {
         if let Err(error) = Box::pin(self.packages.adopt_used_images()).await {
             tracing::warn!(%error, "storing the images of this node for a backup failed");
         }
-        // The first attempt is at the member that answered last.
-        let mut attempts = self.members()?.attempts();
-        let member = attempts.next().await.ok_or_else(no_member)?.member;
         // Through a file, so that a slow destination does not hold a transaction of etcd open.
         let path = self.data_dir.join(SCRATCH_FILE);
-        save_snapshot(&member, &path).await?;
+        if self.is_single_node() {
+            let files = self.node_files.clone();
+            single_node::save(&self.store, &self.data_dir, files, path.clone()).await?;
+        } else {
+            // The first attempt is at the member that answered last.
+            let mut attempts = self.members()?.attempts();
+            let member = attempts.next().await.ok_or_else(no_member)?.member;
+            save_snapshot(&member, &path).await?;
+        }
         let file = tokio::fs::File::open(&path).await;
         let removed = tokio::fs::remove_file(&path).await;
         let file = removed

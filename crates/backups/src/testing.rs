@@ -37,7 +37,7 @@ impl FakeSource {
 
 #[async_trait]
 impl Source for FakeSource {
-    async fn etcd_id(&self) -> Result<u64, Error> {
+    async fn store_id(&self) -> Result<u64, Error> {
         Ok(self.0.lock().etcd_id)
     }
 

@@ -74,7 +74,7 @@ pub struct Shared {
     pub machines: OnceLock<Arc<dyn Machines>>,
     /// Checks the queues of event source mappings.
     pub sqs: OnceLock<Arc<dyn events::sources::SqsApi>>,
-    /// Schedules backups, if the store is etcd.
+    /// Schedules backups.
     pub backups: OnceLock<Backups>,
     /// The certificates of domains.
     pub certificates: certificates::Certificates,
@@ -94,13 +94,11 @@ impl Shared {
         self.monitor.get().ok_or_else(Error::plain_not_found)
     }
 
-    /// The scheduled backups, unless the node has no etcd.
+    /// The scheduled backups, unless the node is the copy of a drill.
     pub fn backups(&self) -> Result<&Backups, Error> {
-        self.backups.get().ok_or_else(|| {
-            Error::invalid(
-                "scheduled backups need etcd, and this node has the embedded store: copy its data directory while it is stopped. `hearth export` saves a running node, but without executions and workflows",
-            )
-        })
+        let backups = self.backups.get();
+        backups
+            .ok_or_else(|| Error::invalid("this node is the copy of a drill, and takes no backups"))
     }
 
     /// Reads and changes records.

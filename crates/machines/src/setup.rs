@@ -12,12 +12,14 @@ mod recover;
 mod relocate;
 mod service;
 mod settings_file;
+mod single_node;
 
 pub use init::{Init, init};
 pub use join::join;
 pub use recover::{Recover, Recovery, Restored, undo_recovery};
 pub(crate) use service::refuse_commands_as_root;
 pub(crate) use settings_file::read_shared;
+pub use single_node::{NodeRestore, is_drill_of_single_node, node_files};
 
 /// The options that all commands have.
 #[derive(Debug, Clone, Default)]

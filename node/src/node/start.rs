@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,6 +60,7 @@ struct Startup<'a> {
     metrics: &'a Metrics,
     aws: wire::AwsClient,
     default_engine: Option<String>,
+    settings_file: Option<PathBuf>,
     agent: Option<Arc<machines::Agent>>,
     /// Whether the node only serves the records of a backup. It then starts nothing that runs functions or sends requests.
     is_drill: bool,
@@ -97,7 +99,11 @@ impl Node {
             metrics,
             aws,
             default_engine: self.default_engine,
-            is_drill: self.agent.as_ref().is_some_and(|agent| agent.is_drill()),
+            settings_file: self.settings_file,
+            is_drill: match &self.agent {
+                Some(agent) => agent.is_drill(),
+                None => machines::setup::is_drill_of_single_node(&settings.node.data_dir),
+            },
             agent: self.agent,
             base: wire::local_state(settings, ports.clients.addresses()),
             store,
@@ -432,13 +438,13 @@ impl Startup<'_> {
         let (node_id, packages) = (self.identity.node_id(), control.catalog.packages()?);
         let (sender, machines) = watch::channel(backups::Machines::default());
         let backups = wire::backups::open(
-            self.settings,
+            (self.settings, self.settings_file.as_deref()),
             node_id,
             &self.store,
             packages,
             &self.aws,
             machines,
-        )?;
+        );
         if let Some(agent) = &self.agent {
             self.spawn(wire::backups::report_machines(Arc::clone(agent), sender));
         }

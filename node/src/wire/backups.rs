@@ -1,4 +1,4 @@
-//! Connects the scheduled backups to etcd, the archives and S3, and reads a backup for a recovery.
+//! Connects the scheduled backups to the store, the archives and S3, and reads a backup for a recovery.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,29 +15,29 @@ use tokio::sync::watch;
 use super::archives::PACKAGES_DIR;
 use super::aws::{AwsClient, aws_client, backup_storage};
 
-/// The backups of a cluster; `None` unless its store is etcd.
+/// The backups of a cluster, or of a single node that has these settings in `settings_file`.
 pub(crate) fn open(
-    settings: &Settings,
+    (settings, settings_file): (&Settings, Option<&Path>),
     node_id: &NodeId,
     store: &Arc<dyn Store>,
     packages: &Packages,
     aws: &AwsClient,
     machines: watch::Receiver<Machines>,
-) -> Option<Backups> {
-    store.etcd()?;
-    Some(Backups::new(backups::Args {
+) -> Backups {
+    Backups::new(backups::Args {
         store: Arc::clone(store),
         source: Arc::new(ClusterSource {
             store: Arc::clone(store),
             packages: packages.clone(),
             data_dir: settings.node.data_dir.clone(),
+            node_files: machines::setup::node_files(settings, settings_file),
         }),
         s3: backup_storage(aws),
         cluster: settings.cluster.id.clone(),
         node_id: node_id.clone(),
         node_name: settings.node.name.clone(),
         machines,
-    }))
+    })
 }
 
 /// Tells the backups of removed machines and new credentials, until it is dropped.
@@ -48,7 +48,7 @@ pub(crate) async fn report_machines(agent: Arc<Agent>, sender: watch::Sender<Mac
     agent.follow_machines(report).await;
 }
 
-/// Verifies a backup, writes its snapshot of etcd below `into`, and puts its code into `node.data_dir`, where no node may run.
+/// Verifies a backup, writes its snapshot below `into`, and puts its code into `node.data_dir`, where no node may run.
 /// `location` is one backup, or a destination for the newest complete one in it. The files belong to the user of this process.
 ///
 /// # Errors
@@ -58,13 +58,31 @@ pub(crate) async fn fetch(
     location: &str,
     into: &Path,
 ) -> anyhow::Result<Fetched> {
-    let mut location = location.to_owned();
-    if !location.contains("://") {
-        let path = tokio::fs::canonicalize(&location).await;
-        let path = path.with_context(|| format!("there is no backup at {location}"))?;
-        location = path.display().to_string();
-    }
-    let s3 = backup_storage(&aws_client(settings)?);
+    let (location, s3) = (
+        resolve(location).await?,
+        backup_storage(&aws_client(settings)?),
+    );
     let packages_dir = settings.node.data_dir.join(PACKAGES_DIR);
     Ok(Box::pin(backups::fetch(&location, &s3, into, &packages_dir)).await?)
+}
+
+/// Whether the backup that [`fetch`] would read is of a node with the embedded store.
+///
+/// # Errors
+/// When there is no backup or those of several clusters.
+pub(crate) async fn is_of_single_node(settings: &Settings, location: &str) -> anyhow::Result<bool> {
+    let (location, s3) = (
+        resolve(location).await?,
+        backup_storage(&aws_client(settings)?),
+    );
+    Ok(Box::pin(backups::is_of_single_node(&location, &s3)).await?)
+}
+
+async fn resolve(location: &str) -> anyhow::Result<String> {
+    if location.contains("://") {
+        return Ok(location.to_owned());
+    }
+    let path = tokio::fs::canonicalize(location).await;
+    let path = path.with_context(|| format!("there is no backup at {location}"))?;
+    Ok(path.display().to_string())
 }

@@ -135,7 +135,7 @@ pub struct MachineSetup {
     pub is_running: bool,
     /// The settings of the node.
     pub settings_file: String,
-    /// The certificate of the authority.
+    /// The certificate of the authority; empty for a restored single node.
     pub ca_file: String,
     /// Its hash, as [`ClusterAuthority`] has it.
     pub ca_hash: String,

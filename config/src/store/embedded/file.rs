@@ -193,7 +193,7 @@ fn create(path: &Path) -> Result<(), String> {
 }
 
 /// Replaces the file with one that has these records.
-fn replace(path: &Path, records: &Listing) -> io::Result<()> {
+pub(super) fn replace(path: &Path, records: &Listing) -> io::Result<()> {
     write_new(path, records)?.replace()
 }
 

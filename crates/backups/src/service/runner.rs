@@ -88,6 +88,7 @@ impl Backups {
         // A claim of this node is from before a restart or an outage of the store.
         if record.claim.as_ref().or(record.preferred.as_ref()) != Some(&self.0.node_id)
             && !is_removed
+            && !self.0.source.is_single_node()
         {
             let known = known.filter(|(revision, _)| *revision == entry.revision);
             let since = known.map_or_else(Instant::now, |(_, since)| since);

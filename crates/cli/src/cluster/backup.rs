@@ -30,7 +30,7 @@ pub(super) struct BackupArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum BackupCommand {
-    /// Take backups of etcd, code and images regularly; they contain the cluster's keys
+    /// Take backups of the store, code and images regularly; they contain the cluster's keys
     Schedule {
         /// Absolute directory on the nodes, or s3://BUCKET/PREFIX
         destination: String,

@@ -177,6 +177,8 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
             "hearth cluster join TOKEN --advertise ADDRESS --dir DIR",
         )
     };
+    // Only a single node has no authority.
+    let is_single = ca_hash.is_empty();
     let mut parts = vec![match command {
         SetupCommand::Init { .. } => {
             format!("This machine is the first of its cluster, as node {node}.")
@@ -190,6 +192,9 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
         SetupCommand::Recover { undo: true, .. } => {
             format!("This machine runs its former cluster again, as node {node}.")
         }
+        SetupCommand::Recover { .. } if is_single => {
+            format!("The node {node} is restored on this machine.")
+        }
         SetupCommand::Recover { .. } => {
             format!("The cluster is recovered on this machine, as node {node}.")
         }
@@ -198,6 +203,9 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
         parts.push(format!(
             "Run the node:\n  hearth node --settings {settings_file}"
         ));
+    }
+    if is_single {
+        return [parts, setup.notes.clone()].concat().join("\n\n");
     }
     match &setup.join_token {
         Some(token) => parts.push(format!(

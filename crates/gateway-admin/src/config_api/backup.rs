@@ -21,7 +21,7 @@ use super::{JsonLine, WARNING, read_json};
 /// The format of the document. A later format that this version cannot read has another number.
 const FORMAT: u32 = 1;
 
-const WORKFLOWS_WARNING: &str = "workflows are running or waiting, and an export does not have them: use `hearth cluster backup schedule`, or without etcd copy the data directory of the stopped node";
+const WORKFLOWS_WARNING: &str = "workflows are running or waiting, and an export does not have them: use `hearth cluster backup schedule`";
 
 /// The whole configuration of a cluster.
 #[derive(Serialize, Deserialize, ToSchema)]

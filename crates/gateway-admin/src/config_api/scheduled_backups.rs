@@ -1,4 +1,4 @@
-//! The scheduled backups of a cluster with etcd.
+//! The scheduled backups of a cluster or a single node.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ async fn show(State(shared): State<Arc<Shared>>) -> Result<JsonLine<BackupReport
     tag = "config",
     responses(
         (status = 202, description = "The backup is requested", body = BackupReport),
-        (status = 400, description = "The node does not use etcd", body = Errors),
+        (status = 400, description = "The node is the copy of a drill", body = Errors),
         (status = 409, description = "No backups are scheduled", body = Errors),
     ),
 )]
@@ -67,7 +67,7 @@ async fn request_backup(
     request_body = BackupSchedule,
     responses(
         (status = 200, description = "The backups are scheduled", body = BackupReport),
-        (status = 400, description = "A field is invalid, the destination cannot be used, or the node does not use etcd", body = Errors),
+        (status = 400, description = "A field is invalid, the destination cannot be used, or the node is the copy of a drill", body = Errors),
         (status = 409, description = "A node is of a version that takes no backups", body = Errors),
     ),
 )]

@@ -27,19 +27,26 @@ pub(super) fn check_machine(
         Some(_) if is_drill => "this machine is in a cluster, whose data a drill would replace",
         _ => return Ok(state),
     };
+    Err(occupied(draft, cause))
+}
+
+/// The error for a machine whose data a recovery must not replace.
+pub(super) fn occupied(draft: &Draft, cause: &str) -> Error {
     let remedy = format!(
         "use another machine or --dir, or stop the node and move {} and {} away",
         draft.settings_file.display(),
         draft.layout.data_dir.display()
     );
-    Err(Error::conflict(cause, remedy))
+    Error::conflict(cause, remedy)
+}
+
+/// Whether a drill keeps this setting of its original.
+pub(super) fn is_kept(key: &str) -> bool {
+    key == "store.etcd.prefix" || !SHARED_SERVICES.iter().any(|it| key.starts_with(it))
 }
 
 /// Takes the other machines and all shared services out of what a backup knows of its cluster.
 pub(super) fn isolate(membership: &mut Membership) {
-    let is_kept = |key: &String| {
-        key == "store.etcd.prefix" || !SHARED_SERVICES.iter().any(|it| key.starts_with(it))
-    };
     membership.settings.values.retain(|key, _| is_kept(key));
     membership.settings.files.retain(|key, _| is_kept(key));
     let roster = &mut membership.roster;
@@ -56,7 +63,7 @@ pub(super) fn notes(restored: &Restored) -> Vec<String> {
         None => "the checksum of the snapshot, which has no code".to_owned(),
     };
     vec![
-        format!("Verified in {}: {verified}; and that etcd restores it.", restored.origin),
+        format!("Verified in {}: {verified}.", restored.origin),
         "Once the node runs, `hearth doctor` checks that the keys open the secrets, and commands such as `hearth function list` read the records.".to_owned(),
         "The copy runs no function, fires no schedule, delivers nothing, orders no certificate and takes no backup. It has the cluster's keys: delete it after the drill.".to_owned(),
     ]

@@ -49,7 +49,7 @@ pub struct Recover {
 /// What replaces the machine's own data.
 #[derive(Debug)]
 pub struct Restored {
-    /// A snapshot of etcd.
+    /// A snapshot of etcd, or the directory with the files of a single node.
     pub snapshot: PathBuf,
     /// Where the user finds that snapshot.
     pub origin: String,
@@ -432,11 +432,16 @@ fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&Restored>) -> Ve
             None => "The shared etcd was not changed. If it has lost its data, restore it with its own tools before the node starts.".to_owned(),
         });
     } else if let Some(taken_at_ms) = restored.and_then(|restored| restored.taken_at_ms) {
-        let time = UNIX_EPOCH + Duration::from_millis(taken_at_ms);
-        let time = humantime::format_rfc3339_seconds(time);
-        notes.insert(0, format!("The backup is of {time}. Later changes and events are lost, and events that were waiting then are delivered again."));
+        notes.insert(0, time_note(taken_at_ms));
     }
     notes
+}
+
+pub(super) fn time_note(taken_at_ms: u64) -> String {
+    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(taken_at_ms));
+    format!(
+        "The backup is of {time}. Later changes and events are lost, and events that were waiting then are delivered again."
+    )
 }
 
 #[cfg(test)]

@@ -130,6 +130,29 @@ pub(super) async fn enable(
     start().await
 }
 
+/// Starts the service of a single node as it is installed, and gives it the files that a command has written.
+pub(super) async fn resume(draft: &Draft) -> Result<(), Error> {
+    if !is_installed().await? {
+        return Err(Error::conflict(
+            "the data is restored, but the service hearth is not installed",
+            format!(
+                "install the package and repeat the command, or run `hearth node --settings {}`",
+                draft.settings_file.display()
+            ),
+        ));
+    }
+    let name = systemctl(&["show", "--property", "User", "--value", "hearth"]).await?;
+    let user = User::from_name(name.trim()).ok().flatten();
+    if let Some(user) = user.filter(|user| !user.uid.is_root()) {
+        for path in [&draft.settings_file, &draft.layout.data_dir] {
+            give_to(path, &user)
+                .map_err(|error| Error::file("change the owner of", path, error))?;
+        }
+    }
+    systemctl(&["enable", "hearth"]).await?;
+    start().await
+}
+
 /// The path of this program for the service, which sees neither home directories nor `/tmp`.
 fn install_binary() -> std::io::Result<PathBuf> {
     let running = std::env::current_exe()?;

@@ -70,7 +70,11 @@ pub(super) fn flatten(table: Table) -> Values {
 }
 
 pub(super) fn render(values: &Values) -> String {
-    let (mut text, mut last) = (HEAD.to_owned(), "");
+    HEAD.to_owned() + &render_lines(values)
+}
+
+pub(super) fn render_lines(values: &Values) -> String {
+    let (mut text, mut last) = (String::new(), "");
     for (key, value) in values {
         let gap = if section(key) == last { "" } else { "\n" };
         let _ = writeln!(text, "{gap}{key} = {value}");

@@ -1,0 +1,128 @@
+//! A node with the embedded store is backed up while it runs, and restored elsewhere.
+
+use std::path::Path;
+use std::time::Duration;
+
+use cluster_tests::node::hearth;
+use cluster_tests::{Builder, Does, Node, NodeOptions, Record, Sandbox, Webhook, archive, until};
+use reqwest::Method;
+use serde_json::json;
+
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+fn builder() -> Builder {
+    let builder = Sandbox::builder().embedded();
+    builder.env("HEARTH_OUTBOUND__ALLOW", "[\"127.0.0.1\"]")
+}
+
+/// Returns whether the command succeeded, and what it printed.
+fn run(words: &[&str]) -> (bool, String) {
+    let output = hearth().args(words).output().expect("run hearth");
+    let printed = [output.stdout, output.stderr].concat();
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&printed).into_owned(),
+    )
+}
+
+fn back_up(node: &Node, words: &[&str]) {
+    let api = node.config_url("");
+    let (is_ok, printed) = run(&[&["--api", &api, "cluster", "backup"], words].concat());
+    assert!(is_ok, "{printed}");
+}
+
+fn recover(from: &str, dir: &Path, words: &[&str]) -> (bool, String) {
+    let dir = dir.to_str().expect("the path is text");
+    run(&[&["cluster", "recover", "--from", from, "--dir", dir], words].concat())
+}
+
+/// Starts the node that [`recover`] has prepared.
+async fn start(sandbox: &Sandbox, dir: &Path) -> Node {
+    let node = sandbox.add_node(NodeOptions {
+        data_dir: Some(dir.join("data")),
+        secret_file: Some(dir.join("data/files/cluster.secret_file")),
+        ..NodeOptions::default()
+    });
+    node.wait_ready(WAIT_MAX).await;
+    node
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() {
+    let original = builder().nodes(1).start().await;
+    let (node, hook) = (original.node(0), Webhook::start(Does::Fail).await);
+    archive::deploy(&node).await;
+    let waits = Record::http("waits", hook.url()).idempotent();
+    original
+        .register(&waits.delivery("attempts", json!(1000)))
+        .await;
+    original
+        .subscribe(&json!({"event": "order.placed", "functionId": "waits"}))
+        .await;
+    let provider = json!({
+        "command": ["sh", "-c", "printf %s \"$PASSWORD\""], "contract": "stdio",
+        "secrets": [{"name": "password", "env": "PASSWORD"}],
+    });
+    let function = json!({"functionId": "password", "type": "process", "provider": provider});
+    for (method, path, body) in [
+        (Method::PUT, "secrets/password", json!({"value": "hunter2"})),
+        (Method::POST, "functions", function),
+    ] {
+        let path = format!("/v1/spaces/default/{path}");
+        let answer = node.config(method, &path, Some(&body)).await;
+        assert!(answer.status < 300, "{path}: {answer:?}");
+    }
+    let event = node
+        .emit("order.placed", &json!({}))
+        .await
+        .invocation
+        .unwrap();
+    let backups = original.dir().join("backups").display().to_string();
+    back_up(&node, &["schedule", &backups]);
+    back_up(&node, &["now"]);
+    let (is_ok, printed) = recover(&backups, &node.data_dir(), &[]);
+    assert!(!is_ok && printed.contains("in use"), "{printed}");
+    node.kill9();
+    let (is_ok, printed) = recover(&backups, &node.data_dir(), &["--drill"]);
+    assert!(
+        !is_ok && printed.contains("a drill would replace"),
+        "{printed}"
+    );
+    hook.now(Does::Answer("{}"));
+    let attempts = || hook.ids().get(&event).copied().unwrap_or_default();
+    let before = attempts();
+
+    let spare = builder()
+        .env("HEARTH_CLUSTER__ID", original.id())
+        .start()
+        .await;
+    let dir = spare.dir().join("restored");
+    let (is_ok, printed) = recover(&backups, &dir, &["--drill"]);
+    assert!(is_ok && printed.contains("1 files of code"), "{printed}");
+    let copy = start(&spare, &dir).await;
+    assert!(copy.knows("password").await);
+    assert!(copy.invoke("password", json!({})).await.status >= 500);
+    copy.kill9();
+    assert_eq!(attempts(), before);
+
+    let archive = printed
+        .split("Verified in ")
+        .nth(1)
+        .and_then(|rest| rest.split(':').next());
+    assert!(recover(archive.unwrap(), &dir, &[]).0);
+    let (is_ok, printed) = recover(&backups, &dir, &[]);
+    assert!(is_ok && printed.contains("is restored"), "{printed}");
+    let settings = std::fs::read_to_string(dir.join("node.toml")).unwrap();
+    assert!(settings.contains(original.id()), "{settings}");
+    let restored = start(&spare, &dir).await;
+    assert_eq!(
+        restored.invoke("password", json!({})).await.result(),
+        "hunter2"
+    );
+    let path = format!("/v1/spaces/default/archives/{}", archive::SHA256);
+    assert_eq!(restored.config(Method::GET, &path, None).await.status, 200);
+    until("the event is delivered", WAIT_MAX, || async {
+        attempts() > before
+    })
+    .await;
+}

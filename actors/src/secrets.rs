@@ -96,7 +96,9 @@ impl SecretResolver {
                 vault::Error::Store(_) => {
                     "; this node has no copy of the cluster's data key, so it waits for the store"
                 }
-                vault::Error::UnknownSecret | vault::Error::UnknownBackupSecret => "",
+                vault::Error::UnknownSecret
+                | vault::Error::UnknownBackupSecret
+                | vault::Error::SeveralSecrets => "",
             };
             failed(
                 function,

@@ -21,6 +21,7 @@ mod backups;
 mod drain;
 mod findings;
 mod function_check;
+mod key_rotation;
 mod machines;
 mod owned;
 mod scaling;
@@ -30,6 +31,7 @@ pub use backups::{BackupReport, BackupSchedule, BackupStatus};
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};
 pub use function_check::{CheckFunction, FunctionChecked};
+pub use key_rotation::KeyRotation;
 pub use machines::{
     AdminToken, ClusterAuthority, EtcdRole, JOIN_TOKEN_PREFIX, JoinToken, JoinTokens, MachineSetup,
     MachineState, Machines, etcd_resilience,

@@ -54,11 +54,13 @@ pub enum Feature {
     StreamedRequests,
     /// A function is durable.
     Workflows,
+    /// The data key has been replaced, and its record has the former ones.
+    KeyRotation,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -84,6 +86,7 @@ impl Feature {
         Self::Viewers,
         Self::StreamedRequests,
         Self::Workflows,
+        Self::KeyRotation,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -114,6 +117,7 @@ impl Feature {
             Self::Viewers => "spaces.viewers",
             Self::StreamedRequests => "requests.streamed",
             Self::Workflows => "durable",
+            Self::KeyRotation => "keys.rotation",
         }
     }
 

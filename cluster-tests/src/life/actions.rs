@@ -71,7 +71,12 @@ impl Life {
                 });
                 join_all(jobs).await;
             }
-            Action::Drain | Action::Replace | Action::Rotate | Action::Backup | Action::Restore => {
+            Action::Drain
+            | Action::Replace
+            | Action::Rotate
+            | Action::RotateKeys
+            | Action::Backup
+            | Action::Restore => {
                 Box::pin(self.operate(step)).await;
             }
             Action::Kill | Action::Pause | Action::Cut => self.inject(step).await,
@@ -197,6 +202,7 @@ impl Life {
             Action::Restore => return self.restore(step.machine).await,
             Action::Drain => &["drain", machine.name(), "--wait", "30s"],
             Action::Rotate => &["rotate-secret"],
+            Action::RotateKeys => &["rotate-keys", "--yes"],
             _ => &["backup", "now"],
         };
         let (begun_ms, outcome) = (now_ms(), other.cluster(words).await);

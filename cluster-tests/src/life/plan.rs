@@ -22,6 +22,7 @@ pub(super) enum Action {
     /// Removes a machine, and joins it again.
     Replace,
     Rotate,
+    RotateKeys,
     Backup,
     Restore,
     Kill,
@@ -32,7 +33,7 @@ pub(super) enum Action {
 }
 
 /// Each action with its name and its weight.
-const ACTIONS: [(Action, &str, usize); 18] = [
+const ACTIONS: [(Action, &str, usize); 19] = [
     (Action::Deploy, "deploy", 3),
     (Action::DeployBroken, "deploy-broken", 1),
     (Action::DeployReshaped, "deploy-reshaped", 2),
@@ -44,6 +45,7 @@ const ACTIONS: [(Action, &str, usize); 18] = [
     (Action::Drain, "drain", 2),
     (Action::Replace, "replace", 1),
     (Action::Rotate, "rotate", 1),
+    (Action::RotateKeys, "rotate-keys", 1),
     (Action::Backup, "backup", 1),
     (Action::Restore, "restore", 1),
     (Action::Kill, "kill", 2),

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use cluster_tests::api::send;
 use cluster_tests::machines::{
     Machine, PRINT_SECRET, Site, WAIT_MAX, assert_answers, deploy, wait_healthy,
 };
 use cluster_tests::{Record, Webhook, until};
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Sets up a cluster with a function that prints its secret.
 async fn set_up(site: &Site, machines: &[&Machine]) -> Webhook {
@@ -235,6 +236,66 @@ async fn machine_that_returns_after_a_recovery_stops_until_that_is_undone() {
     old.start().await;
     wait_healthy(&[&old]).await;
     assert_answers(&[&old, &new]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_keys_end_tokens_and_access_keys_and_earlier_backups_still_restore() {
+    let site = Site::loopback();
+    let [machine] = site.machines();
+    set_up(&site, &[&machine]).await;
+    let backups = back_up(&site, &machine).await;
+    machine.cluster(&["backup", "unschedule"]).await.assert_ok();
+    let node = machine.node();
+    let post = async |path: &str, token: Option<&str>, body: Value| {
+        let url = node.functions_url(&format!("/api/v1/{path}"));
+        let request = match token {
+            Some(token) => node.client().post(url).bearer_auth(token),
+            None => node.client().post(url),
+        };
+        send(request.json(&body)).await.expect("the node answers")
+    };
+    let ada = json!({"email": "ada@example.com", "password": "correct horse battery"});
+    let created = node.config(Method::POST, "/v1/users", Some(&ada)).await;
+    assert!(created.status < 300, "{created:?}");
+    let login = async || {
+        post("users/login", None, ada.clone()).await.json()["token"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let token = login().await;
+    let new_key = json!({"name": "aws", "scopes": ["invoke"], "aws": true});
+    let key = post("keys", Some(&token), new_key.clone()).await.json();
+    let id = key["accessKeyId"]
+        .as_str()
+        .unwrap_or_else(|| panic!("{key}"));
+
+    let listed = machine.cluster(&["rotate-keys"]).await.assert_ok();
+    for text in [id, "default/password", "Nothing was changed"] {
+        assert!(listed.contains(text), "{listed}");
+    }
+    let rotated = machine.cluster(&["rotate-keys", "--yes"]).await.assert_ok();
+    assert!(rotated.contains(id), "{rotated}");
+    let repeated = machine.cluster(&["rotate-keys", "--yes"]).await.assert_ok();
+    assert!(!repeated.contains(id), "{repeated}");
+    assert_eq!(
+        post("keys", Some(&token), new_key.clone()).await.status,
+        401
+    );
+    assert_eq!(
+        post("keys", Some(&login().await), new_key).await.status,
+        201
+    );
+    machine.start().await;
+    assert_answers(&[&machine]).await;
+
+    machine.kill9();
+    machine
+        .set_up("recover", &["--from", &backups])
+        .await
+        .assert_ok();
+    machine.start().await;
+    assert_answers(&[&machine]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

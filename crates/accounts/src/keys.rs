@@ -18,6 +18,9 @@ use crate::{Accounts, Caller, Error, Scope, jwt, secrets};
 /// The most characters of a key's name.
 const NAME_CHARACTERS_MAX: usize = 100;
 
+/// etcd takes 128 operations in a transaction.
+const REVOKED_AT_ONCE: usize = 100;
+
 /// The most spaces to which a key is limited.
 const SPACES_MAX: usize = 100;
 
@@ -126,6 +129,49 @@ impl Accounts {
                 Ok(parse::<Record>(entry)?.public(owner, id))
             })
             .collect()
+    }
+
+    /// The IDs of all users' access keys for AWS clients.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn access_key_ids(&self) -> Result<Vec<String>, Error> {
+        let keys = self.all_access_keys().await?;
+        Ok(keys
+            .iter()
+            .map(|(user, id)| secrets::AccessKeyId::text(user, id))
+            .collect())
+    }
+
+    /// Revokes all users' access keys for AWS clients.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn revoke_access_keys(&self) -> Result<(), Error> {
+        for keys in self.all_access_keys().await?.chunks(REVOKED_AT_ONCE) {
+            let deletes = keys
+                .iter()
+                .map(|(user, id)| Write::Delete(key::record_key(user, id)));
+            let transaction = Transaction {
+                preconditions: Vec::new(),
+                writes: deletes.collect(),
+            };
+            self.commit(transaction).await?;
+        }
+        Ok(())
+    }
+
+    async fn all_access_keys(&self) -> Result<Vec<(UserId, String)>, Error> {
+        let mut entries = self.inner.store.list(key::PREFIX).await?.entries;
+        entries.retain(|entry| parse::<Record>(entry).is_ok_and(|record| record.aws));
+        let owner_and_id = |key: &str| {
+            let (user, id) = key.strip_prefix(key::PREFIX)?.split_once('/')?;
+            Some((user.parse().ok()?, id.to_owned()))
+        };
+        Ok(entries
+            .iter()
+            .filter_map(|entry| owner_and_id(&entry.key))
+            .collect())
     }
 
     /// Revokes an API key of a user.

@@ -154,7 +154,10 @@ impl Replica {
             }
             Kind::Sessions => clear_all(&mut self.sessions),
             Kind::Keys => clear_all(&mut self.keys),
-            Kind::Signing => self.signing.clear(),
+            Kind::Signing => {
+                self.signing.clear();
+                self.invalidate_tokens();
+            }
             Kind::Spaces => self.spaces.clear(),
             Kind::Logins => self.logins.clear(),
         }
@@ -254,6 +257,15 @@ impl Replica {
         }
     }
 
+    /// Makes all tokens be checked again, since the key that signed one may be gone.
+    fn invalidate_tokens(&mut self) {
+        let sessions = self
+            .sessions
+            .values_mut()
+            .flat_map(|of_user| of_user.values_mut());
+        sessions.for_each(CredentialRecord::invalidate);
+    }
+
     fn forget(&mut self, kind: Kind, name: &str) {
         match kind {
             Kind::Users => {
@@ -270,7 +282,10 @@ impl Replica {
             }
             Kind::Sessions => forget_owned(&mut self.sessions, name),
             Kind::Keys => forget_owned(&mut self.keys, name),
-            Kind::Signing => forget_named(name, |number| self.signing.remove(&number)),
+            Kind::Signing => {
+                forget_named(name, |number| self.signing.remove(&number));
+                self.invalidate_tokens();
+            }
             Kind::Spaces => forget_named(name, |space: Space| self.spaces.remove(&space)),
             Kind::Logins => {
                 self.logins.remove(name);

@@ -22,6 +22,14 @@ const ACTIVATION_DELAY: Duration = Duration::from_secs(10);
 /// How long a key is kept after its last token has expired, as clocks differ.
 const RETIREMENT_GRACE: Duration = Duration::from_secs(60);
 
+/// What a new key does to the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Former {
+    /// They stay until their tokens have expired.
+    Retire,
+    Delete,
+}
+
 /// The private halves that were opened, by number.
 #[derive(Default)]
 pub(crate) struct SigningKeyCache(Mutex<BTreeMap<u64, Arc<Ed25519KeyPair>>>);
@@ -78,7 +86,16 @@ impl Accounts {
     /// [`Error::NoSigningKey`], [`Error::Conflict`], [`Error::Store`].
     pub async fn rotate_signing_key(&self) -> Result<(), Error> {
         let listing = self.inner.store.list(signing::PREFIX).await?;
-        self.create_signing_key(&listing).await
+        self.create_signing_key(&listing, Former::Retire).await
+    }
+
+    /// Replaces all keys that sign tokens at once. Their tokens end, and sessions get new ones with their refresh tokens.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`], [`Error::Store`].
+    pub async fn revoke_signing_keys(&self) -> Result<(), Error> {
+        let listing = self.inner.store.list(signing::PREFIX).await?;
+        self.create_signing_key(&listing, Former::Delete).await
     }
 
     /// Creates the first key, or the next one when the newest is old, and deletes those whose tokens have all expired.
@@ -92,7 +109,7 @@ impl Accounts {
                 && record.active_from_ms <= now + duration_ms(ACTIVATION_DELAY + RETIREMENT_GRACE)
         };
         if !records.last_key_value().is_some_and(is_young) {
-            match self.create_signing_key(&listing).await {
+            match self.create_signing_key(&listing, Former::Retire).await {
                 // Another node has created it already, or this one has.
                 Ok(()) | Err(Error::Conflict) => {}
                 Err(error) => return Err(error),
@@ -108,11 +125,11 @@ impl Accounts {
         Ok(())
     }
 
-    async fn create_signing_key(&self, listing: &Listing) -> Result<(), Error> {
+    async fn create_signing_key(&self, listing: &Listing, former: Former) -> Result<(), Error> {
         let data_key = self.inner.vault.key().await?;
         let records = read(listing);
         let now = now_ms();
-        let is_first = active_key(&records, now).is_none();
+        let is_first = former == Former::Delete || active_key(&records, now).is_none();
         let active_from_ms = if is_first {
             now
         } else {
@@ -136,6 +153,10 @@ impl Accounts {
         let retires_at_ms =
             active_from_ms + duration_ms(self.inner.settings.token_ttl + RETIREMENT_GRACE);
         for entry in &listing.entries {
+            if former == Former::Delete {
+                transaction.writes.push(Write::Delete(entry.key.clone()));
+                continue;
+            }
             let Some(record) = serde_json::from_slice::<Record>(&entry.value).ok() else {
                 continue;
             };
@@ -154,14 +175,19 @@ impl Accounts {
                 rewritten(Some(entry), &retiring),
             ));
         }
-        match self.inner.store.commit(transaction).await {
-            Ok(_) => {
-                tracing::info!(number, active_from_ms, "signing key created");
-                Ok(())
-            }
-            Err(store::Error::Precondition { .. }) => Err(Error::Conflict),
-            Err(error) => Err(error.into()),
+        let is_stored = match former {
+            // Until this node has the new key, it would sign with a deleted one.
+            Former::Delete => self.commit(transaction).await?,
+            Former::Retire => match self.inner.store.commit(transaction).await {
+                Err(store::Error::Precondition { .. }) => false,
+                committed => committed.map(|_| true)?,
+            },
+        };
+        if !is_stored {
+            return Err(Error::Conflict);
         }
+        tracing::info!(number, active_from_ms, "signing key created");
+        Ok(())
     }
 }
 

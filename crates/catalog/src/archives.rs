@@ -45,7 +45,11 @@ impl Catalog {
         &self,
         token: &[u8],
     ) -> Result<Option<(Space, Archive)>, Error> {
-        let grant = self.vault.cached_key().await?.open(TOKEN_CONTEXT, token);
+        let grant = self
+            .vault
+            .cached_key()
+            .await?
+            .open_current(TOKEN_CONTEXT, token);
         let grant: Option<(Space, Archive, u64)> =
             grant.and_then(|grant| serde_json::from_slice(&grant).ok());
         let valid = grant.filter(|(_, _, until_ms)| support::clock::now_ms() < *until_ms);

@@ -94,6 +94,27 @@ impl Catalog {
         })
     }
 
+    /// All secrets of the cluster, as `SPACE/NAME`.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn secret_names(&self) -> Result<Vec<String>, Error> {
+        let entries = self.store.list(SecretRecord::PREFIX).await?.entries;
+        let names = entries
+            .iter()
+            .filter_map(|entry| entry.key.strip_prefix(SecretRecord::PREFIX));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// Replaces the key that seals secrets.
+    ///
+    /// # Errors
+    /// When a node is of an earlier version, the cluster's secret is being replaced, or the store fails.
+    pub async fn rotate_data_key(&self) -> Result<(), Error> {
+        self.require_features([protocol::Feature::KeyRotation])?;
+        Ok(self.vault.rotate().await?)
+    }
+
     /// The functions that use a secret, by this node's registry.
     pub fn functions_with_secret(&self, secret: &SecretRecord) -> Vec<FunctionId> {
         let registry = self.registry.load();

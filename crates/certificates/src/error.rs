@@ -23,6 +23,12 @@ pub enum Error {
     Vault(#[from] vault::Error),
 }
 
+impl From<store::retry::Contended> for Error {
+    fn from(contended: store::retry::Contended) -> Self {
+        Self::Conflict(contended.to_string())
+    }
+}
+
 impl Error {
     /// The error's code.
     pub fn code(&self) -> ErrorCode {

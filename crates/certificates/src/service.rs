@@ -23,6 +23,8 @@ use crate::error::Error;
 use crate::records::{Order, Records, encode, order_key};
 use crate::{orders, replica, settings, sweep};
 
+mod rotation;
+
 /// How long a change waits until this node's copy has it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node whose watch has been silent for longer neither orders nor removes.

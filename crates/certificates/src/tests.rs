@@ -156,6 +156,16 @@ async fn new_directory_replaces_certificates_and_ends_the_backoff() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rotation_replaces_the_account_and_the_certificates() {
+    let cluster = with_certificate().await;
+    let (node, first) = (&cluster.nodes[0], served(&cluster.nodes[0]));
+    assert_eq!(node.stored_names().await.unwrap().0, [HOST]);
+    node.rotate_keys().await.unwrap();
+    assert!(served(node).is_some());
+    until("it is replaced", 60, || served(node) != first).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn orders_are_bounded_and_share_one_account() {
     let hosts: Vec<_> = (0..10).map(|number| format!("h{number}.{HOST}")).collect();
     let cluster = Cluster::start(&hosts.iter().map(String::as_str).collect::<Vec<_>>());

@@ -12,12 +12,14 @@ use crate::table::{short_id, table};
 mod backup;
 pub(crate) mod drain;
 mod machines;
+mod rotate_keys;
 mod rotate_secret;
 pub(crate) mod setup;
 mod token;
 
 use drain::{DrainArgs, UndrainArgs};
 use machines::RemoveArgs;
+use rotate_keys::RotateKeysArgs;
 use rotate_secret::RotateSecretArgs;
 use setup::SetupCommand;
 use token::TokenArgs;
@@ -53,6 +55,8 @@ enum ClusterCommand {
     /// Replace the cluster's secret without a restart
     #[command(after_help = rotate_secret::AFTER_HELP)]
     RotateSecret(RotateSecretArgs),
+    /// Replace the keys for data and tokens, after a stolen machine is removed
+    RotateKeys(RotateKeysArgs),
     /// Move all work off a node, so that its machine can be switched off
     #[command(after_help = drain::AFTER_HELP)]
     Drain(DrainArgs),
@@ -88,6 +92,7 @@ pub(crate) async fn run(
                 machines::rotate_admin_token(options, console).await
             }
             ClusterCommand::RotateSecret(args) => rotate_secret::run(options, args, console).await,
+            ClusterCommand::RotateKeys(args) => rotate_keys::run(options, args, console).await,
             ClusterCommand::Backup(args) => Box::pin(backup::run(options, args, console)).await,
             ClusterCommand::Drain(args) => drain::run(options, args, console).await,
             ClusterCommand::Undrain(args) => drain::undrain(options, args, console).await,

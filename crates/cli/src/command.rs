@@ -358,6 +358,12 @@ async fn perform_as_user(
         outcome => outcome?,
     };
     let outcome = Box::pin(perform(&options, command, console)).await;
+    if outcome
+        .as_ref()
+        .is_err_and(|failure| failure.is_unauthenticated)
+    {
+        credentials::expire(&options);
+    }
     let refresh = match command {
         _ if outcome.is_err() => Refresh::Never,
         Command::Login(_) | Command::Cluster(_) => Refresh::Now,

@@ -139,6 +139,25 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
     Ok(Some(login))
 }
 
+/// Makes the next command refresh the token that this one has used, since the cluster may have replaced the key that signed it.
+pub(crate) fn expire(options: &Options) {
+    let Some((used, file)) = options.login.as_ref().zip(file(options)) else {
+        return;
+    };
+    let Ok(mut held) = LockedFile::open(file) else {
+        return;
+    };
+    let stored = held.logins.at(&options.functions_api).cloned();
+    if let Some(login) = stored.filter(|stored| stored.token == used.token) {
+        let expired = Login {
+            expires_at_ms: 0,
+            ..login
+        };
+        // If this fails, the token is refreshed when it expires.
+        let _ = held.put(options, Some(expired));
+    }
+}
+
 /// The functions API of the latest login at the config API of the options, if both are on one host.
 pub(crate) fn functions_api_of_login(options: &Options) -> Option<Url> {
     let stored: Logins = file(options)?.read().ok()?;

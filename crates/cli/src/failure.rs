@@ -24,6 +24,8 @@ pub(crate) struct Failure {
     pub(crate) hints: Vec<String>,
     /// The API's error body, if it is JSON.
     pub(crate) body: Option<String>,
+    /// Whether the node did not accept the credential, as opposed to what was asked with it.
+    pub(crate) is_unauthenticated: bool,
 }
 
 /// The kinds of failure that scripts can distinguish.
@@ -65,6 +67,7 @@ impl Failure {
             message: message.into(),
             hints: Vec::new(),
             body: None,
+            is_unauthenticated: false,
         }
     }
 

@@ -49,7 +49,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     (SpaceUse::Refused, &[
         "node", "cluster", "cluster rotate-secret", "export", "import", "user delete", "key revoke",
         "cluster drain", "cluster undrain", "cluster init", "cluster join", "cluster recover", "cluster machines", "cluster remove",
-        "cluster token", "cluster token list", "cluster token revoke", "cluster rotate-admin-token",
+        "cluster token", "cluster token list", "cluster token revoke", "cluster rotate-admin-token", "cluster rotate-keys",
         "doctor", "image import", "image share", "image unshare", "image shared",
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
         "admin delete-user",

@@ -43,6 +43,7 @@ mod function_check;
 mod functions;
 mod health;
 mod images;
+mod key_rotation;
 mod logs;
 mod machines;
 mod meters;
@@ -79,6 +80,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(view::spaces))
         .routes(routes!(backup::export))
         .routes(routes!(backup::import))
+        .routes(routes!(key_rotation::preview, key_rotation::rotate))
         .routes(routes!(
             images::import,
             stored_images::list_imported,

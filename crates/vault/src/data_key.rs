@@ -6,6 +6,7 @@
 //! ```
 
 use std::fmt;
+use std::sync::Arc;
 
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
@@ -20,6 +21,8 @@ const NONCE_BYTES: usize = 24;
 pub struct DataKey {
     cipher: XChaCha20Poly1305,
     bytes: [u8; 32],
+    /// The keys that this one has replaced, which still open what they sealed.
+    former: Arc<[Self]>,
 }
 
 impl DataKey {
@@ -30,7 +33,28 @@ impl DataKey {
 
     pub(crate) fn new(bytes: [u8; 32]) -> Self {
         let cipher = XChaCha20Poly1305::new(&bytes.into());
-        Self { cipher, bytes }
+        Self {
+            cipher,
+            bytes,
+            former: Arc::default(),
+        }
+    }
+
+    /// Makes a random key that replaces this one.
+    pub(crate) fn successor(&self) -> Self {
+        let former = std::iter::once(Self::new(self.bytes)).chain(self.former.iter().cloned());
+        Self::random().with_former(former)
+    }
+
+    pub(crate) fn with_former(self, former: impl Iterator<Item = Self>) -> Self {
+        Self {
+            former: former.collect(),
+            ..self
+        }
+    }
+
+    pub(crate) fn former(&self) -> &[Self] {
+        &self.former
     }
 
     /// Seals a value for one context, such as the key of its record; with another context it does not open.
@@ -48,8 +72,15 @@ impl DataKey {
         [&[VERSION], nonce.as_slice(), &sealed].concat()
     }
 
-    /// Opens a value that was sealed for this context; `None` if the context or the key is another one, or the value was altered.
+    /// Opens a stored value that this key or a former one has sealed for this context; `None` if the context or the key is another
+    /// one, or the value was altered.
     pub fn open(&self, context: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        let mut keys = std::iter::once(self).chain(self.former());
+        keys.find_map(|key| key.open_current(context, sealed))
+    }
+
+    /// Like [`DataKey::open`] without the former keys, which a thief may know. For what clients send.
+    pub fn open_current(&self, context: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         let (version, sealed) = sealed.split_first()?;
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_BYTES>()?;
         let payload = Payload {
@@ -77,7 +108,7 @@ impl DataKey {
 
     /// Opens a key that was sealed with this one.
     pub(crate) fn unwrap(&self, context: &str, wrapped: &[u8]) -> Option<Self> {
-        let bytes = self.open(context, wrapped)?;
+        let bytes = self.open_current(context, wrapped)?;
         bytes.try_into().ok().map(Self::new)
     }
 }

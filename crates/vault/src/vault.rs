@@ -50,6 +50,9 @@ struct Inner {
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Wrapped {
     wraps: BTreeMap<String, String>,
+    /// The former data keys, newest first, each wrapped with the current one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<String>,
 }
 
 /// Why something cannot be sealed or opened.
@@ -74,6 +77,11 @@ pub enum Error {
         "the backup's {RECORD} is sealed with a secret that this cluster does not have: add the secret of the exported cluster as a further line to cluster.secret_file of each node, import, and remove the line again"
     )]
     UnknownBackupSecret,
+    /// A new data key would be wrapped for an old secret, too.
+    #[error(
+        "this node still accepts a former secret of the cluster, which would open the new keys: wait until `hearth cluster rotate-secret` or a removal has ended, or leave only the new secret in cluster.secret_file"
+    )]
+    SeveralSecrets,
 }
 
 impl From<Contended> for Error {
@@ -89,6 +97,7 @@ impl Error {
             Self::Store(error) => error.code(),
             Self::UnknownSecret | Self::Altered { .. } => ErrorCode::Internal,
             Self::UnknownBackupSecret => ErrorCode::InvalidRequest,
+            Self::SeveralSecrets => ErrorCode::Conflict,
         }
     }
 
@@ -96,9 +105,10 @@ impl Error {
     pub fn effect(&self) -> Effect {
         match self {
             Self::Store(error) => error.effect(),
-            Self::UnknownSecret | Self::Altered { .. } | Self::UnknownBackupSecret => {
-                Effect::Refused
-            }
+            Self::UnknownSecret
+            | Self::Altered { .. }
+            | Self::UnknownBackupSecret
+            | Self::SeveralSecrets => Effect::Refused,
         }
     }
 }
@@ -220,6 +230,27 @@ impl Vault {
         key.ok_or(Error::UnknownBackupSecret)
     }
 
+    /// Replaces the data key. What was sealed before stays readable, and all that is derived from the key changes.
+    ///
+    /// # Errors
+    /// As [`Vault::key`], and [`Error::SeveralSecrets`].
+    pub async fn rotate(&self) -> Result<(), Error> {
+        retry_on_conflict!(RECORD, {
+            let (key, entry) = self.load().await?;
+            let wrapped = self.wrap(&key.successor());
+            if wrapped.wraps.len() > 1 || !read(&entry)?.wraps.keys().eq(wrapped.wraps.keys()) {
+                return Err(Error::SeveralSecrets);
+            }
+            let value = protocol::stored::rewrite(&entry.value, &wrapped);
+            let unchanged = Some(Precondition::At(entry.revision));
+            match self.0.store.put(RECORD, value.into(), unchanged).await {
+                Ok(_) => return self.load().await.map(drop),
+                Err(store::Error::Precondition { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        })
+    }
+
     /// Reads the key and its record. A store without one gets this node's key, so that access keys and the secrets of backups
     /// stay valid, or else a new one.
     async fn load(&self) -> Result<(DataKey, Entry), Error> {
@@ -266,7 +297,7 @@ impl Vault {
         }
     }
 
-    /// The known key, for a record that no secret of this node opens. Within one history, only its wraps change.
+    /// The known key, for a record that no secret of this node opens. Within one history, what it seals stays readable.
     async fn unchanged_key(&self) -> Result<DataKey, Error> {
         let (key, read_in) = self.known().ok_or(Error::UnknownSecret)?;
         let store = &*self.0.store;
@@ -289,7 +320,11 @@ impl Vault {
 
     fn wrap(&self, key: &DataKey) -> Wrapped {
         let wraps = self.wrapping_keys().into_iter();
+        let former = key.former().iter();
         Wrapped {
+            former: former
+                .map(|former| STANDARD.encode(former.wrap(RECORD, key)))
+                .collect(),
             wraps: wraps
                 .map(|(id, with)| (id, STANDARD.encode(key.wrap(RECORD, &with))))
                 .collect(),
@@ -325,10 +360,11 @@ impl Wrapped {
 }
 
 fn unwrap(wrapped: &Wrapped, wrapping: Vec<(String, DataKey)>) -> Option<DataKey> {
-    wrapping.into_iter().find_map(|(id, with)| {
-        let wrap = STANDARD.decode(wrapped.wraps.get(&id)?).ok()?;
-        with.unwrap(RECORD, &wrap)
-    })
+    let open = |with: &DataKey, wrap: &String| with.unwrap(RECORD, &STANDARD.decode(wrap).ok()?);
+    let mut wrapping = wrapping.into_iter();
+    let key = wrapping.find_map(|(id, with)| open(&with, wrapped.wraps.get(&id)?))?;
+    let former = wrapped.former.iter().filter_map(|wrap| open(&key, wrap));
+    Some(key.clone().with_former(former))
 }
 
 fn read(entry: &Entry) -> Result<Wrapped, Error> {

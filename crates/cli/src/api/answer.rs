@@ -131,7 +131,8 @@ impl Answer {
         if serde_json::from_slice::<serde::de::IgnoredAny>(&self.body).is_ok() {
             failure.body = Some(self.text());
         }
-        if self.status == StatusCode::UNAUTHORIZED && !self.has_token {
+        failure.is_unauthenticated = self.status == StatusCode::UNAUTHORIZED;
+        if failure.is_unauthenticated && !self.has_token {
             failure = failure.hint(LOG_IN_HINT);
         }
         // After a failed start, the header only says when the node starts the same program again.

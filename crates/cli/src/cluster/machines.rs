@@ -132,8 +132,8 @@ pub(super) async fn remove(
     };
     console.text(&format!("Node {node} is removed, and the cluster has a new secret and a new authority. {access}.\n\n{NEW_AUTHORITY}"))?;
     console.text(
-        "\nIf the machine was stolen: it knew all stored secrets, and could sign users' tokens and derive their access keys. Replace the secrets \
-         of functions and registries, check `hearth admin users`, and run `hearth cluster rotate-admin-token`.",
+        "\nIf the machine was stolen: it knew all stored secrets, and could sign users' tokens and derive their access keys. Run \
+         `hearth cluster rotate-keys`.",
     )?;
     Ok(after
         .resilience()

@@ -150,6 +150,23 @@ fn expired_token_is_refreshed_and_ended_session_reported() {
 }
 
 #[test]
+fn refused_token_is_refreshed_by_the_next_command() {
+    let home = Home::new();
+    let next = GIVEN.replace("first", "second");
+    let server = Server::new(&[
+        ("201 Created", &[], GIVEN),
+        EXECUTIONS,
+        ("401 Unauthorized", &[], r#"{"error":"ended"}"#),
+        ("201 Created", &[], &next),
+        ("200 OK", &[], r#"{"spaces":[]}"#),
+    ]);
+    home.run(&server, "login a@b.c PASSWORD");
+    assert_eq!(home.run(&server, "space list").code, 77);
+    check_ok(&home.run(&server, "space list"), "");
+    assert_eq!(tokens(&server)[4], "GET /v1/spaces Bearer second");
+}
+
+#[test]
 fn login_without_access_to_the_default_space_selects_its_own() {
     let home = Home::new();
     let over = GIVEN.replace("900", "1");

@@ -169,3 +169,29 @@ async fn node_follows_a_store_that_has_another_key() {
     let sealed = node.key().await.unwrap().seal("a/record", b"x");
     assert!(other.open("a/record", &sealed).is_some());
 }
+
+#[tokio::test]
+async fn new_key_opens_old_values_and_the_old_key_no_new_ones() {
+    let store = store();
+    let ((one, _keyring), (other, _other)) = (vault(&store, &[OLD]), vault(&store, &[OLD]));
+    let stolen = other.key().await.unwrap();
+    let before = stolen.seal("a/record", b"x");
+    for _ in 0..2 {
+        one.rotate().await.unwrap();
+    }
+    let key = one.cached_key().await.unwrap();
+    let after = key.seal("a/record", b"y");
+    assert_eq!(stolen.open("a/record", &after), None);
+    assert_eq!(key.open_current("a/record", &before), None);
+    assert_ne!(key.derive("a"), stolen.derive("a"));
+    assert!(other.open_record("a/record", &after).await.is_ok());
+
+    let (both, _both) = vault(&store, &[NEW, OLD]);
+    both.rewrap().await.unwrap();
+    for node in [&one, &both] {
+        assert!(matches!(node.rotate().await, Err(Error::SeveralSecrets)));
+    }
+    for sealed in [&before, &after] {
+        assert!(opens(&store, &[NEW], sealed).await);
+    }
+}

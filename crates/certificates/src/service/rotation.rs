@@ -1,0 +1,65 @@
+//! Replaces the private keys that a stolen machine knew.
+
+use config::retry_on_conflict;
+use config::store::{self, Precondition};
+use protocol::Record;
+use protocol::certificate::UploadedCertificate;
+
+use super::Service;
+use crate::error::Error;
+use crate::records::{ACCOUNT_KEY, CertificateRecord, ISSUED_PREFIX, encode};
+
+impl Service {
+    /// The hosts with an issued certificate, and the uploaded certificates as `SPACE/HOST`.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn stored_names(&self) -> Result<(Vec<String>, Vec<String>), Error> {
+        Ok((
+            self.names(ISSUED_PREFIX).await?,
+            self.names(UploadedCertificate::PREFIX).await?,
+        ))
+    }
+
+    /// Gives up the account, and makes all issued certificates due. They are served until their successors arrive.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn rotate_keys(&self) -> Result<(), Error> {
+        self.0.args.store.delete(ACCOUNT_KEY, None).await?;
+        for host in self.names(ISSUED_PREFIX).await? {
+            self.make_due(&format!("{ISSUED_PREFIX}{host}")).await?;
+        }
+        Ok(())
+    }
+
+    async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        let entries = self.0.args.store.list(prefix).await?.entries;
+        let names = entries
+            .iter()
+            .filter_map(|entry| entry.key.strip_prefix(prefix));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// A certificate is due when it is not from the current directory.
+    async fn make_due(&self, key: &str) -> Result<(), Error> {
+        let store = &self.0.args.store;
+        retry_on_conflict!(key, {
+            let Some(entry) = store.get(key).await? else {
+                return Ok(());
+            };
+            // A damaged one is due anyway.
+            let Ok(mut record) = serde_json::from_slice::<CertificateRecord>(&entry.value) else {
+                return Ok(());
+            };
+            record.directory = None;
+            match store
+                .put(key, encode(&record), Some(Precondition::At(entry.revision)))
+                .await
+            {
+                Err(store::Error::Precondition { .. }) => {}
+                stored => return Ok(stored.map(drop)?),
+            }
+        })
+    }
+}

@@ -1,0 +1,83 @@
+//! `hearth cluster rotate-keys`: replaces the keys for data and tokens, after a machine was stolen.
+
+use clap::Args;
+use protocol::api::KeyRotation;
+use reqwest::Method;
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::credentials;
+use crate::failure::Failure;
+use crate::options::Options;
+
+const PATH: [&str; 3] = ["v1", "cluster", "key-rotation"];
+
+/// Arguments of `hearth cluster rotate-keys`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct RotateKeysArgs {
+    /// Replace the keys; without it, the command only lists what that affects
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Lists what is affected, and with `--yes` replaces the keys.
+///
+/// # Errors
+/// When the request fails.
+pub(super) async fn run(
+    options: &Options,
+    args: &RotateKeysArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let method = if args.yes { Method::POST } else { Method::GET };
+    let answer = Api::config(options)?
+        .call(Call::new(method, &PATH, None))
+        .await?
+        .accept()?;
+    if args.yes {
+        credentials::expire(options);
+    }
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    Ok(console.text(&describe(&answer.json()?, args.yes))?)
+}
+
+fn describe(affected: &KeyRotation, is_done: bool) -> String {
+    let mut parts = vec![if is_done {
+        "The keys for data and tokens are replaced. All tokens of users have ended. Sessions and API keys go on, but the next command of each other login fails once."
+    } else {
+        "New keys end all tokens of users; their sessions and API keys go on."
+    }
+    .to_owned()];
+    for (heading, names) in [
+        (
+            "Access keys for AWS clients that end, so that their owners need new ones",
+            &affected.access_keys,
+        ),
+        (
+            "Certificates that are ordered again; the old ones stay valid until they expire",
+            &affected.issued_certificates,
+        ),
+        (
+            "Secrets to change at their source, and then with `hearth secret set`",
+            &affected.secrets,
+        ),
+        (
+            "Uploaded certificates to revoke and replace",
+            &affected.uploaded_certificates,
+        ),
+    ] {
+        if !names.is_empty() {
+            parts.push(format!("{heading}:\n  {}", names.join("\n  ")));
+        }
+    }
+    parts.push(if is_done {
+        "A thief could act as any user until now: check `hearth admin users` and the audit log, and replace the admin token, with `hearth cluster rotate-admin-token` or in auth.admin_token_file. \
+         Earlier backups have the old keys, so take one with `hearth cluster backup now`."
+    } else {
+        "Nothing was changed. Remove a stolen machine first, and then repeat the command with --yes."
+    }
+    .to_owned());
+    parts.join("\n\n")
+}

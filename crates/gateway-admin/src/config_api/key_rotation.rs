@@ -1,0 +1,68 @@
+//! Replaces the keys for data and tokens, which a stolen machine knew.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use gateway_core::{Error, Shared};
+use protocol::api::{Errors, KeyRotation};
+
+use super::JsonLine;
+
+/// List what a rotation of the cluster's keys would end, and what must be changed at its source.
+#[utoipa::path(
+    get,
+    path = "/v1/cluster/key-rotation",
+    operation_id = "preview_key_rotation",
+    tag = "config",
+    responses((status = 200, description = "What a rotation would affect", body = KeyRotation)),
+)]
+pub(super) async fn preview(
+    State(shared): State<Arc<Shared>>,
+) -> Result<JsonLine<KeyRotation>, Error> {
+    affected(&shared).await.map(JsonLine)
+}
+
+/// Replace the keys that encrypt secrets, sign tokens and order certificates.
+///
+/// All tokens of users and all access keys for AWS clients end. Sessions, API keys and stored secrets stay. Repeat it after a failure.
+#[utoipa::path(
+    post,
+    path = "/v1/cluster/key-rotation",
+    operation_id = "rotate_keys",
+    tag = "config",
+    responses(
+        (status = 200, description = "The keys are replaced", body = KeyRotation),
+        (status = 409, description = "The cluster's secret is being replaced, or a node is of a version without this route", body = Errors),
+    ),
+)]
+pub(super) async fn rotate(
+    State(shared): State<Arc<Shared>>,
+) -> Result<JsonLine<KeyRotation>, Error> {
+    let affected = affected(&shared).await?;
+    // First, since it seals the other new keys.
+    Box::pin(shared.catalog().rotate_data_key()).await?;
+    if let Some(accounts) = &shared.accounts {
+        Box::pin(accounts.revoke_signing_keys()).await?;
+        accounts.revoke_access_keys().await?;
+    }
+    if let Some(certificates) = shared.certificates.service() {
+        certificates.rotate_keys().await?;
+    }
+    tracing::info!("keys for data and tokens replaced");
+    Ok(JsonLine(affected))
+}
+
+async fn affected(shared: &Shared) -> Result<KeyRotation, Error> {
+    let mut affected = KeyRotation {
+        secrets: shared.catalog().secret_names().await?,
+        ..KeyRotation::default()
+    };
+    if let Some(accounts) = &shared.accounts {
+        affected.access_keys = accounts.access_key_ids().await?;
+    }
+    if let Some(certificates) = shared.certificates.service() {
+        (affected.issued_certificates, affected.uploaded_certificates) =
+            certificates.stored_names().await?;
+    }
+    Ok(affected)
+}

@@ -30,7 +30,7 @@ section! {
         pub network: String = "hearth".into(),
         /// Whether `iptables` rules block connections from function containers to services on this machine except the node itself, to the store, the queue and the peer ports of the cluster, and with `auth.mode = "required"` to link-local addresses. The node logs a warning if it may not set rules.
         pub firewall: bool = true,
-        /// Destinations on other machines that function containers may reach despite the firewall, as IPv4 `ADDRESS[/BITS][:PORT]`, such as `["10.0.0.5:4222"]`. `169.254.0.0/16` opens all link-local addresses.
+        /// Destinations on other machines that function containers may reach despite the firewall, as `ADDRESS[/BITS][:PORT]`, such as `["10.0.0.5:4222", "[fd00::5]:4222"]`. `169.254.0.0/16` opens all link-local addresses.
         pub firewall_allow: Vec<String> = Vec::new(),
         /// Interval at which the node looks up the addresses of the store, the queue and its peers for the firewall, and restores rules that another program removed.
         #[serde(with = "humantime_serde")]
@@ -79,7 +79,7 @@ impl DockerSettings {
                 FirewallException::parse(entry).is_some(),
                 "docker.firewall_allow",
                 format!("{entry:?}"),
-                "an IPv4 address or network with an optional port, such as 10.0.0.0/24:4222",
+                "an IP address or network with an optional port, such as 10.0.0.0/24:4222",
             )?;
         }
         for port in &self.host_ports {

@@ -1,13 +1,13 @@
 //! The entries of `docker.firewall_allow`.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::num::NonZeroU16;
 
 /// A destination that containers may reach although the firewall would block it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FirewallException {
     /// An address of the network.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// The length of the network's prefix in bits.
     pub prefix_len: u8,
     /// The only port; `None` stands for all.
@@ -15,16 +15,28 @@ pub struct FirewallException {
 }
 
 impl FirewallException {
-    /// Reads `ADDRESS[/BITS][:PORT]`.
+    /// Reads `ADDRESS[/BITS][:PORT]`. Before a port, an IPv6 network stands in brackets.
     pub fn parse(text: &str) -> Option<Self> {
-        let (network, port) = match text.split_once(':') {
-            Some((network, port)) => (network, Some(port.parse().ok()?)),
-            None => (text, None),
+        let (network, port) = match text.rsplit_once(':') {
+            Some((network, port)) if network.ends_with(']') || !network.contains(':') => {
+                (network, Some(port.parse().ok()?))
+            }
+            _ => (text, None),
         };
-        let (address, prefix_len) = network.split_once('/').unwrap_or((network, "32"));
-        Some(Self {
-            address: address.parse().ok()?,
-            prefix_len: prefix_len.parse().ok().filter(|bits| *bits <= 32)?,
+        let bare = network
+            .strip_prefix('[')
+            .and_then(|it| it.strip_suffix(']'));
+        let network = bare.unwrap_or(network);
+        let (address, bits) = match network.split_once('/') {
+            Some((address, bits)) => (address, Some(bits.parse().ok()?)),
+            None => (network, None),
+        };
+        let address: IpAddr = address.parse().ok()?;
+        let bits_max = if address.is_ipv4() { 32 } else { 128 };
+        let prefix_len = bits.unwrap_or(bits_max);
+        (prefix_len <= bits_max).then_some(Self {
+            address,
+            prefix_len,
             port,
         })
     }
@@ -35,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exception_is_an_ipv4_network_with_an_optional_port() {
+    fn exception_is_a_network_with_an_optional_port() {
         for (text, expected) in [
             ("192.0.2.7", Some((32, None))),
             ("192.0.2.7:4222", Some((32, Some(4222)))),
@@ -46,7 +58,11 @@ mod tests {
             ("192.0.2.7:", None),
             ("192.0.2.7 -j ACCEPT", None),
             ("nats.internal:4222", None),
-            ("fd00::1", None),
+            ("fd00::1", Some((128, None))),
+            ("fd00::/64", Some((64, None))),
+            ("[fd00::/64]:4222", Some((64, Some(4222)))),
+            ("fd00::/64:4222", None),
+            ("fd00::/129", None),
             ("", None),
         ] {
             let found = FirewallException::parse(text);

@@ -20,6 +20,7 @@ pub use cgroup::Cgroup;
 pub use container::{Container, Exit, Output};
 pub use error::Error;
 pub use network::Bridge;
+pub use network::ipv6::is_ipv6_only;
 pub use network::mtu::reduced_mtu;
 pub use network::resolver::resolv_conf;
 pub use runtime::Runtime;

@@ -1,10 +1,12 @@
 //! The bridges of containers, and the network namespace of each.
 
+pub(crate) mod ipv6;
 pub(crate) mod mtu;
 mod netlink;
 pub(crate) mod resolver;
 mod subnet;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
@@ -12,11 +14,11 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::sched::{CloneFlags, setns, unshare};
 
 use self::netlink::Netlink;
-use crate::error::{Context, if_exists};
+use crate::error::Context;
 use crate::{Error, wait};
 
 /// A bridge on which containers reach the machine, but not each other. The nodes of a machine may share it, and it outlives them.
@@ -86,6 +88,29 @@ impl Bridge {
         self.subnet
     }
 
+    /// Its addresses once it has IPv6.
+    pub fn ipv6_subnet(&self) -> Ipv6Net {
+        Ipv6Net::new_assert(ipv6::address_of(self.subnet.network()), ipv6::PREFIX_LEN)
+    }
+
+    /// Whether new containers get IPv6.
+    pub fn has_ipv6(&self) -> bool {
+        ipv6::is_enabled(&self.name)
+    }
+
+    /// Gives IPv6 to the containers that are created from now on. Set the firewall's rules first.
+    ///
+    /// # Errors
+    /// When that is not permitted, or the MTU is too small.
+    pub fn enable_ipv6(&self) -> Result<(), Error> {
+        let enable = || {
+            ipv6::enable(&self.name)?;
+            let gateway = ipv6::address_of(self.gateway());
+            Netlink::open()?.add_address(&self.name, gateway.into(), ipv6::PREFIX_LEN)
+        };
+        enable().context(format_args!("enabling IPv6 on the bridge {}", self.name))
+    }
+
     /// The machine's own address on it.
     pub fn gateway(&self) -> Ipv4Addr {
         self.address(1)
@@ -105,7 +130,7 @@ impl Bridge {
         if !self.exists() {
             machine.add_bridge(&self.name)?;
         }
-        disable_ipv6(&self.name)?;
+        ipv6::disable(&self.name)?;
         machine.set_address(&self.name, self.gateway(), PREFIX_LEN)
     }
 
@@ -121,9 +146,9 @@ impl Bridge {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
                 outcome => outcome?,
             }
-            disable_ipv6(&port)?;
+            ipv6::disable(&port)?;
             machine.set_up_port(&port, address)?;
-            machine.add_neighbor(&self.name, address)?;
+            machine.add_neighbor(&self.name, address.into(), address)?;
             return Ok(address);
         }
         Err(io::Error::other(format!(
@@ -136,10 +161,30 @@ impl Bridge {
         let own = File::open(OWN_NAMESPACE)?;
         setns(machine, CloneFlags::CLONE_NEWNET)?;
         let address = self.add_port(&own)?;
+        let (has_ipv6, own_ipv6) = (self.has_ipv6(), ipv6::address_of(address).into());
+        if has_ipv6 {
+            Netlink::open()?.add_neighbor(&self.name, own_ipv6, address)?;
+        }
+        // With a default route, programs would try IPv4 first, and wait for errors that the machine sends only once a second.
+        let mut ipv4_routes = BTreeSet::from([Ipv4Net::default()]);
+        if has_ipv6 && ipv6::is_ipv6_only() {
+            ipv4_routes = subnet::destinations(&routes().map_err(io::Error::other)?);
+            ipv4_routes.remove(&self.subnet);
+        }
         setns(&own, CloneFlags::CLONE_NEWNET)?;
+        let gateway = self.gateway();
         inside.set_address(INTERFACE, address, PREFIX_LEN)?;
-        inside.add_neighbor(INTERFACE, self.gateway())?;
-        inside.add_default_route(self.gateway())?;
+        inside.add_neighbor(INTERFACE, gateway.into(), gateway)?;
+        for network in ipv4_routes {
+            inside.add_route(network.into(), gateway.into())?;
+        }
+        if has_ipv6 {
+            let router = ipv6::address_of(gateway).into();
+            ipv6::enable(INTERFACE)?;
+            inside.add_address(INTERFACE, own_ipv6, ipv6::PREFIX_LEN)?;
+            inside.add_neighbor(INTERFACE, router, gateway)?;
+            inside.add_route(IpNet::V6(Ipv6Net::default()), router)?;
+        }
         Ok(address)
     }
 }
@@ -164,16 +209,8 @@ fn configure_namespace() -> io::Result<Netlink> {
     // As in Docker, low ports and ping need no capability.
     fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
     fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647")?;
-    disable_ipv6("default")?;
+    ipv6::disable("default")?;
     let inside = Netlink::open()?;
     inside.set_up("lo")?;
     Ok(inside)
-}
-
-/// The firewall covers only IPv4, so link-local addresses would lead around it.
-fn disable_ipv6(interface: &str) -> io::Result<()> {
-    if_exists(fs::write(
-        format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6"),
-        "1",
-    ))
 }

@@ -74,7 +74,7 @@ async fn open_native(
 ) -> Result<Arc<dyn Launch>, String> {
     use providers_local::native::Native;
 
-    const NO_NAME_SERVER: &str = "/etc/resolv.conf has no IPv4 name server off loopback, so native containers cannot resolve names";
+    const NO_NAME_SERVER: &str = "/etc/resolv.conf has no name server off loopback that native containers reach, so they cannot resolve names";
     let binary =
         std::env::current_exe().map_err(|error| format!("finding the node's binary: {error}"))?;
     let drawback = (!Native::can_resolve_names()).then_some(NO_NAME_SERVER);

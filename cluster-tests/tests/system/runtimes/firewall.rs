@@ -147,6 +147,76 @@ async fn check(runtime: &str) {
     check_ports("second", &closed).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn native_containers_have_the_same_rules_on_a_machine_with_only_ipv6() {
+    const MACHINE: &str = "2001:db8::1";
+    const SERVER: &str = "2001:db8::2";
+    const METADATA: &str = "fd00:ec2::213";
+    let ports = Ports::reserve();
+    let network = Network::create(ports.number(), 2);
+    let (here, there) = (network.place(0), network.place(1));
+    let add = |address: &str| format!("ip address add {address}/64 dev peers nodad");
+    run_in(
+        &here.namespace,
+        &format!("{}; ip -6 route add default via {SERVER}", add(MACHINE)),
+    );
+    run_in(
+        &there.namespace,
+        &format!("{}; {}", add(SERVER), add(METADATA)),
+    );
+    let work = tempfile::tempdir().expect("make a directory");
+    let _servers = [(&there, "80"), (&there, "81"), (&here, "82")].map(|(place, port)| {
+        let mut httpd = Command::new("ip");
+        httpd.args(["netns", "exec", &place.namespace]);
+        httpd.args(["busybox", "httpd", "-f", "-p", port, "-h"]);
+        httpd.arg(work.path());
+        Process::spawn("httpd", httpd, &work.path().join(port))
+    });
+    let sandbox = builder_with_etcd("native")
+        .auth_required()
+        .etcd_on(&network.root_address().to_string(), ports)
+        .start()
+        .await;
+    let node = sandbox.add_node(NodeOptions {
+        place: Some(here.clone()),
+        wrapper: with_seed_name(work.path()),
+        env: vec![(
+            "HEARTH_CLUSTER__SEEDS".into(),
+            format!(r#"["[{SERVER}]:81"]"#),
+        )],
+        ..NodeOptions::default()
+    });
+    sandbox.wait_settled().await;
+    let host = Host { sandbox, node };
+    let record = json!({"provider": {"image": host.image(&[]).await}});
+
+    let closed = [
+        format!("{SERVER}:81"),
+        format!("{MACHINE}:82"),
+        format!("{METADATA}:80"),
+    ];
+    until("the machine reaches all servers", WAIT_MAX, || async {
+        run_in(
+            &here.namespace,
+            &connect(&closed).replace("nc -w", "busybox nc -w"),
+        )
+        .trim()
+            == "open"
+    })
+    .await;
+    let open = connect(&[
+        "${HEARTH_URL#http://}".to_owned(),
+        format!("{SERVER}:80"),
+        format!("{}:80", there.peer_address),
+    ]);
+    host.check(
+        "six",
+        record,
+        &[(&*open, "open"), (&*connect(&closed), "closed")],
+    )
+    .await;
+}
+
 /// A command that runs a node for which `seed.test` has two addresses. It also brings back the mounts of cgroups, which
 /// `ip netns exec` hides.
 fn with_seed_name(dir: &Path) -> Vec<String> {
@@ -168,7 +238,7 @@ fn with_seed_name(dir: &Path) -> Vec<String> {
 /// A command that connects to each `HOST:PORT`. It prints `open` or `closed`, once if all are alike.
 fn connect(endpoints: &[String]) -> String {
     format!(
-        "for E in {}; do (nc -w 2 ${{E%:*}} ${{E#*:}} -e true 2>/dev/null && echo open || echo closed) & done | sort -u",
+        "for E in {}; do (nc -w 2 ${{E%:*}} ${{E##*:}} -e true 2>/dev/null && echo open || echo closed) & done | sort -u",
         endpoints.join(" ")
     )
 }

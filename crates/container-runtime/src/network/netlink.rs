@@ -1,14 +1,16 @@
 //! The few requests of rtnetlink(7) that set up bridges and interfaces. Constants have the names of the kernel's headers.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
+use ipnet::IpNet;
 use nix::libc::{
     IFA_LOCAL, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_INFO_SLAVE_DATA,
     IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU, IFLA_NET_NS_FD, IFLA_NUM_RX_QUEUES, IFLA_NUM_TX_QUEUES,
-    NDA_DST, NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RT_SCOPE_UNIVERSE, RT_TABLE_MAIN, RTA_GATEWAY,
-    RTM_GETLINK, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTN_UNICAST, RTPROT_BOOT,
+    NDA_DST, NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RT_SCOPE_UNIVERSE, RT_TABLE_MAIN, RTA_DST,
+    RTA_GATEWAY, RTM_GETLINK, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTN_UNICAST,
+    RTPROT_BOOT,
 };
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netdevice, socket_with};
 
@@ -28,6 +30,8 @@ const LINK_HEADER_BYTES: usize = 16;
 const LINK_BYTES_MAX: usize = 1024;
 const AF_INET: u8 = 2;
 const AF_BRIDGE: u8 = 7;
+const AF_INET6: u8 = 10;
+const IFA_F_NODAD: u8 = 2;
 const NTF_MASTER: u8 = 4;
 const VETH_INFO_PEER: u16 = 1;
 const IFLA_BR_MCAST_SNOOPING: u16 = 23;
@@ -109,37 +113,57 @@ impl Netlink {
     ) -> io::Result<()> {
         let hardware = attribute(IFLA_ADDRESS, &mac(address));
         self.request(RTM_NEWLINK, CHANGE, &[&link(name, true), &hardware])?;
+        self.add_address(name, address.into(), prefix_len)
+    }
+
+    pub(super) fn add_address(
+        &self,
+        name: &str,
+        address: IpAddr,
+        prefix_len: u8,
+    ) -> io::Result<()> {
+        let (family, octets) = encode(address);
+        // Without this flag, an IPv6 address cannot be used for a second.
+        let flags = if address.is_ipv6() { IFA_F_NODAD } else { 0 };
         let header = [
-            [AF_INET, prefix_len, 0, RT_SCOPE_UNIVERSE],
+            [family, prefix_len, flags, RT_SCOPE_UNIVERSE],
             self.index(name)?,
         ]
         .concat();
         self.request(
             RTM_NEWADDR,
             REPLACE,
-            &[&header, &attribute(IFA_LOCAL, &address.octets())],
+            &[&header, &attribute(IFA_LOCAL, &octets)],
         )
     }
 
-    /// Adds a permanent ARP entry. It cannot be spoofed, and does not count towards the kernel's limit of 1,024 entries.
-    pub(super) fn add_neighbor(&self, name: &str, address: Ipv4Addr) -> io::Result<()> {
-        let entry = self.neighbor(name, AF_INET, NUD_PERMANENT, 0)?;
-        let hardware = attribute(NDA_LLADDR, &mac(address));
+    /// Adds a permanent entry for an address of the interface that has the IPv4 address `owner`. It cannot be spoofed, and does not
+    /// count towards the kernel's limit of 1,024 entries.
+    pub(super) fn add_neighbor(
+        &self,
+        name: &str,
+        address: IpAddr,
+        owner: Ipv4Addr,
+    ) -> io::Result<()> {
+        let (family, octets) = encode(address);
+        let entry = self.neighbor(name, family, NUD_PERMANENT, 0)?;
+        let hardware = attribute(NDA_LLADDR, &mac(owner));
         self.request(
             RTM_NEWNEIGH,
             REPLACE,
-            &[&entry, &attribute(NDA_DST, &address.octets()), &hardware],
+            &[&entry, &attribute(NDA_DST, &octets), &hardware],
         )
     }
 
-    pub(super) fn add_default_route(&self, gateway: Ipv4Addr) -> io::Result<()> {
+    pub(super) fn add_route(&self, to: IpNet, gateway: IpAddr) -> io::Result<()> {
+        let ((family, network), (_, gateway)) = (encode(to.network()), encode(gateway));
         let kind = [RT_TABLE_MAIN, RTPROT_BOOT, RT_SCOPE_UNIVERSE, RTN_UNICAST];
-        let header = [[AF_INET, 0, 0, 0], kind, [0; 4]].concat();
-        self.request(
-            RTM_NEWROUTE,
-            CREATE,
-            &[&header, &attribute(RTA_GATEWAY, &gateway.octets())],
-        )
+        let header = [[family, to.prefix_len(), 0, 0], kind, [0; 4]].concat();
+        let (network, gateway) = (
+            attribute(RTA_DST, &network),
+            attribute(RTA_GATEWAY, &gateway),
+        );
+        self.request(RTM_NEWROUTE, CREATE, &[&header, &network, &gateway])
     }
 
     pub(super) fn mtu(&self, name: &str) -> io::Result<u32> {
@@ -196,6 +220,14 @@ fn link(name: &str, is_up: bool) -> Vec<u8> {
     let up = u32::from(is_up).to_ne_bytes();
     let name = attribute(IFLA_IFNAME, format!("{name}\0").as_bytes());
     [&[0; 8][..], &up, &up, &name].concat()
+}
+
+/// The family and the bytes of an address.
+fn encode(address: IpAddr) -> (u8, Vec<u8>) {
+    match address {
+        IpAddr::V4(address) => (AF_INET, address.octets().into()),
+        IpAddr::V6(address) => (AF_INET6, address.octets().into()),
+    }
 }
 
 fn link_kind(kind: &str, options: &[u8]) -> Vec<u8> {

@@ -1,7 +1,9 @@
 //! `/etc/resolv.conf` and `/etc/hosts` of containers.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::ipv6::is_ipv6_only;
 
 /// The machine's file, and the one in which systemd-resolved lists the servers behind its own on loopback.
 const FILES: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
@@ -11,7 +13,7 @@ pub fn resolv_conf() -> Option<String> {
     let mut texts = FILES
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok());
-    texts.find_map(|text| with_reachable_servers(&text))
+    texts.find_map(|text| with_reachable_servers(&text, is_ipv6_only()))
 }
 
 /// Lambda extensions listen for telemetry at `sandbox.localdomain`.
@@ -23,8 +25,12 @@ pub(crate) fn hosts(hostname: &str, address: Option<Ipv4Addr>) -> String {
     )
 }
 
-fn with_reachable_servers(text: &str) -> Option<String> {
-    let is_reachable = |server: &str| server.parse().is_ok_and(|ip: Ipv4Addr| !ip.is_loopback());
+fn with_reachable_servers(text: &str, has_ipv6: bool) -> Option<String> {
+    let is_reachable = |server: &str| match server.parse() {
+        Ok(IpAddr::V4(ip)) => !ip.is_loopback(),
+        Ok(IpAddr::V6(ip)) => has_ipv6 && !ip.is_loopback() && !ip.is_unicast_link_local(),
+        Err(_) => false,
+    };
     let mut kept = String::new();
     let (mut has_reachable, mut has_unreachable) = (false, false);
     for line in text.lines() {
@@ -60,7 +66,17 @@ mod tests {
             ("nameserver 127.0.0.53\noptions edns0", None),
             ("", Some("")),
         ] {
-            assert_eq!(with_reachable_servers(text).as_deref(), expected, "{text}");
+            assert_eq!(
+                with_reachable_servers(text, false).as_deref(),
+                expected,
+                "{text}"
+            );
         }
+        let text = "nameserver ::1\nnameserver fe80::1\nnameserver 2001:db8::1";
+        assert_eq!(with_reachable_servers(text, false), None);
+        assert_eq!(
+            with_reachable_servers(text, true).unwrap(),
+            "nameserver 2001:db8::1\n"
+        );
     }
 }

@@ -1,5 +1,6 @@
 //! IPv4 subnets, and which of them the machine's routes use. `routes` is the text of `/proc/net/route`.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
@@ -24,6 +25,12 @@ pub(super) fn first_free(routes: &str, pool: Ipv4Net) -> Option<Ipv4Net> {
             .iter()
             .any(|(_, to)| to.contains(subnet) || subnet.contains(to))
     })
+}
+
+/// The networks that the routes lead to.
+pub(super) fn destinations(routes: &str) -> BTreeSet<Ipv4Net> {
+    let routes = routes.lines().filter_map(parse_any_route);
+    routes.map(|(_, to)| to).collect()
 }
 
 /// The interfaces of the default routes.

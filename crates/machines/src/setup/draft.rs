@@ -1,6 +1,6 @@
 //! The settings that a command is about to write, and the places of its files.
 
-use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use config::Settings;
@@ -227,7 +227,13 @@ impl Draft {
         let is_used = keys
             .filter_map(|key| address_of(key.as_str()))
             .any(|other| other.port() == port);
-        let address = SocketAddr::new(events.ip(), port);
+        // This one also takes IPv4, unless the machine is set up otherwise.
+        let both = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port);
+        let address = if events.ip().is_unspecified() && has_dual_stack_sockets() {
+            both
+        } else {
+            SocketAddr::new(events.ip(), port)
+        };
         if !is_used && !address.ip().is_loopback() && TcpListener::bind(address).is_ok() {
             self.set_default(key, address.to_string());
         }
@@ -367,6 +373,11 @@ async fn own_address(host: &str) -> Result<IpAddr, Error> {
             "`ip address` lists them; behind an address translation, add --listen 0.0.0.0",
         )),
     }
+}
+
+/// Whether the kernel has IPv6, and its sockets take both families.
+fn has_dual_stack_sockets() -> bool {
+    std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.trim() == "0")
 }
 
 /// The first label of the machine's host name.

@@ -24,7 +24,7 @@ use tokio_util::task::TaskTracker;
 use self::destinations::Destinations;
 pub use self::destinations::{BlockedDestinations, ClusterEndpoints};
 use self::frontends::Frontends;
-use self::iptables::Error;
+use self::iptables::{Error, Tables};
 use super::Setup;
 
 /// The drop-in of the package that lets the service set rules, and the command that installs it.
@@ -67,6 +67,9 @@ struct State {
 struct BridgeState {
     /// The rules about destinations that were set; `None` until all rules of the bridge are set.
     rules: Option<Vec<String>>,
+    /// The same for IPv6.
+    #[cfg(feature = "native")]
+    ipv6_rules: Option<Vec<String>>,
     frontends: Frontends,
 }
 
@@ -119,6 +122,8 @@ impl Firewall {
         }
         let added = || BridgeState {
             rules: None,
+            #[cfg(feature = "native")]
+            ipv6_rules: None,
             frontends: Frontends::new(bridge, gateway, self.0.inner_port),
         };
         let known = state.bridges.entry(bridge.into()).or_insert_with(added);
@@ -141,6 +146,34 @@ impl Firewall {
         for (bridge, known) in &mut state.bridges {
             self.maintain(bridge, known, &mut state.destinations).await;
         }
+    }
+
+    /// Sets the same rules for IPv6 at a bridge that was added, unless it has them. Containers call their node by IPv4.
+    ///
+    /// # Errors
+    /// The firewall's message.
+    #[cfg(feature = "native")]
+    pub(crate) async fn protect_ipv6(&self, bridge: &str) -> Result<(), String> {
+        let (state, tables) = (&mut *self.0.state.lock().await, Tables::Ipv6);
+        if !self.0.is_wanted {
+            return Ok(());
+        }
+        let known = state.bridges.get_mut(bridge).ok_or("the bridge is gone")?;
+        if known.ipv6_rules.is_none() {
+            state.destinations.adopt(tables, bridge).await;
+        }
+        let rules = state.destinations.rules(tables);
+        if known.ipv6_rules.as_ref() != Some(&rules) || !is_intact(tables, bridge, &rules).await {
+            known.ipv6_rules = None;
+            let set = async {
+                destinations::block(tables, bridge, &rules).await?;
+                machine::block(tables, bridge, &self.0.host_ports).await?;
+                machine::block_published_ports(tables, bridge).await
+            };
+            set.await.map_err(|error| error.to_string())?;
+            known.ipv6_rules = Some(rules);
+        }
+        Ok(())
     }
 
     /// Opens one port of this machine to the containers of a network. Returns `None` if the firewall is off.
@@ -180,12 +213,11 @@ impl Firewall {
     async fn maintain(&self, bridge: &str, known: &mut BridgeState, blocked: &mut Destinations) {
         if self.0.is_wanted {
             if known.rules.is_none() {
-                blocked.adopt(bridge).await;
+                blocked.adopt(Tables::Ipv4, bridge).await;
             }
-            let rules = blocked.rules();
+            let rules = blocked.rules(Tables::Ipv4);
             let is_current = known.rules.as_ref() == Some(&rules)
-                && machine::is_intact(bridge).await
-                && destinations::is_intact(bridge, &rules).await;
+                && is_intact(Tables::Ipv4, bridge, &rules).await;
             if !is_current {
                 known.rules = self.set_rules(bridge, &rules).await.then_some(rules);
             }
@@ -196,7 +228,7 @@ impl Firewall {
     /// Returns whether all rules were set.
     async fn set_rules(&self, bridge: &str, rules: &[String]) -> bool {
         // Each part is worth having without the other.
-        let others = destinations::block(bridge, rules).await;
+        let others = destinations::block(Tables::Ipv4, bridge, rules).await;
         let outcome = self.block_machine(bridge).await.and(others);
         if outcome.is_ok() {
             self.0
@@ -215,7 +247,7 @@ impl Firewall {
 
     async fn block_machine(&self, bridge: &str) -> Result<(), Error> {
         let ports = [&[self.0.inner_port][..], &self.0.host_ports].concat();
-        machine::block(bridge, &ports).await?;
+        machine::block(Tables::Ipv4, bridge, &ports).await?;
         // From here on containers need a rule for each port, even if the other rules fail.
         self.0.blocked_bridges.lock().insert(bridge.to_owned());
         let runtime_apis = || {
@@ -224,7 +256,7 @@ impl Firewall {
             of_bridge.map(|(port, _)| *port).collect()
         };
         machine::sync_ports(bridge, &self.0.mark, runtime_apis).await?;
-        machine::block_published_ports(bridge).await
+        machine::block_published_ports(Tables::Ipv4, bridge).await
     }
 
     fn report_failure(&self, bridge: &str, error: &Error) {
@@ -246,6 +278,10 @@ impl Firewall {
     fn is_blocked(&self, bridge: &str) -> bool {
         self.0.blocked_bridges.lock().contains(bridge)
     }
+}
+
+async fn is_intact(tables: Tables, bridge: &str, rules: &[String]) -> bool {
+    machine::is_intact(tables, bridge).await && destinations::is_intact(tables, bridge, rules).await
 }
 
 impl Drop for FirewallRule {

@@ -102,7 +102,25 @@ impl Networks {
                 .map_err(Error::node_fault)?;
             *known = Some(Arc::new(bridge));
         }
+        if let Some(bridge) = known.as_ref().filter(|_| network == Network::Open)
+            && container::is_ipv6_only()
+            && !bridge.has_ipv6()
+        {
+            self.connect_ipv6(bridge).await;
+        }
         Ok(known.clone())
+    }
+
+    /// Without its rules, a bridge gets no IPv6.
+    async fn connect_ipv6(&self, bridge: &Bridge) {
+        let connect = async {
+            self.firewall.protect_ipv6(bridge.name()).await?;
+            forwarding::set_up_ipv6(bridge).await?;
+            bridge.enable_ipv6().map_err(|error| error.to_string())
+        };
+        if let Err(error) = Box::pin(connect).await {
+            tracing::warn!(%error, "IPv6 for containers not set up; it needs ip6tables with the tables mangle and nat");
+        }
     }
 
     /// Restores the rules that another program removed. Those that block come first.
@@ -110,6 +128,9 @@ impl Networks {
         self.firewall.refresh().await;
         for (cached, reaches_outside) in [(&self.open, true), (&self.internal, false)] {
             let known = cached.bridge.lock().await.clone();
+            if let Some(bridge) = known.as_ref().filter(|bridge| bridge.has_ipv6()) {
+                self.connect_ipv6(bridge).await;
+            }
             if let Some(bridge) = known
                 && !forwarding::is_set_up(&bridge, reaches_outside).await
                 && let Err(error) = forwarding::set_up(&bridge, reaches_outside).await

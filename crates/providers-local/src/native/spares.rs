@@ -37,6 +37,8 @@ pub(super) struct Spare {
     pub(super) sandbox: DropInBackground<Sandbox>,
     pub(super) bridge: Option<Arc<Bridge>>,
     kind: Kind,
+    /// How the machine was connected when the network was set up.
+    is_ipv6_only: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -107,6 +109,7 @@ impl Spare {
     }
 
     async fn prepare(native: &Native, network: Network) -> Result<Self, Error> {
+        let is_ipv6_only = container::is_ipv6_only();
         let bridge = native.0.networks.bridge(network).await?;
         let shared = Arc::clone(&native.0);
         let prepared = blocking(&native.0.setup.tasks, move || {
@@ -119,6 +122,7 @@ impl Spare {
                 sandbox: DropInBackground::new(sandbox, &shared.setup.tasks),
                 bridge,
                 kind: Kind::plain(network),
+                is_ipv6_only,
             })
         });
         prepared.await
@@ -183,7 +187,7 @@ pub(super) async fn take(
         state.take(&mounted).or_else(|| state.take(&plain))
     };
     spares.request(network);
-    let spare = match found {
+    let spare = match found.filter(|spare| spare.is_ipv6_only == container::is_ipv6_only()) {
         Some(spare) if spare.kind == mounted => return Ok(spare),
         Some(spare) => spare,
         None => Spare::prepare(native, network).await?,

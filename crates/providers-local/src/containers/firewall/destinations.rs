@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use config::settings::FirewallException;
 use tokio::time::Instant;
 
-use super::iptables::{Error, Position, chain, ensure, has, iptables, option, replace};
+use super::iptables::{Error, Position, Tables, chain, option};
 
 /// What containers must not reach on other machines.
 #[derive(Debug, Clone, Default)]
@@ -33,7 +33,17 @@ pub trait ClusterEndpoints: fmt::Debug + Send + Sync {
 /// How long an endpoint stays blocked after it was last found. A lookup misses a server that is down or a name server that fails,
 /// and a name may resolve to only some of its addresses at a time.
 const RETENTION: Duration = Duration::from_secs(3600);
-const LINK_LOCAL: &str = "169.254.0.0/16";
+const LINK_LOCAL: [&str; 1] = ["169.254.0.0/16"];
+/// Link-local addresses of IPv6 are not routed. These serve the credentials of machines at AWS, Google Cloud, Oracle Cloud, Akamai
+/// and Scaleway; the last is what NAT64 makes of those of IPv4.
+const METADATA_IPV6: [&str; 6] = [
+    "fd00:ec2::/64",
+    "fd20:ce::254/128",
+    "fd00:c1::a9fe:a9fe/128",
+    "fd00:a9fe:a9fe::1/128",
+    "fd00:42::42/128",
+    "64:ff9b::a9fe:0/112",
+];
 const PROTOCOLS: [&str; 2] = ["tcp", "udp"];
 
 /// The blocked destinations, as far as they are known.
@@ -42,7 +52,7 @@ pub(super) struct Destinations {
     exceptions: Vec<FirewallException>,
     blocks_link_local: bool,
     /// When each endpoint was last found.
-    endpoints: BTreeMap<SocketAddrV4, Instant>,
+    endpoints: BTreeMap<SocketAddr, Instant>,
 }
 
 impl Destinations {
@@ -55,15 +65,13 @@ impl Destinations {
         }
     }
 
-    /// Records the result of a lookup. Containers have no IPv6, and a loopback interface of their own.
+    /// Records the result of a lookup. Containers have a loopback interface of their own.
     pub(super) fn update(&mut self, found: Vec<SocketAddr>, now: Instant) {
         for endpoint in found {
-            if let IpAddr::V4(address) = endpoint.ip().to_canonical()
-                && !address.is_loopback()
-                && !address.is_unspecified()
-            {
-                let endpoint = SocketAddrV4::new(address, endpoint.port());
-                self.endpoints.insert(endpoint, now);
+            let address = endpoint.ip().to_canonical();
+            if !address.is_loopback() && !address.is_unspecified() {
+                self.endpoints
+                    .insert(SocketAddr::new(address, endpoint.port()), now);
             }
         }
         self.endpoints
@@ -71,68 +79,75 @@ impl Destinations {
     }
 
     /// Takes over the endpoints that an earlier run of the node blocked, which may be more than this run has found so far.
-    pub(super) async fn adopt(&mut self, bridge: &str) {
-        let listed = iptables(&["-t", "mangle", "-S", &chain(bridge)]).await;
+    pub(super) async fn adopt(&mut self, tables: Tables, bridge: &str) {
+        let listed = tables.run(&["-t", "mangle", "-S", &chain(bridge)]).await;
         for endpoint in listed.unwrap_or_default().lines().filter_map(endpoint_of) {
             self.endpoints.entry(endpoint).or_insert_with(Instant::now);
         }
     }
 
     /// The rules of a bridge's chain, in their order.
-    pub(super) fn rules(&self) -> Vec<String> {
+    pub(super) fn rules(&self, tables: Tables) -> Vec<String> {
+        let is_own = |address: IpAddr| address.is_ipv4() == (tables == Tables::Ipv4);
+        let (bits, metadata) = match tables {
+            Tables::Ipv4 => (32, &LINK_LOCAL[..]),
+            Tables::Ipv6 => (128, &METADATA_IPV6[..]),
+        };
         let mut rules = Vec::new();
-        for exception in &self.exceptions {
+        for exception in self.exceptions.iter().filter(|it| is_own(it.address)) {
             let network = format!("{}/{}", exception.address, exception.prefix_len);
             match exception.port {
                 Some(port) => rules.extend(port_rules(&network, port.get(), "RETURN")),
                 None => rules.push(format!("-d {network} -j RETURN")),
             }
         }
-        for endpoint in self.endpoints.keys() {
-            let network = format!("{}/32", endpoint.ip());
+        for endpoint in self.endpoints.keys().filter(|it| is_own(it.ip())) {
+            let network = format!("{}/{bits}", endpoint.ip());
             rules.extend(port_rules(&network, endpoint.port(), "DROP"));
         }
-        if self.blocks_link_local {
+        for network in metadata.iter().filter(|_| self.blocks_link_local) {
             // Several clouds have their name servers there. An engine may be configured with others than the machine.
-            rules.extend(port_rules(LINK_LOCAL, 53, "RETURN"));
-            rules.push(format!("-d {LINK_LOCAL} -j DROP"));
+            rules.extend(port_rules(network, 53, "RETURN"));
+            rules.push(format!("-d {network} -j DROP"));
         }
         rules
     }
 }
 
 /// Replaces the rules of a bridge.
-pub(super) async fn block(bridge: &str, rules: &[String]) -> Result<(), Error> {
+pub(super) async fn block(tables: Tables, bridge: &str, rules: &[String]) -> Result<(), Error> {
     let chain = chain(bridge);
-    replace("mangle", &chain, rules).await?;
-    ensure(Position::First, "FORWARD", &jump(bridge, &chain)).await?;
-    clamp_segment_size(bridge).await;
+    tables.replace("mangle", &chain, rules).await?;
+    tables
+        .ensure(Position::First, "FORWARD", &jump(bridge, &chain))
+        .await?;
+    clamp_segment_size(tables, bridge).await;
     Ok(())
 }
 
 /// Whether `FORWARD` still jumps to the chain of the bridge, and nothing has emptied that.
-pub(super) async fn is_intact(bridge: &str, rules: &[String]) -> bool {
+pub(super) async fn is_intact(tables: Tables, bridge: &str, rules: &[String]) -> bool {
     let chain = chain(bridge);
     if let Some(last) = rules.last() {
         let rule: Vec<_> = ["-t", "mangle"]
             .into_iter()
             .chain(last.split(' '))
             .collect();
-        if !has(&chain, &rule).await {
+        if !tables.has(&chain, &rule).await {
             return false;
         }
     }
-    has("FORWARD", &jump(bridge, &chain)).await
+    tables.has("FORWARD", &jump(bridge, &chain)).await
 }
 
 /// Makes servers send segments that fit the route to them. A container's interface has the MTU of the default route at the time
 /// its network was created, which is too large for a tunnel, and for a network that an earlier version created.
-async fn clamp_segment_size(bridge: &str) {
+async fn clamp_segment_size(tables: Tables, bridge: &str) {
     let handshake = ["-p", "tcp", "--tcp-flags", "SYN,RST", "SYN"];
     let clamp = ["-j", "TCPMSS", "--clamp-mss-to-pmtu"];
     let rule = [&["-t", "mangle", "-i", bridge][..], &handshake, &clamp].concat();
     // Small kernels lack this target.
-    if let Err(error) = ensure(Position::Last, "FORWARD", &rule).await {
+    if let Err(error) = tables.ensure(Position::Last, "FORWARD", &rule).await {
         tracing::debug!(bridge, %error, "TCP segment size not clamped");
     }
 }
@@ -146,11 +161,11 @@ fn port_rules(network: &str, port: u16, target: &str) -> [String; 2] {
 }
 
 /// The endpoint that a rule blocks.
-fn endpoint_of(rule: &str) -> Option<SocketAddrV4> {
+fn endpoint_of(rule: &str) -> Option<SocketAddr> {
     option(rule, "-j").filter(|target| *target == "DROP")?;
-    let address = option(rule, "-d")?.strip_suffix("/32")?.parse().ok()?;
+    let address = option(rule, "-d")?.split_once('/')?.0.parse().ok()?;
     let port = option(rule, "--dport")?.parse().ok()?;
-    Some(SocketAddrV4::new(address, port))
+    Some(SocketAddr::new(address, port))
 }
 
 #[cfg(test)]
@@ -177,7 +192,10 @@ mod tests {
             "-d 169.254.0.0/16 -p udp --dport 53 -j RETURN",
             "-d 169.254.0.0/16 -j DROP",
         ];
-        assert_eq!(blocked.rules(), expected);
+        assert_eq!(blocked.rules(Tables::Ipv4), expected);
+        let rules = blocked.rules(Tables::Ipv6);
+        assert_eq!(endpoint_of(&rules[0]), "[fd00::1]:3".parse().ok());
+        assert!(rules.contains(&"-d fd00:ec2::/64 -j DROP".to_owned()));
         let adopted: Vec<_> = expected.into_iter().filter_map(endpoint_of).collect();
         assert_eq!(adopted, ["192.0.2.1:2379".parse().unwrap(); 2]);
     }

@@ -8,16 +8,17 @@ use std::fs;
 
 use container::Bridge;
 
-use super::iptables::{Error, Position, ensure, has, iptables};
+use super::iptables::{Error, Position, Tables};
 use crate::containers::BRIDGE_PREFIX;
 
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
+const IPV6_FORWARD: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
 /// How the names of bridges with containers begin: Hearth's, Docker's and Podman's.
 const CONTAINER_BRIDGES: [&str; 4] = [BRIDGE_PREFIX, "docker", "br-", "podman"];
 
 /// Checks that rules can be set.
 pub(crate) async fn check() -> Result<(), String> {
-    let listed = iptables(&["-t", "nat", "-S", "POSTROUTING"]).await;
+    let listed = Tables::Ipv4.run(&["-t", "nat", "-S", "POSTROUTING"]).await;
     listed
         .map(drop)
         .map_err(|error| format!("the networks of containers need the package iptables ({error})"))
@@ -26,68 +27,117 @@ pub(crate) async fn check() -> Result<(), String> {
 /// Adds the rules of a bridge that are missing.
 pub(crate) async fn set_up(bridge: &Bridge, reaches_outside: bool) -> Result<(), String> {
     let outcome = match reaches_outside {
-        true => connect(bridge).await,
+        true => connect(Tables::Ipv4, bridge).await,
         false => isolate(bridge.name()).await,
     };
     outcome.map_err(|error| format!("setting the rules of the bridge {}: {error}", bridge.name()))
 }
 
+/// Adds the rules for IPv6 that are missing, for a bridge that reaches other machines.
+pub(crate) async fn set_up_ipv6(bridge: &Bridge) -> Result<(), String> {
+    if is_connected(Tables::Ipv6, bridge).await {
+        return Ok(());
+    }
+    connect(Tables::Ipv6, bridge)
+        .await
+        .map_err(|error| error.to_string())
+}
+
 /// Whether each table still has a rule of the bridge. Programs that remove rules empty a whole chain or table.
 pub(crate) async fn is_set_up(bridge: &Bridge, reaches_outside: bool) -> bool {
-    let (name, subnet) = (bridge.name(), bridge.subnet().to_string());
     if !reaches_outside {
-        return has("FORWARD", &drop_rule(&["-i", name])).await;
+        return Tables::Ipv4
+            .has("FORWARD", &drop_rule(&["-i", bridge.name()]))
+            .await;
     }
-    has("FORWARD", &drop_rule(&incoming(name))).await
-        && has("FORWARD", &["-i", name, "-j", "ACCEPT"]).await
-        && has("POSTROUTING", &masquerade(name, &subnet)).await
+    is_connected(Tables::Ipv4, bridge).await
+}
+
+async fn is_connected(tables: Tables, bridge: &Bridge) -> bool {
+    let (name, subnet) = (bridge.name(), subnet(tables, bridge));
+    tables.has("FORWARD", &drop_rule(&incoming(name))).await
+        && tables.has("FORWARD", &["-i", name, "-j", "ACCEPT"]).await
+        && tables.has("POSTROUTING", &masquerade(name, &subnet)).await
+}
+
+fn subnet(tables: Tables, bridge: &Bridge) -> String {
+    match tables {
+        Tables::Ipv4 => bridge.subnet().to_string(),
+        Tables::Ipv6 => bridge.ipv6_subnet().to_string(),
+    }
 }
 
 async fn isolate(name: &str) -> Result<(), Error> {
-    drop_packets(&["-i", name]).await?;
-    drop_packets(&["-o", name]).await
+    drop_packets(Tables::Ipv4, &["-i", name]).await?;
+    drop_packets(Tables::Ipv4, &["-o", name]).await
 }
 
-async fn connect(bridge: &Bridge) -> Result<(), Error> {
-    let (name, subnet) = (bridge.name(), bridge.subnet().to_string());
-    drop_packets(&incoming(name)).await?;
-    let routes = fs::read_to_string("/proc/net/route")?;
+async fn connect(tables: Tables, bridge: &Bridge) -> Result<(), Error> {
+    let (name, subnet) = (bridge.name(), subnet(tables, bridge));
+    drop_packets(tables, &incoming(name)).await?;
+    let (routes, switch) = match tables {
+        Tables::Ipv4 => ("/proc/net/route", IP_FORWARD),
+        Tables::Ipv6 => ("/proc/net/ipv6_route", IPV6_FORWARD),
+    };
+    let routes = fs::read_to_string(routes)?;
     for prefix in CONTAINER_BRIDGES
         .iter()
         .filter(|prefix| !has_default_route(&routes, prefix))
     {
         // `docker.firewall` decides about ports that an engine publishes.
         let unpublished = ["-m", "conntrack", "!", "--ctstate", "DNAT"];
-        drop_packets(&[&["-i", name, "-o", &format!("{prefix}+")][..], &unpublished].concat())
-            .await?;
+        let others = format!("{prefix}+");
+        drop_packets(
+            tables,
+            &[&["-i", name, "-o", &others][..], &unpublished].concat(),
+        )
+        .await?;
     }
     for direction in ["-i", "-o"] {
-        accept_packets(&[direction, name]).await?;
+        accept_packets(tables, &[direction, name]).await?;
     }
-    ensure(Position::Last, "POSTROUTING", &masquerade(name, &subnet)).await?;
-    if fs::read_to_string(IP_FORWARD)?.trim() == "0" {
+    tables
+        .ensure(Position::Last, "POSTROUTING", &masquerade(name, &subnet))
+        .await?;
+    if fs::read_to_string(switch)?.trim() == "0" {
         // The machine routed nothing so far, and must not begin to route for others.
-        iptables(&["-P", "FORWARD", "DROP"]).await?;
-        fs::write(IP_FORWARD, "1")?;
+        tables.run(&["-P", "FORWARD", "DROP"]).await?;
+        if tables == Tables::Ipv6 {
+            keep_advertised_routes()?;
+        }
+        fs::write(switch, "1")?;
     }
     Ok(())
 }
 
-async fn drop_packets(condition: &[&str]) -> Result<(), Error> {
-    ensure(Position::First, "FORWARD", &drop_rule(condition)).await
+/// A machine that begins to forward drops the routes that routers have advertised, unless `accept_ra` is 2.
+fn keep_advertised_routes() -> std::io::Result<()> {
+    for interface in fs::read_dir("/proc/sys/net/ipv6/conf")? {
+        let setting = interface?.path().join("accept_ra");
+        if fs::read_to_string(&setting).is_ok_and(|value| value.trim() == "1") {
+            fs::write(setting, "2")?;
+        }
+    }
+    Ok(())
 }
 
-async fn accept_packets(condition: &[&str]) -> Result<(), Error> {
+async fn drop_packets(tables: Tables, condition: &[&str]) -> Result<(), Error> {
+    tables
+        .ensure(Position::First, "FORWARD", &drop_rule(condition))
+        .await
+}
+
+async fn accept_packets(tables: Tables, condition: &[&str]) -> Result<(), Error> {
     let rule = [condition, &["-j", "ACCEPT"]].concat();
-    if has("FORWARD", &rule).await {
+    if tables.has("FORWARD", &rule).await {
         return Ok(());
     }
-    insert_before_defaults(&rule.join(" "), run_line).await
+    insert_before_defaults(&rule.join(" "), |line| run_line(tables, line)).await
 }
 
-async fn run_line(line: String) -> Result<String, Error> {
+async fn run_line(tables: Tables, line: String) -> Result<String, Error> {
     let arguments: Vec<_> = line.split(' ').collect();
-    iptables(&arguments).await
+    tables.run(&arguments).await
 }
 
 /// iptables inserts by number, and other programs may change the chain after it was listed. So this checks where the rule is.
@@ -136,7 +186,12 @@ fn masquerade<'a>(name: &'a str, subnet: &'a str) -> Vec<&'a str> {
 
 /// The rules before the first that logs or refuses all remaining packets, as the last ones of ufw and others do.
 fn rules_before_defaults(listed: &str) -> Vec<&str> {
-    const DEFAULTS: [&str; 3] = ["-j ufw-after-logging-forward", "-j REJECT", "-j DROP"];
+    const DEFAULTS: [&str; 4] = [
+        "-j ufw-after-logging-forward",
+        "-j ufw6-after-logging-forward",
+        "-j REJECT",
+        "-j DROP",
+    ];
     let is_default = |rule: &str| DEFAULTS.iter().any(|start| rule.starts_with(start));
     let rules = listed.lines();
     let rules = rules.filter_map(|line| line.strip_prefix("-A FORWARD "));
@@ -145,8 +200,13 @@ fn rules_before_defaults(listed: &str) -> Vec<&str> {
 
 /// Whether the machine's uplink has such a name, as `br-lan` has.
 fn has_default_route(routes: &str, prefix: &str) -> bool {
-    let mut lines = routes.lines().filter(|line| line.starts_with(prefix));
-    lines.any(|line| line.split_whitespace().nth(1) == Some("00000000"))
+    routes.lines().any(|line| {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            // The formats of IPv4 and of IPv6.
+            [interface, "00000000", ..] | [_, "00", .., interface] => interface.starts_with(prefix),
+            _ => false,
+        }
+    })
 }
 
 #[cfg(test)]

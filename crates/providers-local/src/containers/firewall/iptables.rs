@@ -49,34 +49,72 @@ pub(super) fn chain(bridge: &str) -> String {
     format!("HEARTH-{bridge}")
 }
 
-/// Whether a chain has a rule.
-pub(super) async fn has(chain: &str, rule: &[&str]) -> bool {
-    iptables(&[&["-C", chain][..], rule].concat()).await.is_ok()
+/// The tables of one family of addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tables {
+    Ipv4,
+    #[cfg_attr(
+        not(feature = "native"),
+        allow(dead_code, reason = "engines route IPv6 themselves")
+    )]
+    Ipv6,
 }
 
-/// Adds a rule to a chain unless the chain has it.
-pub(super) async fn ensure(position: Position, chain: &str, rule: &[&str]) -> Result<(), Error> {
-    if has(chain, rule).await {
-        return Ok(());
+impl Tables {
+    pub(super) async fn run(self, arguments: &[&str]) -> Result<String, Error> {
+        let (program, _) = self.programs();
+        run(program, &[&WAIT_FOR_LOCK[..], arguments].concat(), "").await
     }
-    let command = match position {
-        Position::First => "-I",
-        Position::Last => "-A",
-    };
-    iptables(&[&[command, chain][..], rule].concat())
-        .await
-        .map(drop)
-}
 
-/// Creates a chain with these rules, or replaces its rules with them, in one step.
-pub(super) async fn replace(table: &str, chain: &str, rules: &[String]) -> Result<(), Error> {
-    let mut input = format!("*{table}\n:{chain} - [0:0]\n");
-    for rule in rules {
-        input.extend(["-A ", chain, " ", rule, "\n"]);
+    /// Whether a chain has a rule.
+    pub(super) async fn has(self, chain: &str, rule: &[&str]) -> bool {
+        self.run(&[&["-C", chain][..], rule].concat()).await.is_ok()
     }
-    input.push_str("COMMIT\n");
-    let arguments = [&WAIT_FOR_LOCK[..], &["--noflush"]].concat();
-    run("iptables-restore", &arguments, &input).await.map(drop)
+
+    /// Adds a rule to a chain unless the chain has it.
+    pub(super) async fn ensure(
+        self,
+        position: Position,
+        chain: &str,
+        rule: &[&str],
+    ) -> Result<(), Error> {
+        if self.has(chain, rule).await {
+            return Ok(());
+        }
+        let command = match position {
+            Position::First => "-I",
+            Position::Last => "-A",
+        };
+        self.run(&[&[command, chain][..], rule].concat())
+            .await
+            .map(drop)
+    }
+
+    /// Creates a chain with these rules, or replaces its rules with them, in one step.
+    pub(super) async fn replace(
+        self,
+        table: &str,
+        chain: &str,
+        rules: &[String],
+    ) -> Result<(), Error> {
+        let mut input = format!("*{table}\n:{chain} - [0:0]\n");
+        for rule in rules {
+            input.extend(["-A ", chain, " ", rule, "\n"]);
+        }
+        input.push_str("COMMIT\n");
+        let (arguments, (_, program)) = (
+            [&WAIT_FOR_LOCK[..], &["--noflush"]].concat(),
+            self.programs(),
+        );
+        run(program, &arguments, &input).await.map(drop)
+    }
+
+    fn programs(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Ipv4 => ("iptables", "iptables-restore"),
+            Self::Ipv6 => ("ip6tables", "ip6tables-restore"),
+        }
+    }
 }
 
 /// The value of an option in a rule as `iptables -S` writes it.
@@ -84,10 +122,6 @@ pub(super) fn option<'a>(rule: &'a str, name: &str) -> Option<&'a str> {
     let mut words = rule.split_whitespace();
     words.find(|word| *word == name)?;
     words.next().map(|value| value.trim_matches('"'))
-}
-
-pub(super) async fn iptables(arguments: &[&str]) -> Result<String, Error> {
-    run("iptables", &[&WAIT_FOR_LOCK[..], arguments].concat(), "").await
 }
 
 /// Runs a program with this input, and returns its output.

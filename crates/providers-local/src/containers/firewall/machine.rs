@@ -6,46 +6,53 @@
 
 use std::collections::HashSet;
 
-use super::iptables::{Error, Position, chain, ensure, has, iptables, option};
+use super::iptables::{Error, Position, Tables, chain, option};
 
 /// The engine's chain for rules of other programs.
 const USER_CHAIN: &str = "DOCKER-USER";
 
 /// Adds the rules that are missing. `ports` are the TCP ports that stay open.
-pub(super) async fn block(bridge: &str, ports: &[u16]) -> Result<(), Error> {
+pub(super) async fn block(tables: Tables, bridge: &str, ports: &[u16]) -> Result<(), Error> {
     let chain = chain(bridge);
-    if iptables(&["-n", "-L", &chain]).await.is_err() {
+    if tables.run(&["-n", "-L", &chain]).await.is_err() {
         // Another node of this machine may create it at the same time.
-        let created = iptables(&["-N", &chain]).await;
-        if let (Err(error), Err(_)) = (created, iptables(&["-n", "-L", &chain]).await) {
+        let created = tables.run(&["-N", &chain]).await;
+        if let (Err(error), Err(_)) = (created, tables.run(&["-n", "-L", &chain]).await) {
             return Err(error);
         }
     }
     // No rule jumps to the chain before it is complete, so that no permitted packet is dropped.
-    ensure(Position::Last, &chain, &["-j", "DROP"]).await?;
+    tables
+        .ensure(Position::Last, &chain, &["-j", "DROP"])
+        .await?;
     let established = ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"];
     let rule = [&established[..], &["-j", "ACCEPT"]].concat();
-    ensure(Position::First, &chain, &rule).await?;
+    tables.ensure(Position::First, &chain, &rule).await?;
     let ports = ports.iter().map(|port| ("tcp", *port));
     for (protocol, port) in [("udp", 53), ("tcp", 53)].into_iter().chain(ports) {
         let port = port.to_string();
         let rule = ["-p", protocol, "--dport", &port, "-j", "ACCEPT"];
-        ensure(Position::First, &chain, &rule).await?;
+        tables.ensure(Position::First, &chain, &rule).await?;
     }
-    ensure(Position::First, "INPUT", &["-i", bridge, "-j", &chain]).await
+    tables
+        .ensure(Position::First, "INPUT", &["-i", bridge, "-j", &chain])
+        .await
 }
 
 /// Whether `INPUT` still jumps to the chain of the bridge, and nothing has emptied that.
-pub(super) async fn is_intact(bridge: &str) -> bool {
+pub(super) async fn is_intact(tables: Tables, bridge: &str) -> bool {
     let chain = chain(bridge);
-    has("INPUT", &["-i", bridge, "-j", &chain]).await && has(&chain, &["-j", "DROP"]).await
+    tables.has("INPUT", &["-i", bridge, "-j", &chain]).await
+        && tables.has(&chain, &["-j", "DROP"]).await
 }
 
 /// Packets to ports that the engine publishes are forwarded to containers and never pass `INPUT`.
-pub(super) async fn block_published_ports(bridge: &str) -> Result<(), Error> {
+pub(super) async fn block_published_ports(tables: Tables, bridge: &str) -> Result<(), Error> {
     let published = ["-m", "conntrack", "--ctstate", "DNAT", "-j", "DROP"];
     let rule = [&["-i", bridge][..], &published].concat();
-    ensure(Position::First, forward_chain().await, &rule).await
+    tables
+        .ensure(Position::First, forward_chain(tables).await, &rule)
+        .await
 }
 
 /// Inserts (`-I`) or deletes (`-D`) the rule of a Runtime API.
@@ -58,7 +65,7 @@ pub(super) async fn change_port(
     let (chain, port) = (chain(bridge), port.to_string());
     let rule = [command, &chain, "-p", "tcp", "--dport", &port];
     let rest = ["-m", "comment", "--comment", mark, "-j", "ACCEPT"];
-    iptables(&[rule, rest].concat()).await.map(drop)
+    Tables::Ipv4.run(&[rule, rest].concat()).await.map(drop)
 }
 
 /// Removes the rules of Runtime APIs that an earlier incarnation of this node left, and adds those that are missing.
@@ -68,7 +75,7 @@ pub(super) async fn sync_ports(
     open_ports: impl Fn() -> HashSet<u16>,
 ) -> Result<(), Error> {
     let mut missing = open_ports();
-    for rule in iptables(&["-S", &chain(bridge)]).await?.lines() {
+    for rule in Tables::Ipv4.run(&["-S", &chain(bridge)]).await?.lines() {
         let Some(port) = port_of_marked_rule(rule, mark) else {
             continue;
         };
@@ -79,7 +86,7 @@ pub(super) async fn sync_ports(
             let words = words.map(|word| word.trim_matches('"'));
             let arguments: Vec<_> = ["-D"].into_iter().chain(words).collect();
             // The instance that has just ended may have removed it.
-            if let Err(error) = iptables(&arguments).await {
+            if let Err(error) = Tables::Ipv4.run(&arguments).await {
                 tracing::debug!(bridge, port, %error, "an unused firewall rule was not removed");
             }
         }
@@ -95,8 +102,8 @@ pub(super) async fn sync_ports(
 /// The chain for rules about forwarded packets. An engine that uses `iptables` puts its own rules before all others in `FORWARD`,
 /// and a jump to `DOCKER-USER` before them. One with `"iptables": false`, or with nftables, does neither: then `FORWARD` itself
 /// is right, since a packet that is dropped there is gone whatever nftables accepts.
-async fn forward_chain() -> &'static str {
-    if has("FORWARD", &["-j", USER_CHAIN]).await {
+async fn forward_chain(tables: Tables) -> &'static str {
+    if tables.has("FORWARD", &["-j", USER_CHAIN]).await {
         USER_CHAIN
     } else {
         "FORWARD"

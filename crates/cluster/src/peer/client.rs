@@ -281,14 +281,16 @@ async fn until_peer_gone<T>(
     }
 }
 
-/// Checks that the peer responds, on the connection kept for probes or on a new one.
+/// Checks that the peer responds, on the connection kept for probes or on a new one. Connecting has a `timeout` of its own: it takes
+/// two round trips, so a distant peer that has missed one probe would miss all later ones.
 async fn probe(connections: &PeerConnections, timeout: Duration) -> Result<(), Error> {
-    let (peer, deadline) = (&connections.peer, Instant::now() + timeout);
+    let peer = &connections.peer;
     loop {
         let (mut connection, is_reused) = match connections.take_probe() {
             Some(connection) => (connection, true),
-            None => (open(connections, deadline).await?, false),
+            None => (open(connections, Instant::now() + timeout).await?, false),
         };
+        let deadline = Instant::now() + timeout;
         let exchange = Box::pin(connection.exchange(frame::probe_request(), SMALL_BYTES_MAX));
         match until_peer_gone(connections, &mut Timer::default(), deadline, exchange).await? {
             Ok(answer) => {

@@ -316,3 +316,39 @@ async fn connections_beyond_the_limit_are_refused() {
     call.await.unwrap();
     pair.invoke(b"hello").await.unwrap();
 }
+
+#[tokio::test]
+async fn distant_peer_passes_a_probe_that_must_connect_first() {
+    use tokio::io::AsyncWriteExt;
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    let pair = Pair::with(&ClusterSettings {
+        connect_timeout: TIMEOUT,
+        ..settings()
+    });
+    let listener = tokio::net::TcpListener::bind(any_port()).await.unwrap();
+    let far = peer(&pair.callee, listener.local_addr().unwrap());
+    let relay = async {
+        let (mut client, _) = listener.accept().await?;
+        let mut server = tokio::net::TcpStream::connect(pair.peer.address).await?;
+        let ((mut requests, mut to_client), (answers, mut to_server)) =
+            (client.split(), server.split());
+        let delay_answers = async {
+            let mut buffer = vec![0; 1 << 16];
+            loop {
+                answers.readable().await?;
+                sleep(TIMEOUT.mul_f32(0.55)).await;
+                while let Ok(read @ 1..) = answers.try_read(&mut buffer) {
+                    to_client.write_all(&buffer[..read]).await?;
+                }
+            }
+        };
+        tokio::select! {
+            copied = tokio::io::copy(&mut requests, &mut to_server) => copied,
+            failed = delay_answers => failed,
+        }
+    };
+    tokio::select! {
+        probed = pair.client.probe(&far, TIMEOUT) => probed.unwrap(),
+        ended = relay => panic!("the relay has ended: {ended:?}"),
+    }
+}

@@ -24,7 +24,7 @@ const RETIREMENT_GRACE: Duration = Duration::from_secs(60);
 
 /// What a new key does to the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Former {
+enum OlderKeys {
     /// They stay until their tokens have expired.
     Retire,
     Delete,
@@ -86,7 +86,7 @@ impl Accounts {
     /// [`Error::NoSigningKey`], [`Error::Conflict`], [`Error::Store`].
     pub async fn rotate_signing_key(&self) -> Result<(), Error> {
         let listing = self.inner.store.list(signing::PREFIX).await?;
-        self.create_signing_key(&listing, Former::Retire).await
+        self.create_signing_key(&listing, OlderKeys::Retire).await
     }
 
     /// Replaces all keys that sign tokens at once. Their tokens end, and sessions get new ones with their refresh tokens.
@@ -95,7 +95,7 @@ impl Accounts {
     /// [`Error::Conflict`], [`Error::Store`].
     pub async fn revoke_signing_keys(&self) -> Result<(), Error> {
         let listing = self.inner.store.list(signing::PREFIX).await?;
-        self.create_signing_key(&listing, Former::Delete).await
+        self.create_signing_key(&listing, OlderKeys::Delete).await
     }
 
     /// Creates the first key, or the next one when the newest is old, and deletes those whose tokens have all expired.
@@ -109,7 +109,7 @@ impl Accounts {
                 && record.active_from_ms <= now + duration_ms(ACTIVATION_DELAY + RETIREMENT_GRACE)
         };
         if !records.last_key_value().is_some_and(is_young) {
-            match self.create_signing_key(&listing, Former::Retire).await {
+            match self.create_signing_key(&listing, OlderKeys::Retire).await {
                 // Another node has created it already, or this one has.
                 Ok(()) | Err(Error::Conflict) => {}
                 Err(error) => return Err(error),
@@ -125,11 +125,15 @@ impl Accounts {
         Ok(())
     }
 
-    async fn create_signing_key(&self, listing: &Listing, former: Former) -> Result<(), Error> {
+    async fn create_signing_key(
+        &self,
+        listing: &Listing,
+        older_keys: OlderKeys,
+    ) -> Result<(), Error> {
         let data_key = self.inner.vault.key().await?;
         let records = read(listing);
         let now = now_ms();
-        let is_first = former == Former::Delete || active_key(&records, now).is_none();
+        let is_first = older_keys == OlderKeys::Delete || active_key(&records, now).is_none();
         let active_from_ms = if is_first {
             now
         } else {
@@ -153,7 +157,7 @@ impl Accounts {
         let retires_at_ms =
             active_from_ms + duration_ms(self.inner.settings.token_ttl + RETIREMENT_GRACE);
         for entry in &listing.entries {
-            if former == Former::Delete {
+            if older_keys == OlderKeys::Delete {
                 transaction.writes.push(Write::Delete(entry.key.clone()));
                 continue;
             }
@@ -175,10 +179,10 @@ impl Accounts {
                 rewritten(Some(entry), &retiring),
             ));
         }
-        let is_stored = match former {
+        let is_stored = match older_keys {
             // Until this node has the new key, it would sign with a deleted one.
-            Former::Delete => self.commit(transaction).await?,
-            Former::Retire => match self.inner.store.commit(transaction).await {
+            OlderKeys::Delete => self.commit(transaction).await?,
+            OlderKeys::Retire => match self.inner.store.commit(transaction).await {
                 Err(store::Error::Precondition { .. }) => false,
                 committed => committed.map(|_| true)?,
             },

@@ -21,12 +21,12 @@ impl Node {
     /// A node that has decided with these clocks.
     fn among(own: i64, others: &[i64]) -> Self {
         let mut node = Self::start(own, None);
-        node.hears(others, true);
+        node.receive(others, true);
         node.decide(own);
         node
     }
 
-    fn hears(&mut self, others: &[i64], is_new: bool) {
+    fn receive(&mut self, others: &[i64], is_new: bool) {
         for (number, &offset_us) in others.iter().enumerate() {
             let reading = Reading {
                 offset_us,
@@ -51,7 +51,7 @@ fn one_wrong_clock_of_three_changes_nothing_on_any_node() {
         for (own, others) in [(wrong, [TRUE, TRUE]), (TRUE, [wrong, TRUE])] {
             assert_eq!(Node::among(own, &others).decide(own), (0, 0));
             let mut running = Node::among(TRUE, &[TRUE, TRUE]);
-            running.hears(&others, true);
+            running.receive(&others, true);
             assert_eq!(running.decide(own), (0, 0));
         }
     }
@@ -91,11 +91,11 @@ fn silent_nodes_vote_until_this_one_has_published_for_long() {
 fn late_readings_do_not_set_the_time_back() {
     let mut node = Node::among(TRUE, &[TRUE, TRUE]);
     for _ in 0..READINGS_KEPT {
-        node.hears(&[TRUE - HOUR, TRUE - HOUR], false);
+        node.receive(&[TRUE - HOUR, TRUE - HOUR], false);
         assert_eq!(node.decide(TRUE), (0, 0));
     }
     assert_eq!(node.decide(TRUE), (-HOUR, -HOUR), "they stay earlier");
-    node.hears(&[TRUE, TRUE], false);
+    node.receive(&[TRUE, TRUE], false);
     assert_eq!(node.decide(TRUE), (0, 0));
 }
 
@@ -136,6 +136,6 @@ fn start_long_after_the_last_run_is_suspect_unless_others_confirm_it() {
     assert_eq!(node.decide(TRUE + weekend), (weekend, weekend));
     let mut node = Node::start(TRUE + year, Some(saved));
     assert_eq!(node.decide(TRUE + year), (year, 0));
-    node.hears(&[TRUE + year; 2], true);
+    node.receive(&[TRUE + year; 2], true);
     assert_eq!(node.decide(TRUE + year), (year, year));
 }

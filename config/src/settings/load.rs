@@ -306,7 +306,7 @@ fn from_variable(text: &str, path: &[String]) -> Value {
             .trim()
             .parse::<f64>()
             .map_or_else(|_| Value::from(text), Value::from),
-        Some(Kind::List) if text.trim_start().starts_with('[') => parsed(),
+        Some(Kind::List) if is_array(text) => parsed(),
         Some(Kind::List) => {
             let items = text
                 .split(',')
@@ -317,6 +317,15 @@ fn from_variable(text: &str, path: &[String]) -> Value {
         Some(Kind::Map(_) | Kind::Section(_) | Kind::Sections(_) | Kind::Free) => parsed(),
         _ => Value::from(text),
     }
+}
+
+/// Whether a list is written as an array. An IPv6 address with a port, such as `[fd00::1]:7400`, begins like one.
+fn is_array(text: &str) -> bool {
+    let rest = text.trim_start().strip_prefix('[');
+    rest.is_some_and(|rest| {
+        let host = rest.split_once("]:").map(|(host, _)| host);
+        host.is_none_or(|host| host.parse::<std::net::Ipv6Addr>().is_err())
+    })
 }
 
 /// The sources of settings. Later ones override earlier ones.

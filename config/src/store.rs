@@ -8,6 +8,7 @@ use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+pub mod claim;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
 pub mod embedded;

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::Revision;
 use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{self, Precondition, Transaction, Write};
+use config::store::{self, Precondition, Transaction, Write, claim};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use protocol::Space;
 use protocol::certificate::AcmeSettings;
@@ -33,7 +33,6 @@ use crate::service::Inner;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A node claims no host while it knows of this many orders in the cluster.
 pub(crate) const ORDERS_MAX: usize = 4;
-const CLAIM_RENEWAL_INTERVAL: Duration = Duration::from_secs(4);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 /// How long a node tries to store the result of an order.
 const STORING_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -179,7 +178,7 @@ impl Attempt<'_> {
             result = timeout(ORDER_TIMEOUT, self.obtain()) => {
                 result.unwrap_or_else(|_| Err("the authority has not finished in time".to_owned()))
             }
-            () = self.renew_claim() => {
+            () = claim::renew_until_lost(|| self.renew_claim()) => {
                 tracing::info!(host, "certificate order taken over by another node");
                 return;
             }
@@ -264,15 +263,10 @@ impl Attempt<'_> {
         key.ok_or(Error::Store(error))
     }
 
-    /// Returns when the claim is lost. While the store does not answer, no other node can take it.
-    async fn renew_claim(&self) {
-        loop {
-            sleep(CLAIM_RENEWAL_INTERVAL).await;
-            let renewed = self.commit_if_claimed(vec![self.claim_write()]).await;
-            if matches!(renewed, Ok(false)) {
-                return;
-            }
-        }
+    /// False if the claim is lost.
+    async fn renew_claim(&self) -> bool {
+        let renewed = self.commit_if_claimed(vec![self.claim_write()]).await;
+        !matches!(renewed, Ok(false))
     }
 
     /// Writes unless the claim is lost, and returns whether it did.

@@ -1,16 +1,15 @@
 //! The records below `certificates/`, and what follows from them for a host. No I/O.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use config::Revision;
+use config::store::claim::{self, ClaimTimer};
 use protocol::certificate::{
     AcmeSettings, CertificateSource, CertificateState, CertificateStatus, UploadedCertificate,
 };
 use protocol::{Record, Space};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use crate::certificate::Certificate;
 use crate::settings;
@@ -20,9 +19,6 @@ pub(crate) const ACCOUNT_KEY: &str = "certificates/account";
 pub(crate) const ISSUED_PREFIX: &str = "certificates/issued/";
 pub(crate) const ORDERS_PREFIX: &str = "certificates/orders/";
 pub(crate) const CHALLENGES_PREFIX: &str = "certificates/challenges/";
-
-/// A claim has expired when a node has seen no change of it for this long. No clocks are compared.
-pub(crate) const CLAIM_TTL: Duration = Duration::from_secs(15);
 
 /// The record of an issued certificate. That of an uploaded one has the same `chain` and `sealed`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -82,12 +78,12 @@ pub(crate) struct StoredCertificate {
 pub(crate) struct StoredOrder {
     pub(crate) order: Order,
     pub(crate) revision: Revision,
-    pub(crate) seen_at: Instant,
+    pub(crate) timer: ClaimTimer,
 }
 
 impl StoredOrder {
     pub(crate) fn is_claimed(&self) -> bool {
-        self.order.claim.is_some() && self.seen_at.elapsed() < CLAIM_TTL
+        self.order.claim.is_some() && !self.timer.has_expired(claim::LIFETIME)
     }
 }
 

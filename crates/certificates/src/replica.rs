@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use config::Revision;
+use config::store::claim::ClaimTimer;
 use config::store::{Change, Entry, Follower, WatchEvent};
 use protocol::Record;
 use protocol::certificate::{AcmeSettings, UploadedCertificate};
@@ -142,7 +143,7 @@ async fn parse(vault: &Vault, entry: Entry) -> Parsed {
         let stored = StoredOrder {
             order: serde_json::from_slice(&value).unwrap_or_default(),
             revision,
-            seen_at: Instant::now(),
+            timer: ClaimTimer::observe(None, revision),
         };
         return Parsed::Order(key, stored);
     }

@@ -99,7 +99,7 @@ async fn renewal_is_taken_over_when_its_node_is_killed() {
     assert!(age_ms.abs_diff(LIFETIME_MS * 2 / 3) < 5000, "{age_ms}");
 
     // A node that lives keeps its claim.
-    sleep(records::CLAIM_TTL * 2).await;
+    sleep(config::store::claim::LIFETIME * 2).await;
     assert_eq!(cluster.orders().len(), 2);
     cluster.kill(orders[1].node);
     *cluster.authority.delay.lock() = Duration::ZERO;

@@ -1,11 +1,9 @@
 //! Takes the backups that are due. A node claims each in the store, and renews its claim until the backup ends.
-//!
-//! A node measures with its own clock how long the record has not changed, so a takeover needs neither gossip nor equal clocks.
 
 use std::time::Duration;
 
-use config::Revision;
 use config::store::Follower;
+use config::store::claim::{ClaimTimer, RENEW_INTERVAL};
 use futures_util::future::join3;
 use protocol::api::BackupStatus;
 use support::clock::now_ms;
@@ -19,7 +17,6 @@ use crate::directory::explain;
 use crate::location::Location;
 use crate::series::Draft;
 
-const RENEW_INTERVAL: Duration = Duration::from_secs(4);
 /// A node gives up a backup whose claim it has not renewed for this long. Less than [`TAKEOVER_AFTER`].
 const CLAIM_VALID: Duration = Duration::from_secs(24);
 /// How long other nodes leave a due backup to the preferred node, or to one that does not renew its claim.
@@ -30,9 +27,6 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const RETRY_AFTER_MS: u64 = 5 * 60_000;
 /// The longest sleep until a backup is due, since the wall clock may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
-
-/// A revision of the record with a due backup, and since when this node knows it.
-type Due = Option<(Revision, Instant)>;
 
 impl Backups {
     /// Takes backups until it is dropped.
@@ -45,7 +39,7 @@ impl Backups {
     }
 
     async fn take_due_backups(&self, changed: &Notify) {
-        let (mut due, mut failing): (Due, _) = (None, FailureLog::default());
+        let (mut due, mut failing) = (None, FailureLog::default());
         loop {
             let pause = match self.step(&mut due).await {
                 Ok(pause) => {
@@ -69,7 +63,7 @@ impl Backups {
     }
 
     /// Takes a backup if it is this node's turn. Returns when to look again if the record does not change.
-    async fn step(&self, due: &mut Due) -> Result<Option<Duration>, Error> {
+    async fn step(&self, due: &mut Option<ClaimTimer>) -> Result<Option<Duration>, Error> {
         let known = due.take();
         let Some(entry) = self.0.store.get(STATUS_KEY).await? else {
             return Ok(None);
@@ -90,11 +84,10 @@ impl Backups {
             && !is_removed
             && !self.0.source.is_single_node()
         {
-            let known = known.filter(|(revision, _)| *revision == entry.revision);
-            let since = known.map_or_else(Instant::now, |(_, since)| since);
-            let left = TAKEOVER_AFTER.saturating_sub(since.elapsed());
+            let timer = ClaimTimer::observe(known, entry.revision);
+            let left = timer.remaining(TAKEOVER_AFTER);
             if !left.is_zero() {
-                *due = Some((entry.revision, since));
+                *due = Some(timer);
                 return Ok(Some(left));
             }
         }

@@ -1,14 +1,15 @@
 //! The lease behind a claim of an application. Its holder renews it, and each write of the holder requires it, so a node that was
-//! only slow changes nothing after another one has taken over. Wrong clocks can therefore fail a release, but not corrupt it.
+//! only slow changes nothing after another one has taken over.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use config::retry_on_conflict;
+use config::store::claim::{self, ClaimTimer};
 use config::store::{Entry, Error as StoreError, Precondition};
 use parking_lot::Mutex;
 use protocol::application::Application;
 use protocol::stored::encode;
+use protocol::time::duration_ms;
 use protocol::{ApplicationName, ErrorCode, Record, Space};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
@@ -18,13 +19,11 @@ use crate::records::describe;
 use crate::versioned::parse;
 use crate::{Catalog, Change, Error, Versioned};
 
-const LIFETIME_MS: u64 = 15_000;
-const RENEW_INTERVAL: Duration = Duration::from_secs(3);
-
 /// A lease as the store has it.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredLease {
+    /// Only nodes of earlier versions read it.
     expires_at_ms: u64,
     /// What its holder is doing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,7 +72,7 @@ impl Lease {
     ) -> Result<T, Error> {
         tokio::select! {
             result = work => result,
-            () = self.renew_until_lost() => Err(lost_lease()),
+            () = claim::renew_until_lost(|| self.renew()) => Err(lost_lease()),
         }
     }
 
@@ -103,15 +102,6 @@ impl Lease {
         })
     }
 
-    async fn renew_until_lost(&self) {
-        loop {
-            tokio::time::sleep(RENEW_INTERVAL).await;
-            if !self.renew().await {
-                return;
-            }
-        }
-    }
-
     /// False if the lease is gone.
     async fn renew(&self) -> bool {
         let (value, present) = (self.value().into(), Some(Precondition::Present));
@@ -121,7 +111,7 @@ impl Lease {
 
     fn value(&self) -> Vec<u8> {
         encode(&StoredLease {
-            expires_at_ms: now_ms() + LIFETIME_MS,
+            expires_at_ms: now_ms() + duration_ms(claim::LIFETIME),
             step: self.step.lock().clone(),
         })
     }
@@ -142,7 +132,7 @@ impl Catalog {
             return Ok(None);
         };
         let old = self.store.get(&key).await?;
-        if is_valid(old.as_ref()) {
+        if self.is_valid_lease(old.as_ref()) {
             return Ok(None);
         }
         let mut change = Change::default();
@@ -155,13 +145,23 @@ impl Catalog {
 
     /// Whether an application has a claim whose lease is valid.
     pub(super) async fn is_leased(&self, application: &Application) -> Result<bool, Error> {
-        Ok(is_valid(self.lease_entry(application).await?.as_ref()))
+        Ok(self.is_valid_lease(self.lease_entry(application).await?.as_ref()))
     }
 
     /// What the holder of an application's claim is doing.
     pub(super) async fn step_of(&self, application: &Application) -> Result<Option<String>, Error> {
         let entry = self.lease_entry(application).await?;
         Ok(entry.and_then(|entry| parse::<StoredLease>(&entry)?.step))
+    }
+
+    fn is_valid_lease(&self, entry: Option<&Entry>) -> bool {
+        let Some(entry) = entry else { return false };
+        let mut timers = self.lease_timers.lock();
+        let timer = ClaimTimer::observe(timers.remove(&entry.key), entry.revision);
+        // Every node reads all leases within a lifetime, so such old timers are of leases that have ended.
+        timers.retain(|_, other| !other.has_expired(4 * claim::LIFETIME));
+        timers.insert(entry.key.clone(), timer);
+        !timer.has_expired(claim::LIFETIME)
     }
 
     async fn lease_entry(&self, application: &Application) -> Result<Option<Entry>, Error> {
@@ -185,11 +185,4 @@ pub(super) fn lease_key(application: &Application) -> Option<String> {
 
 fn key_of(application: &Application, id: &str) -> String {
     format!("deploys/{}/{}/{id}", application.space, application.name)
-}
-
-fn is_valid(entry: Option<&Entry>) -> bool {
-    let lease = entry.and_then(parse::<StoredLease>);
-    // A much later end is from a clock that has been corrected since.
-    let now_ms = now_ms();
-    lease.is_some_and(|lease| (now_ms + 1..now_ms + 4 * LIFETIME_MS).contains(&lease.expires_at_ms))
 }

@@ -412,11 +412,13 @@ async fn release_of_a_lost_node_blocks_others_until_its_lease_ends_and_then_stor
     assert_eq!(shop.node.catalog.claimed_applications().len(), 1);
     assert!(shop.refusal(next.clone()).await.contains("is under way"));
 
-    let expired = r#"{"expiresAtMs":1}"#.into();
-    shop.store
-        .put(&lost.lease.key, expired, None)
-        .await
-        .unwrap();
+    let by_wrong_clock = r#"{"expiresAtMs":1}"#.into();
+    let renewed = shop.store.put(&lost.lease.key, by_wrong_clock, None);
+    renewed.await.unwrap();
+    assert!(shop.refusal(next.clone()).await.contains("is under way"));
+
+    tokio::time::pause();
+    tokio::time::advance(config::store::claim::LIFETIME).await;
     assert_eq!(shop.apply(next).await.status, ReleaseStatus::Live);
     assert_eq!(shop.release(1).await.status, ReleaseStatus::Failed);
     assert_eq!(shop.ids::<Function>().await, ["web"]);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Members;
+use config::store::claim::ClaimTimer;
 use config::store::{Entry, Error, Precondition, Transaction, Write};
 use config::{Revision, Store};
 use protocol::{Generation, NodeId};
@@ -47,9 +48,7 @@ pub(super) struct Leases {
 #[derive(Clone, Copy)]
 struct Heartbeat {
     generation: Option<Generation>,
-    revision: Revision,
-    /// When this node first read that revision.
-    seen_at: Instant,
+    timer: ClaimTimer,
 }
 
 impl Leases {
@@ -184,13 +183,10 @@ impl Leases {
             let Some(node) = node.filter(|node| *node != self.node) else {
                 continue;
             };
-            let heartbeat = match self.peers.get(&node) {
-                Some(known) if known.revision == entry.revision => *known,
-                _ => Heartbeat {
-                    generation: serde_json::from_slice(&entry.value).ok(),
-                    revision: entry.revision,
-                    seen_at: Instant::now(),
-                },
+            let known = self.peers.get(&node).map(|known| known.timer);
+            let heartbeat = Heartbeat {
+                generation: serde_json::from_slice(&entry.value).ok(),
+                timer: ClaimTimer::observe(known, entry.revision),
             };
             let is_dead = self.is_stale(&heartbeat) && !self.is_gossiping(&node, &heartbeat);
             let unchanged = Some(Precondition::At(entry.revision));
@@ -240,7 +236,7 @@ impl Leases {
     }
 
     fn is_stale(&self, heartbeat: &Heartbeat) -> bool {
-        heartbeat.seen_at.elapsed() >= self.timeout
+        heartbeat.timer.has_expired(self.timeout)
     }
 
     fn is_gossiping(&self, node: &NodeId, heartbeat: &Heartbeat) -> bool {

@@ -69,6 +69,9 @@ async fn main() -> anyhow::Result<ExitCode> {
         let programs = std::env::current_exe()?.with_file_name("");
         let outcome = Box::pin(life::run(plan, &programs)).await;
         print(&outcome.to_string());
+        if !options.scenarios.is_empty() {
+            append_life(&options.report, &outcome)?;
+        }
         all_promises_held &= outcome.is_ok();
     }
     Ok(if all_promises_held {
@@ -76,6 +79,18 @@ async fn main() -> anyhow::Result<ExitCode> {
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// Adds the outcome of `life` to the report of the other scenarios.
+fn append_life(report: &Path, outcome: &life::Outcome) -> anyhow::Result<()> {
+    let section = format!(
+        "\n## An application's life\n\n\
+        An application runs on three machines, while users deploy, operators repair, and machines fail. A known failure is a \
+        promise that Hearth does not keep yet.\n\n```text\n{outcome}```\n"
+    );
+    let file = std::fs::File::options().append(true).open(report);
+    file.and_then(|mut file| file.write_all(section.as_bytes()))
+        .with_context(|| format!("write {}", report.display()))
 }
 
 /// Evaluates the record of an earlier run.
@@ -147,11 +162,13 @@ fn origin(options: &Options, took: Duration) -> String {
         "--release "
     };
     let events = options.events.map(|events| format!(" --events {events}"));
+    let life = options.life_minutes.map(|it| format!(" --life {it}"));
     format!(
         "Nodes, stores and clients shared {cores} cores of {model}. The scenarios ran {parallel} at a time, and took {} s:\n\n\
-        ```sh\nmake chaos ARGS=\"{release}--scenarios {names}{} --parallel {parallel} --seed {}\"\n```",
+        ```sh\nmake chaos ARGS=\"{release}--scenarios {names}{} --parallel {parallel}{} --seed {}\"\n```",
         took.as_secs(),
         events.unwrap_or_default(),
+        life.unwrap_or_default(),
         options.seed,
         parallel = options.parallel,
     )

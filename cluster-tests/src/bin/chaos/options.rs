@@ -20,7 +20,7 @@ chaos --judge FILE
                Needs root, and for etcd-full-disk an engine.
 --events N     emits at least N events in all scenarios together, instead of 10,000 in each.
 --parallel N   runs N scenarios at a time.
---report FILE  writes the report of the scenarios to this Markdown file, and its plot beside it.
+--report FILE  writes the report of the scenarios and of life to this Markdown file, and its plot beside it.
                The default is target/chaos/chaos.md.
 --workflows N  runs N workflows while nodes and etcd's leader are killed,
                paused and cut off, and reports whether each has the right
@@ -56,6 +56,7 @@ pub(crate) struct Options {
     pub(crate) parallel: usize,
     pub(crate) workflows: Option<usize>,
     pub(crate) life: Option<Plan>,
+    pub(crate) life_minutes: Option<usize>,
     pub(crate) report: PathBuf,
     pub(crate) record: Option<PathBuf>,
     pub(crate) seed: u64,
@@ -133,6 +134,7 @@ pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
                 Duration::from_secs(life_minutes? as u64 * 60),
             ))
         }),
+        life_minutes,
         report,
         record,
         seed,

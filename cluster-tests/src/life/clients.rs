@@ -71,15 +71,22 @@ impl Life {
 
     /// The page of the application, or why there is none.
     pub(super) async fn visit(&self, machine: &Machine) -> Result<String, String> {
-        let node = machine.node();
-        let request = node
-            .client()
-            .get(node.events_url("/"))
-            .header("host", DOMAIN);
-        match send(request.timeout(REQUEST_TIMEOUT)).await {
-            Ok(answer) if answer.is_ok() => Ok(answer.body),
-            Ok(answer) => Err(format!("{} {}", answer.status, answer.body)),
-            Err(lost) => Err(lost.what),
+        let (node, deadline) = (machine.node(), Instant::now() + REQUEST_TIMEOUT);
+        let answer = loop {
+            let request = node.client().get(node.events_url("/"));
+            let request = request.header("host", DOMAIN).timeout(REQUEST_TIMEOUT);
+            match request.send().await {
+                // This client waits for a handshake for less than a short pause, unlike a browser.
+                Err(it) if it.is_connect() && it.is_timeout() && Instant::now() < deadline => {}
+                answer => break answer.map_err(|error| format!("{error:?}"))?,
+            }
+        };
+        let status = answer.status();
+        let body = answer.text().await.map_err(|error| format!("{error:?}"))?;
+        if status.is_success() {
+            Ok(body)
+        } else {
+            Err(format!("{status} {body}"))
         }
     }
 

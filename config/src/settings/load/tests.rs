@@ -267,19 +267,6 @@ fn variables_are_read_as_what_their_setting_holds() {
 }
 
 #[test]
-fn list_may_begin_with_an_ipv6_address() {
-    for text in ["[fd00::1]:7400, b:2", r#"["[fd00::1]:7400", "b:2"]"#] {
-        let variables = [
-            ("HEARTH_CLUSTER__SECRET_FILE", "/run/secret"),
-            ("HEARTH_STORE__ETCD__ENDPOINTS", "http://a:1"),
-            ("HEARTH_CLUSTER__SEEDS", text),
-        ];
-        let seeds = load("", &variables, &[]).unwrap().cluster.seeds;
-        assert_eq!(seeds, ["[fd00::1]:7400", "b:2"], "{text}");
-    }
-}
-
-#[test]
 fn a_refusal_names_key_value_expectation_and_origin() {
     let check = |file: &str, expected: &str| assert_eq!(refused(file, &[], &[]), expected);
     check(

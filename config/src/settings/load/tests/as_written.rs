@@ -57,3 +57,16 @@ fn settings_files_of_windows_editors_are_read() {
     let message = read(b"[node]\nname = \"\xE4\"").unwrap_err().to_string();
     assert!(message.contains("it is not UTF-8"), "{message}");
 }
+
+#[test]
+fn list_may_begin_with_an_ipv6_address() {
+    for text in ["[fd00::1]:7400, b:2", r#"["[fd00::1]:7400", "b:2"]"#] {
+        let variables = [
+            ("HEARTH_CLUSTER__SECRET_FILE", "/run/secret"),
+            ("HEARTH_STORE__ETCD__ENDPOINTS", "http://a:1"),
+            ("HEARTH_CLUSTER__SEEDS", text),
+        ];
+        let seeds = load("", &variables, &[]).unwrap().cluster.seeds;
+        assert_eq!(seeds, ["[fd00::1]:7400", "b:2"], "{text}");
+    }
+}

@@ -43,7 +43,7 @@ mod tests;
 pub use accept::{Accepted, Claim, IdempotencyKey, NewExecution};
 pub use notification::{CompletionNotifier, PendingNotification};
 pub use retry::retry;
-pub use run::{BeginOutcome, Run};
+pub use run::{BeginOutcome, EndOutcome, Run};
 pub use submit::{Options, Start, submit};
 pub use synchronous::SynchronousRunEnd;
 
@@ -357,7 +357,7 @@ impl Executions {
 
     /// Changes a record by `decide`, which returns further writes, or `None` to leave the record as it is; repeats this after
     /// concurrent changes. Returns the current record and whether it was changed, or `None` if there is no record. Retries for
-    /// `retry_for` while the store is unreachable.
+    /// `retry_for` while the store is unreachable; a write that took effect although its answer was lost counts as the change.
     async fn change(
         &self,
         space: &Space,
@@ -367,9 +367,11 @@ impl Executions {
     ) -> Result<Option<(Record, bool)>, Error> {
         let until = Instant::now() + retry_for;
         let mut outage_backoff = OUTAGE_BACKOFF;
+        let mut unconfirmed = Vec::new();
         retry_on_conflict!(format!("execution {id}"), {
             loop {
-                match self.change_once(space, id, &mut decide).await {
+                let changed = self.change_once(space, id, &mut decide, &mut unconfirmed);
+                match changed.await {
                     Ok(changed) => return Ok(changed),
                     Err(StoreError::Precondition { .. }) => break,
                     Err(error @ StoreError::Unavailable { .. }) => {
@@ -392,6 +394,7 @@ impl Executions {
         space: &Space,
         id: ExecutionId,
         decide: &mut impl FnMut(&mut Record) -> Option<Vec<Write>>,
+        unconfirmed: &mut Vec<Bytes>,
     ) -> Result<Option<(Record, bool)>, StoreError> {
         let slot = self.recent.slot(id);
         let mut recent = slot.lock().await;
@@ -400,7 +403,7 @@ impl Executions {
             .filter(|known| known.record.execution.space == *space)
             && let Some(more) = decide(&mut known.record)
         {
-            match self.write(known, more).await {
+            match self.write(known, more, unconfirmed).await {
                 Ok(written) => return Ok(Some((self.recent.keep(&mut recent, written), true))),
                 Err(StoreError::Precondition { .. }) => {}
                 Err(error) => return Err(error),
@@ -409,30 +412,36 @@ impl Executions {
         let Some(mut read) = self.read(space, id).await? else {
             return Ok(None);
         };
+        if unconfirmed.contains(&read.record.stored) {
+            return Ok(Some((self.recent.keep(&mut recent, read), true)));
+        }
         let (current, is_changed) = match decide(&mut read.record) {
-            Some(more) => (self.write(read, more).await?, true),
+            Some(more) => (self.write(read, more, unconfirmed).await?, true),
             None => (read, false),
         };
         Ok(Some((self.recent.keep(&mut recent, current), is_changed)))
     }
 
-    /// Writes a changed record if the store still has it at its revision.
+    /// Writes a changed record if the store still has it at its revision. Adds it to `unconfirmed` if the store gives no answer.
     async fn write(
         &self,
         changed: VersionedRecord,
         mut writes: Vec<Write>,
+        unconfirmed: &mut Vec<Bytes>,
     ) -> Result<VersionedRecord, StoreError> {
         let VersionedRecord { record, revision } = changed;
         let key = execution_key(&record.execution.space, record.execution.id);
-        writes.push(Write::Put(key.clone(), record.write()));
-        let preconditions = vec![(key, Precondition::At(revision))];
-        let revision = self
-            .commits
-            .commit(Transaction {
-                preconditions,
-                writes,
-            })
-            .await?;
+        let value = record.write();
+        writes.push(Write::Put(key.clone(), value.clone()));
+        let transaction = Transaction {
+            preconditions: vec![(key, Precondition::At(revision))],
+            writes,
+        };
+        let committed = self.commits.commit(transaction).await;
+        if matches!(committed, Err(StoreError::Unavailable { .. })) {
+            unconfirmed.push(value);
+        }
+        let revision = committed?;
         Ok(VersionedRecord { record, revision })
     }
 }

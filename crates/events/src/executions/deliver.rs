@@ -13,7 +13,7 @@ use queue::delivery::{attempts_exhausted, is_capacity_refusal};
 use queue::{Attempt, Completion, Delivery, Outcome};
 
 use super::submit::Submitted;
-use super::{BeginOutcome, Executions, PendingNotification, Run};
+use super::{BeginOutcome, EndOutcome, Executions, PendingNotification, Run};
 use crate::destinations::Payloads;
 use crate::emit::Emitter;
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
@@ -43,13 +43,7 @@ impl StartGate for RunGate<'_> {
             .await
         {
             Ok(true) => Ok(()),
-            // Its next lease finds out what is left to do.
-            Ok(false) => Err(Failure::new(
-                ErrorCode::Overloaded,
-                Component::Store,
-                Effect::Refused,
-                "the execution changed while it waited for a slot",
-            )),
+            Ok(false) => Err(changed_meanwhile()),
             Err(error) => Err(record_failure(&error, Effect::Refused)),
         }
     }
@@ -197,16 +191,17 @@ async fn succeed(
         destinations::has_destination(emitter, delivery, qualifier, None, Status::Succeeded);
     let recorded = executions.succeed(run, &node_name, (start, phases), &result, has_destination);
     // The function has run, so the attempt counts.
-    let (is_recorded, notification) = recorded
+    let (outcome, notification) = recorded
         .await
         .map_err(|error| record_failure(&error, Effect::Interrupted))?;
     if let Some(notification) = notification {
         notify(emitter, notification, submitted, Some((result, reply))).await?;
     }
-    Ok(match is_recorded {
-        true => Completion::Delivered,
-        false => Completion::Void,
-    })
+    match outcome {
+        EndOutcome::Recorded => Ok(Completion::Delivered),
+        EndOutcome::Superseded => Err(changed_meanwhile()),
+        EndOutcome::Obsolete => Ok(Completion::Void),
+    }
 }
 
 /// Sends the notifications of an ended execution, with its payload.
@@ -246,8 +241,9 @@ async fn fail(gate: &RunGate<'_>, failed: Failed) -> Result<Completion, Failure>
         .attempt_failed(gate.run, &failure, phases)
         .await
     {
-        Ok(false) => Ok(Completion::Void),
-        Ok(true) => Err(failure),
+        Ok(EndOutcome::Recorded) => Err(failure),
+        Ok(EndOutcome::Superseded) => Err(changed_meanwhile()),
+        Ok(EndOutcome::Obsolete) => Ok(Completion::Void),
         Err(error) => {
             tracing::warn!(%error, "cannot record a failed attempt of an execution");
             Err(failure)
@@ -322,6 +318,17 @@ pub(crate) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
 
 fn read(delivery: &Delivery) -> Result<Submitted, Failure> {
     crate::deliver::decode(delivery, "invocation")
+}
+
+/// Returns a delivery to its queue, whose next lease finds out what is left to do. As a refusal it never gives up the execution,
+/// which another node may be running.
+fn changed_meanwhile() -> Failure {
+    Failure::new(
+        ErrorCode::Overloaded,
+        Component::Store,
+        Effect::Refused,
+        "the execution changed during this attempt",
+    )
 }
 
 /// The failure for the queue when the store is unreachable.

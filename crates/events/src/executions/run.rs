@@ -49,6 +49,17 @@ pub enum BeginOutcome {
     Obsolete,
 }
 
+/// The outcome of recording the end of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EndOutcome {
+    /// The execution has it.
+    Recorded,
+    /// Another attempt has begun since. Its node may have lost the delivery before, so the execution still needs one.
+    Superseded,
+    /// The execution has ended, or belongs to another delivery.
+    Obsolete,
+}
+
 impl Run {
     /// The execution's id.
     pub fn id(&self) -> ExecutionId {
@@ -170,8 +181,8 @@ impl Executions {
         }
     }
 
-    /// Ends an execution with its function's result; `false` if it has already ended, or another node has it. `has_destination`
-    /// tells whether the function's record names a destination. Also returns the pending notification.
+    /// Ends an execution with its function's result. `has_destination` tells whether the function's record names a destination.
+    /// Also returns the pending notification.
     ///
     /// # Errors
     /// The store's, when it was unreachable for longer than `executions.record_timeout`.
@@ -182,7 +193,7 @@ impl Executions {
         (start, phases): (StartKind, Phases),
         result: &api::ExecutionResult,
         has_destination: bool,
-    ) -> Result<(bool, Option<PendingNotification>), Error> {
+    ) -> Result<(EndOutcome, Option<PendingNotification>), Error> {
         let result = serde_json::to_vec(result).expect("a result can be serialized");
         let result = Bytes::from(result);
         let retry_for = self.settings.record_timeout;
@@ -197,16 +208,14 @@ impl Executions {
             }
             vec![Write::Put(result_key(&run.space, run.id), result.clone())]
         });
-        let Some((record, is_ended)) = ended.await? else {
-            return Ok((false, None));
-        };
-        if is_ended {
+        let (outcome, notification) = ended.await?;
+        if outcome == EndOutcome::Recorded {
             count(Status::Succeeded);
         }
-        Ok((is_ended, record.pending_notification()))
+        Ok((outcome, notification))
     }
 
-    /// Records a failed attempt; `false` if the execution has already ended, or another node has it.
+    /// Records a failed attempt.
     ///
     /// # Errors
     /// The store's, when it was unreachable for longer than `executions.record_timeout`.
@@ -215,7 +224,7 @@ impl Executions {
         run: &Run,
         failure: &Failure,
         phases: Phases,
-    ) -> Result<bool, Error> {
+    ) -> Result<EndOutcome, Error> {
         let retry_for = self.settings.record_timeout;
         let closed = self.close(run, retry_for, |record| {
             record.attempts_used -= u32::from(queue::delivery::is_capacity_refusal(failure));
@@ -231,7 +240,7 @@ impl Executions {
             }
             Vec::new()
         });
-        Ok(matches!(closed.await?, Some((_, true))))
+        Ok(closed.await?.0)
     }
 
     /// Ends an execution as failed, unless it has already ended. `has_destination` tells whether the function's record names a
@@ -271,13 +280,13 @@ impl Executions {
         Ok(record.pending_notification())
     }
 
-    /// Changes the record of a run, if it still belongs to this run; returns the record and whether it was changed.
+    /// Changes the record of a run, if it still belongs to this run. Also returns the pending notification.
     pub(super) async fn close(
         &self,
         run: &Run,
         retry_for: Duration,
         change: impl Fn(&mut Record) -> Vec<Write>,
-    ) -> Result<Option<(Record, bool)>, Error> {
+    ) -> Result<(EndOutcome, Option<PendingNotification>), Error> {
         let changed = self.change(&run.space, run.id, retry_for, |record| {
             let is_own = record.execution.status == Status::Running
                 && record.claim == run.claim
@@ -287,7 +296,17 @@ impl Executions {
                     .is_some_and(|(number, _)| *number == record.execution.attempts_made);
             is_own.then(|| change(record))
         });
-        changed.await
+        let Some((record, is_changed)) = changed.await? else {
+            return Ok((EndOutcome::Obsolete, None));
+        };
+        let outcome = if is_changed {
+            EndOutcome::Recorded
+        } else if record.is_open_for(run.claim) {
+            EndOutcome::Superseded
+        } else {
+            EndOutcome::Obsolete
+        };
+        Ok((outcome, record.pending_notification()))
     }
 
     pub(super) fn enter(&self, space: &Space, id: ExecutionId, claim: u32) -> Run {

@@ -10,7 +10,7 @@ use protocol::invocation::StartKind;
 use protocol::time::unix_ms;
 use protocol::{Execution, ExecutionId, FunctionId, Phases, Space, api};
 
-use super::{Error, Executions, Record, Run, count, end, execution_key, result_key};
+use super::{EndOutcome, Error, Executions, Record, Run, count, end, execution_key, result_key};
 
 /// The end of a synchronous run.
 #[derive(Debug, Clone)]
@@ -111,7 +111,7 @@ impl Executions {
             let result = result.clone().map(|result| Write::Put(key, result));
             result.into_iter().collect()
         });
-        let is_ended = matches!(changed.await?, Some((_, true)));
+        let is_ended = changed.await?.0 == EndOutcome::Recorded;
         if is_ended {
             count(ended.status);
         }

@@ -105,7 +105,7 @@ impl Cluster {
         let start_and_phases = (StartKind::Warm, Phases::default());
         let result = result(&name);
         let ended = self.nodes[node].succeed(run, &name, start_and_phases, &result, false);
-        ended.await.unwrap().0
+        ended.await.unwrap().0 == EndOutcome::Recorded
     }
 
     async fn get(&self, id: ExecutionId) -> (Execution, Option<String>) {
@@ -267,7 +267,7 @@ async fn execution_ends_once_and_ignores_node_without_claim() {
     let none = Phases::default();
     let failed = failure(ErrorCode::FunctionFailed);
     let noted = cluster.nodes[0].attempt_failed(&stopped, &failed, none);
-    assert!(!noted.await.unwrap());
+    assert_eq!(noted.await.unwrap(), EndOutcome::Superseded);
     assert!(cluster.succeed(1, &run).await);
     assert!(!cluster.succeed(1, &run).await, "it has ended");
     let failed = cluster.nodes[2].give_up(&cluster.space, id, 1, &failed, false);
@@ -335,7 +335,7 @@ async fn last_attempts_of_execution_are_recorded() {
             ..Phases::default()
         };
         let noted = cluster.nodes[0].attempt_failed(&run, &failed, phases);
-        assert!(noted.await.unwrap());
+        assert_eq!(noted.await.unwrap(), EndOutcome::Recorded);
     }
     let expired = failure(ErrorCode::Expired);
     let given_up = cluster.nodes[0].give_up(&cluster.space, id, 1, &expired, false);

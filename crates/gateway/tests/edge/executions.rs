@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use config::settings::AuthMode;
-use protocol::{Component, Effect, ErrorCode, Function};
+use protocol::{Component, Effect, ErrorCode, Function, Space};
 use queue::Queue;
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 
 use crate::support::{Answer, Call, PATIENCE, Sandbox, eventually, failed, replied};
 
@@ -268,6 +269,37 @@ async fn failed_execution_records_reason() {
     let id = sandbox.execute(simple()).await;
     let execution = sandbox.reaches(&id, "failed").await;
     assert_eq!(execution["error"]["code"], "malformed_answer");
+}
+
+/// A node that has lost the delivery records its start late, and then drops its attempt.
+#[tokio::test]
+async fn execution_runs_again_after_a_late_start_of_another_node() {
+    for is_failing in [false, true] {
+        let sandbox = start();
+        let release = Arc::new(Notify::new());
+        let released = Arc::clone(&release);
+        sandbox.node.on_invoke(move |_| {
+            let released = Arc::clone(&released);
+            async move {
+                released.notified().await;
+                if is_failing {
+                    let code = ErrorCode::FunctionFailed;
+                    return Err(failed(code, Component::Function, Effect::Finished));
+                }
+                Ok(replied(None, ""))
+            }
+        });
+        let id = sandbox.execute(simple()).await;
+        eventually("the function is called", || sandbox.node.calls() == 1).await;
+        let (executions, space) = (sandbox.queues.emitter.executions(), Space::default_space());
+        let late = executions.begin(&space, id.parse().unwrap(), 1).await;
+        drop(late.unwrap());
+
+        sandbox.node.on_invoke(|_| async { Ok(replied(None, "")) });
+        release.notify_one();
+        let execution = sandbox.reaches(&id, "succeeded").await;
+        assert_eq!(execution["attemptsMade"], 3, "{execution}");
+    }
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! The limit on attempts, and the payloads of executions that have failed.
 
+use config::store::FaultyStore;
+
 use super::super::submit::Submitted;
 use super::*;
 
@@ -71,7 +73,7 @@ async fn refusal_after_the_start_returns_the_attempt() {
         "429",
     );
     let noted = cluster.nodes[0].attempt_failed(&run, &throttled, Phases::default());
-    assert!(noted.await.unwrap());
+    assert_eq!(noted.await.unwrap(), EndOutcome::Recorded);
     assert!(
         cluster.nodes[1]
             .start(&waiting(&cluster, 1, id).await, 1)
@@ -94,6 +96,28 @@ async fn start_with_unknown_result_is_taken_back() {
         prepare(&cluster, 0, id).await,
         BeginOutcome::Exhausted(1)
     ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn end_of_attempt_is_recorded_although_the_answer_of_the_store_is_lost() {
+    let mut cluster = three_nodes();
+    let store = FaultyStore {
+        records: Arc::clone(&cluster.store),
+        loses_answers: true.into(),
+        ..FaultyStore::default()
+    };
+    cluster.nodes[0] = Executions::new(Arc::new(store), ExecutionsSettings::default(), "n0".into());
+    let id = cluster.queued(1).await;
+
+    let run = cluster.begin(1, id, 1).await.unwrap();
+    let failed = failure(ErrorCode::FunctionFailed);
+    let noted = cluster.nodes[0].attempt_failed(&run, &failed, Phases::default());
+    assert_eq!(noted.await.unwrap(), EndOutcome::Recorded);
+    assert_eq!(cluster.get(id).await.0.status, Status::Queued);
+
+    let run = cluster.begin(1, id, 1).await.unwrap();
+    assert!(cluster.succeed(0, &run).await);
+    assert_eq!(cluster.get(id).await.0.status, Status::Succeeded);
 }
 
 #[tokio::test]

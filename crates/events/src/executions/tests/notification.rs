@@ -36,8 +36,9 @@ async fn ended_execution_needs_notification_until_marked_notified() {
     let how = (StartKind::Warm, Phases::default());
     let answered = result("n0");
     let ended = first.succeed(&run, "n0", how, &answered, false);
-    let (is_ended, notification) = ended.await.unwrap();
-    assert!(is_ended && notification.is_some(), "it has a callback");
+    let (outcome, notification) = ended.await.unwrap();
+    assert_eq!(outcome, EndOutcome::Recorded);
+    assert!(notification.is_some(), "it has a callback");
     // If that node dies, the next one that gets the delivery sends the notification without calling the function.
     let begun = second.begin(space, id, 1).await.unwrap();
     assert!(matches!(begun, BeginOutcome::Ended(_)), "{begun:?}");

@@ -224,6 +224,13 @@ async fn login_attempts_are_throttled_across_nodes() {
         (hashed - f64::from(u32::try_from(checked).unwrap())).abs() < 0.5,
         "{hashed}"
     );
+    // The delay after the last checked guess may be about to end, so another one starts a whole delay.
+    until("another guess is checked", WAIT_MAX, || async {
+        let guess = json!({ "email": "ada@example.com", "password": "last guess" });
+        let answer = call(&nodes[2], Method::POST, "users/login", "", Some(guess));
+        answer.await.status == 401
+    })
+    .await;
     let right = call(
         &nodes[2],
         Method::POST,

@@ -28,6 +28,8 @@ const LIST_INTERVAL: Duration = Duration::from_secs(10);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a restart for a new authority waits for each voter before this one, whose member may be broken.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long a member must seem to be down before a restart ignores it. The restart of another one makes it seem so for a moment.
+const DOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// After this many exits in a row that point to its data, a member is rebuilt from the others.
 const DAMAGED_EXITS_MIN: u32 = 3;
@@ -57,6 +59,8 @@ struct Supervisor {
     checked: Option<(Instant, u64)>,
     /// When the member of a removed machine was last listed.
     listed_at: Option<Instant>,
+    /// Since when a restart for a new authority has waited only for members that seem to be down.
+    doubted_since: Option<Instant>,
 }
 
 struct Running {
@@ -77,6 +81,7 @@ pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: Cancellatio
         damaged_exits: 0,
         checked: None,
         listed_at: None,
+        doubted_since: None,
     };
     let mut failures = TaskLog::new("member of etcd not checked");
     let supervise = async {
@@ -274,20 +279,25 @@ impl Supervisor {
     }
 
     /// Three members restart one after another, so that two keep the quorum. Two lose it anyway, and for less time if both go at once.
-    async fn may_restart(&self, state: &State, since: Instant) -> bool {
+    async fn may_restart(&mut self, state: &State, since: Instant) -> bool {
         let roster = state.roster();
         let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
         let place = voters
             .iter()
             .position(|machine| machine.key == self.agent.machine.key);
-        let Some(place) = place.filter(|_| {
-            voters.len() > 2 && roster.step == Step::Switch && self.agent.status().is_healthy
-        }) else {
+        let Some(place) = place.filter(|_| voters.len() > 2 && roster.step == Step::Switch) else {
             return true;
         };
         let earlier = self.agent.statuses(voters[..place].to_vec()).await;
         let earlier: Vec<_> = earlier.into_iter().map(|(_, status)| status).collect();
-        is_turn_to_restart(&earlier, roster.generation, since.elapsed())
+        let is_healthy = self.agent.status().is_healthy;
+        let turn = turn_to_restart(&earlier, is_healthy, roster.generation, since.elapsed());
+        let doubted_since = self.doubted_since.take().unwrap_or_else(Instant::now);
+        if turn == Turn::IfDown && doubted_since.elapsed() < DOWN_AFTER {
+            self.doubted_since = Some(doubted_since);
+            return false;
+        }
+        turn != Turn::Later
     }
 
     async fn start(&mut self, state: &State, origin: Origin) -> Result<(), Error> {
@@ -362,13 +372,37 @@ fn is_damage(exit: &str) -> bool {
     has_failed && !OTHER_CAUSES.iter().any(|cause| exit.contains(cause))
 }
 
-/// Whether the voters before this one have restarted, are down, or have had their time.
-fn is_turn_to_restart(earlier: &[Option<Status>], generation: u64, waited: Duration) -> bool {
+/// When a voter restarts its member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    Now,
+    /// Once its own member, or each earlier one that has not restarted, is known to be down.
+    IfDown,
+    Later,
+}
+
+/// It is a voter's turn when those before it have restarted, or have had their time.
+fn turn_to_restart(
+    earlier: &[Option<Status>],
+    is_healthy: bool,
+    generation: u64,
+    waited: Duration,
+) -> Turn {
     let has_restarted = |status: &Status| {
         status.generation == generation && status.step >= Some(Step::Switch) && status.is_healthy
     };
     let wait_max: Duration = earlier.iter().map(|_| RESTART_WAIT_MAX).sum();
-    waited >= wait_max || earlier.iter().flatten().all(has_restarted)
+    if waited >= wait_max
+        || earlier
+            .iter()
+            .all(|status| status.as_ref().is_some_and(has_restarted))
+    {
+        Turn::Now
+    } else if !is_healthy || earlier.iter().flatten().all(has_restarted) {
+        Turn::IfDown
+    } else {
+        Turn::Later
+    }
 }
 
 #[cfg(test)]
@@ -399,15 +433,17 @@ mod tests {
                 ..Status::default()
             })
         };
-        for (earlier, seconds, expected) in [
-            (vec![voter(true), None], 0, true),
-            (vec![voter(false)], 59, false),
-            (vec![voter(false)], 60, true),
-            (vec![voter(false), voter(true)], 60, false),
-            (vec![voter(false), voter(true)], 120, true),
+        for (earlier, is_healthy, seconds, expected) in [
+            (vec![voter(true)], true, 0, Turn::Now),
+            (vec![voter(true), None], true, 0, Turn::IfDown),
+            (vec![voter(false)], false, 0, Turn::IfDown),
+            (vec![voter(false)], true, 59, Turn::Later),
+            (vec![voter(false)], true, 60, Turn::Now),
+            (vec![voter(false), voter(true)], true, 60, Turn::Later),
+            (vec![voter(false), voter(true)], true, 120, Turn::Now),
         ] {
-            let is_turn = is_turn_to_restart(&earlier, 2, Duration::from_secs(seconds));
-            assert_eq!(is_turn, expected, "{earlier:?} after {seconds} s");
+            let turn = turn_to_restart(&earlier, is_healthy, 2, Duration::from_secs(seconds));
+            assert_eq!(turn, expected, "{earlier:?} after {seconds} s");
         }
     }
 }

@@ -383,8 +383,8 @@ impl Incarnation {
         is_for_min: bool,
     ) {
         let actor = self.mailbox.clone();
-        let deadline =
-            Deadline::at((Instant::now() + start_limit(self.args.start_timeout)).into_std());
+        let timeout = registered.function.start_timeout(self.args.start_timeout);
+        let deadline = Deadline::at((Instant::now() + start_limit(timeout)).into_std());
         let launch = self
             .args
             .launchers

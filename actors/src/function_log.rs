@@ -18,18 +18,20 @@ pub(crate) fn add_failed_start(
     }
 }
 
-/// Adds that an invocation exceeded a time limit, if that is why it failed. `instance` is where it ran, if this node started one.
+/// Adds that an invocation exceeded a time limit, if that is why it failed. `instance` is where it ran, if this node started one, and
+/// `is_kept` whether that stays in service.
 pub(crate) fn add_timeout(
     outputs: &Outputs,
     registry: &Registry,
     function: &Function,
     (instance, invocation): (Option<&InstanceId>, &InvocationId),
     failure: &Failure,
+    is_kept: bool,
 ) {
     if failure.code != ErrorCode::DeadlineExceeded || !exists(registry, function) {
         return;
     }
-    let consequence = match instance {
+    let consequence = match instance.filter(|_| !is_kept) {
         None => "",
         Some(_) if function.limits().concurrency == 1 => "; its instance is stopped",
         Some(_) => "; its instance is stopped when its other invocations have ended",

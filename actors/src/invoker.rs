@@ -88,8 +88,10 @@ pub struct Parts {
     pub remotes: Remotes,
     /// Calls peers.
     pub client: Arc<dyn PeerClient>,
-    /// How long an instance may take until it is ready.
+    /// How long an instance may take until it is ready, unless its function says so.
     pub start_timeout: Duration,
+    /// How long a WebSocket or an event stream stays open after its instance began to drain.
+    pub stream_grace: Duration,
     /// Peers tried after a refusal, besides the first.
     pub refusals_max: u32,
     /// Rate and concurrency limits; `None` for no limits.
@@ -135,8 +137,8 @@ impl Invoker {
         }
     }
 
-    /// Runs a function once and waits for its answer, at most its `timeoutMs` plus `node.start_timeout`. A streaming body
-    /// continues after the future completes, until the same deadline. The slot and the permits of the invocation are held until
+    /// Runs a function once and waits for its answer, at most its `timeoutMs` plus its start timeout. A streaming body
+    /// continues after the future completes, usually until the same deadline. The slot and the permits of the invocation are held until
     /// its end.
     ///
     /// # Errors
@@ -398,8 +400,8 @@ impl Invoker {
                 message,
             ));
         }
-        invocation.deadline =
-            Deadline::at((begun + (limits.timeout + self.parts.start_timeout)).into_std());
+        let start_timeout = registered.function.start_timeout(self.parts.start_timeout);
+        invocation.deadline = Deadline::at((begun + (limits.timeout + start_timeout)).into_std());
         Ok(())
     }
 
@@ -425,9 +427,10 @@ impl Invoker {
         function: &Function,
         ran: (Option<&InstanceId>, &InvocationId),
         failure: &Failure,
+        is_kept: bool,
     ) {
         let (outputs, registry) = (&self.parts.outputs, self.parts.registry.load());
-        function_log::add_timeout(outputs, &registry, function, ran, failure);
+        function_log::add_timeout(outputs, &registry, function, ran, failure, is_kept);
     }
 
     fn completed(&self, reply: Reply, start: StartKind, attempt: &Attempt) -> Completed {

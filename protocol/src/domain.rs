@@ -31,6 +31,10 @@ pub struct Domain {
     /// The function of the same space that authorizes each request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorizer_id: Option<FunctionId>,
+    /// Whether responses name the node, the route and the timings. A new domain gets `false`, an update without the field keeps the
+    /// stored value, and a stored domain without it counts as `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub debug_headers: Option<bool>,
 }
 
 impl Record for Domain {
@@ -93,6 +97,17 @@ impl Domain {
             ));
         }
         serde_path_to_error::deserialize(Value::Object(sent)).map_err(|error| error.to_string())
+    }
+
+    /// Sets an absent `debugHeaders`, given the record that this one replaces.
+    pub fn fill_debug_headers(&mut self, previous: Option<&Self>) {
+        let default = previous.map_or(Some(false), |previous| previous.debug_headers);
+        self.debug_headers = self.debug_headers.or(default);
+    }
+
+    /// Whether responses name the node, the route and the timings.
+    pub fn has_debug_headers(&self) -> bool {
+        self.debug_headers.unwrap_or(true)
     }
 
     /// Whether a path is its prefix, or below it.

@@ -56,11 +56,15 @@ pub enum Feature {
     Workflows,
     /// The data key has been replaced, and its record has the former ones.
     KeyRotation,
+    /// A function has its own time to start.
+    StartTimeout,
+    /// A function has its own time to stop.
+    StopTimeout,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 28] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -87,6 +91,8 @@ impl Feature {
         Self::StreamedRequests,
         Self::Workflows,
         Self::KeyRotation,
+        Self::StartTimeout,
+        Self::StopTimeout,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -118,6 +124,8 @@ impl Feature {
             Self::StreamedRequests => "requests.streamed",
             Self::Workflows => "durable",
             Self::KeyRotation => "keys.rotation",
+            Self::StartTimeout => "limits.startTimeoutSeconds",
+            Self::StopTimeout => "limits.stopTimeoutSeconds",
         }
     }
 

@@ -28,6 +28,7 @@ mod placement;
 mod sandbox;
 mod scaling;
 mod schema;
+mod server_defaults;
 mod user;
 mod variables;
 
@@ -243,6 +244,8 @@ impl Record for Function {
             .chain((!self.placement.is_empty()).then_some(Feature::Placement))
             .chain(alias.map(|_| Feature::AliasTargets))
             .chain(self.durable.map(|_| Feature::Workflows))
+            .chain(self.own_start_timeout().map(|_| Feature::StartTimeout))
+            .chain(self.stop_timeout().map(|_| Feature::StopTimeout))
             .chain(self.attached_features())
             .collect()
     }
@@ -371,6 +374,9 @@ impl Function {
         }
         if let Some(threads) = self.threads() {
             shape["threads"] = threads.into();
+        }
+        if let Some(timeout) = self.stop_timeout() {
+            shape["stopTimeoutSeconds"] = timeout.as_secs().into();
         }
         if let Some(user) = self.user() {
             shape["user"] = user.into();

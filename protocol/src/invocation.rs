@@ -47,6 +47,11 @@ pub struct Invocation {
 }
 
 impl Invocation {
+    /// Whether it is a visitor's request to a domain.
+    pub fn is_visit(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.is_visit)
+    }
+
     /// What its client sends instead of a payload, if anything.
     pub fn request_stream(&self) -> Option<&RequestStream> {
         self.call.as_deref()?.stream.as_ref()

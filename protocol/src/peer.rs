@@ -260,6 +260,7 @@ mod tests {
             any::<[bool; 2]>(),
         );
         parts.prop_map(|(method, target, headers, [may_stream, repeats])| Call {
+            is_visit: repeats,
             method,
             target,
             headers,

@@ -50,7 +50,7 @@ impl Invoker {
             Err(error) => {
                 let outcome = attempt.on_remote_error(&error, &registered.function);
                 if let AttemptOutcome::Failed(failure) = &outcome {
-                    self.log_timeout(&registered.function, (None, &invocation.id), failure);
+                    self.log_timeout(&registered.function, (None, &invocation.id), failure, true);
                 }
                 outcome
             }

@@ -1,34 +1,67 @@
-//! Uploads and WebSockets: who takes them, and when an open WebSocket has to end. See docs/adr/0070.
+//! Uploads and WebSockets: who takes them, and when an open WebSocket or a long response has to end. See docs/adr/0070.
 
 use std::sync::atomic::Ordering;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use protocol::function::Contract;
 use protocol::invocation::{BodyStream, StreamKind};
-use protocol::{Component, ErrorCode, Failure, Feature, Function, Invocation};
+use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Invocation};
 use tokio::time::sleep;
 
 use super::{Invoker, refusal};
 use crate::instances::Checkout;
 
-/// How often an open WebSocket checks whether it has to end.
+/// How often an open WebSocket or response checks whether it has to end.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Ends the stream of a WebSocket `grace` after `is_retired` first holds.
+/// How long a visitor's download keeps an instance that drains.
+const RESPONSE_GRACE: Duration = Duration::from_secs(900);
+
+/// Ends a stream `grace` after `is_retired` first holds.
 pub fn close_when_retired(
     stream: BodyStream,
     grace: Duration,
     is_retired: impl Fn() -> bool + Send + 'static,
 ) -> BodyStream {
-    let closing = async move {
-        while !is_retired() {
-            sleep(CHECK_INTERVAL).await;
-        }
-        sleep(grace).await;
-    };
     let (length, deadline) = (stream.length(), stream.deadline());
-    BodyStream::new(length, deadline, stream.take_until(closing))
+    BodyStream::new(
+        length,
+        deadline,
+        stream.take_until(wait_until_retired(grace, is_retired)),
+    )
+}
+
+/// Like [`close_when_retired`], but ends with an error, so that the client does not take a part for the whole.
+fn cut_when_retired(
+    stream: BodyStream,
+    grace: Duration,
+    is_retired: impl Fn() -> bool + Send + 'static,
+) -> BodyStream {
+    let (length, deadline) = (stream.length(), stream.deadline());
+    let mut pieces = stream.take_until(Box::pin(wait_until_retired(grace, is_retired)));
+    let pieces = stream::poll_fn(move |context| {
+        let next = ready!(pieces.poll_next_unpin(context));
+        Poll::Ready(next.or_else(|| {
+            pieces.take_result()?;
+            let why = format!("the response went on for {grace:?} after its instance was replaced");
+            Some(Err(Failure::new(
+                ErrorCode::Interrupted,
+                Component::Gateway,
+                Effect::Interrupted,
+                why,
+            )))
+        }))
+    });
+    BodyStream::new(length, deadline, pieces)
+}
+
+async fn wait_until_retired(grace: Duration, is_retired: impl Fn() -> bool) {
+    while !is_retired() {
+        sleep(CHECK_INTERVAL).await;
+    }
+    sleep(grace).await;
 }
 
 impl Invoker {
@@ -43,12 +76,32 @@ impl Invoker {
         let Some(StreamKind::WebSocket { grace_ms }) = kind else {
             return stream;
         };
+        let grace = Duration::from_millis(grace_ms);
+        close_when_retired(stream, grace, self.retirement_check(checkout))
+    }
+
+    /// Limits how long a visitor's streamed response keeps an instance that drains. Clients of event streams connect again.
+    pub(super) fn end_with_instance(
+        &self,
+        stream: BodyStream,
+        content_type: Option<&str>,
+        checkout: &Checkout,
+    ) -> BodyStream {
+        let media_type = content_type.and_then(|text| text.split(';').next());
+        let is_retired = self.retirement_check(checkout);
+        if media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("text/event-stream")) {
+            return close_when_retired(stream, self.parts.stream_grace, is_retired);
+        }
+        cut_when_retired(stream, RESPONSE_GRACE, is_retired)
+    }
+
+    fn retirement_check(&self, checkout: &Checkout) -> impl Fn() -> bool + Send + use<> {
         let (invoker, is_instance_retired) = (self.clone(), checkout.retirement_check());
-        close_when_retired(stream, Duration::from_millis(grace_ms), move || {
+        move || {
             is_instance_retired()
                 || invoker.parts.is_draining.load(Ordering::Acquire)
                 || invoker.parts.site_reader.condition.is_drained()
-        })
+        }
     }
 }
 
@@ -70,4 +123,30 @@ pub(super) fn is_upload(invocation: &Invocation) -> bool {
 pub(super) fn takes_streams(features: &[String]) -> bool {
     let wanted = Feature::StreamedRequests.name();
     features.iter().any(|name| name == wanted)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use protocol::Deadline;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_download_that_outlasts_its_grace_ends_with_an_error() {
+        let (begun, piece) = (Instant::now(), || stream::iter([Ok(Bytes::new())]));
+        let deadline = Deadline::at(begun.into_std());
+        let results = async |body| {
+            let body = cut_when_retired(body, RESPONSE_GRACE, || true);
+            body.map(|piece| piece.is_ok()).collect::<Vec<_>>().await
+        };
+        assert_eq!(
+            results(BodyStream::new(None, deadline, piece())).await,
+            [true]
+        );
+        let endless = BodyStream::new(None, deadline, piece().chain(stream::pending()));
+        assert_eq!(results(endless).await, [true, false]);
+        assert_eq!(begun.elapsed(), RESPONSE_GRACE);
+    }
 }

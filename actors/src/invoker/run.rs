@@ -106,7 +106,7 @@ impl Invoker {
         if !is_upload(invocation) {
             checkout.note_outcome(run_us, !matches!(&result, Ok(reply) if reply.status < 500));
         }
-        let start = checkout.start();
+        let (start, is_visit) = (checkout.start(), invocation.is_visit());
         match result {
             Ok(mut reply) => {
                 match reply.body {
@@ -117,16 +117,19 @@ impl Invoker {
                         let id = invocation.id.clone();
                         let stream = match reply.status {
                             101 => self.close_with_instance(stream, invocation, &checkout),
+                            _ if is_visit => {
+                                let content_type = reply.content_type.as_deref();
+                                self.end_with_instance(stream, content_type, &checkout)
+                            }
                             _ => stream,
                         };
                         let stream = stream.on_end(move |ended| {
-                            if let Err(failure) = &ended {
+                            let is_healthy = ended.err().is_none_or(|failure| {
+                                let is_kept = survives(&checkout, failure, is_visit);
                                 let ran = (Some(checkout.instance_id()), &id);
-                                invoker.log_timeout(&function, ran, failure);
-                            }
-                            let is_healthy = ended
-                                .err()
-                                .is_none_or(|failure| survives(&checkout, failure));
+                                invoker.log_timeout(&function, ran, failure, is_kept);
+                                is_kept
+                            });
                             checkout.finish(is_healthy);
                         });
                         reply.body = Body::Stream(stream);
@@ -140,10 +143,10 @@ impl Invoker {
                 let is_healthy = matches!(
                     error,
                     ProviderError::Failed { .. } | ProviderError::StillWorking
-                ) || survives(&checkout, &failure);
+                ) || survives(&checkout, &failure, is_visit);
                 checkout.finish(is_healthy);
                 let ran = (Some(&instance), &invocation.id);
-                self.log_timeout(&registered.function, ran, &failure);
+                self.log_timeout(&registered.function, ran, &failure, is_healthy);
                 match error {
                     // The pool counts its slot as busy from now on.
                     ProviderError::StillWorking => AttemptOutcome::Retry(failure),
@@ -213,8 +216,9 @@ impl Invoker {
             &invocation.trace,
         );
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
-        let deadline = Deadline::at((Instant::now() + self.parts.start_timeout).into_std())
-            .min(invocation.deadline);
+        let start_timeout = registered.function.start_timeout(self.parts.start_timeout);
+        let deadline =
+            Deadline::at((Instant::now() + start_timeout).into_std()).min(invocation.deadline);
         let secrets = match self.parts.secrets.open(registered).await {
             Ok(secrets) => secrets,
             Err(error) => {
@@ -259,12 +263,12 @@ impl Invoker {
     }
 }
 
-/// Whether an instance stays in service after a call that broke: it listens, and has not overrun a deadline.
-fn survives(checkout: &Checkout, failure: &Failure) -> bool {
-    let is_lost = matches!(
-        failure.code,
-        ErrorCode::DeadlineExceeded | ErrorCode::Unreachable
-    );
+/// Whether an instance stays in service after a call that broke: it listens, and has overrun no deadline but that of a visitor.
+fn survives(checkout: &Checkout, failure: &Failure, is_visit: bool) -> bool {
+    let is_lost = match failure.code {
+        ErrorCode::DeadlineExceeded => !is_visit,
+        code => code == ErrorCode::Unreachable,
+    };
     !is_lost && checkout.invoke().is_listening()
 }
 

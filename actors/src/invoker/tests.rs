@@ -473,6 +473,7 @@ async fn function_not_found_requires_loaded_registry() {
 fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> Parts {
     let parts = &invoker.parts;
     Parts {
+        stream_grace: Duration::from_secs(10),
         node_id: parts.node_id.clone(),
         node_name: Arc::clone(&parts.node_name),
         registry,

@@ -340,6 +340,7 @@ impl Startup {
                 .with_secrets(self.secrets.clone(), self.registry.reader()),
             client: Arc::clone(&parts.client),
             start_timeout: settings.node.start_timeout,
+            stream_grace: settings.limits.websocket_grace,
             refusals_max: settings.limits.refusals_max,
             quotas: parts.quotas.clone(),
             in_flight: self.in_flight.clone(),

@@ -107,17 +107,23 @@ impl AccessRules {
 
     /// The first capability of a container that members may not grant. Other types ignore the sandbox.
     fn admin_capability<'a>(&self, function: &'a Function) -> Option<&'a str> {
-        fn short(name: &str) -> &str {
-            name.strip_prefix("CAP_").unwrap_or(name)
-        }
         if !matches!(function.provider, Provider::Container(_)) {
             return None;
         }
         let names = function.sandbox.as_ref()?.capabilities.as_ref()?;
-        names.iter().map(String::as_str).find(|name| {
-            let mut allowed = self.member_capabilities.iter();
-            !allowed.any(|allowed| allowed == "ALL" || short(allowed) == short(name))
-        })
+        names
+            .iter()
+            .map(String::as_str)
+            .find(|name| !self.is_member_capability(name))
+    }
+
+    /// Whether members may grant a capability.
+    pub(crate) fn is_member_capability(&self, name: &str) -> bool {
+        fn short(name: &str) -> &str {
+            name.strip_prefix("CAP_").unwrap_or(name)
+        }
+        let mut allowed = self.member_capabilities.iter();
+        allowed.any(|allowed| allowed == "ALL" || short(allowed) == short(name))
     }
 }
 

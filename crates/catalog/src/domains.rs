@@ -125,6 +125,10 @@ impl Rules for Domain {
         registry.table::<Self>()
     }
 
+    fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
+        self.fill_debug_headers(previous.and_then(Previous::record));
+    }
+
     async fn check(
         &self,
         previous: Option<&Previous<Self>>,

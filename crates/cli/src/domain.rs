@@ -38,6 +38,10 @@ pub struct AddArgs {
     /// Function that authorises each request by its method, path and headers
     #[arg(long, value_name = "FUNCTION")]
     authorizer: Option<FunctionId>,
+
+    /// Name the node, the route and the timings in the headers of responses
+    #[arg(long)]
+    debug_headers: bool,
 }
 
 /// Arguments that name one domain.
@@ -70,7 +74,10 @@ pub(crate) async fn run(
 
 async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Result<(), Failure> {
     let (name, (function_id, alias)) = (&args.domain.name, &args.target);
-    let record = json!({"name": name, "functionId": function_id, "alias": alias, "authorizerId": args.authorizer});
+    let mut record = json!({"name": name, "functionId": function_id, "alias": alias, "authorizerId": args.authorizer});
+    if args.debug_headers {
+        record["debugHeaders"] = true.into();
+    }
     let path = all(options);
     let call = Call::new(Method::POST, &path, Some(record.to_string().into_bytes()));
     let answer = Api::config(options)?.call(call).await?.accept()?;

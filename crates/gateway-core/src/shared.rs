@@ -192,6 +192,22 @@ impl Shared {
         }
         lines
     }
+
+    /// Does the same for the visitor of a domain, who without its debug headers learns only of rate limits.
+    pub fn description_for_visitor(
+        &self,
+        fields: &mut HeaderMap,
+        completed: &Completed,
+        has_debug_headers: bool,
+    ) -> FieldLines {
+        if has_debug_headers {
+            return self.description(fields, completed);
+        }
+        if let Some(rate_limit_status) = &completed.rate_limit_status {
+            headers::rate_limit(fields, rate_limit_status);
+        }
+        FieldLines::default()
+    }
 }
 
 impl fmt::Debug for Shared {

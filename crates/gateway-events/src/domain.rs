@@ -151,6 +151,9 @@ pub async fn answer_domain(
     mut body: Incoming,
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
+    if is_grpc(&parts) {
+        return Ok(refuse_grpc());
+    }
     let callee = match Callee::choose(shared, id, domain, &parts).await {
         Ok(callee) => callee,
         Err(error) => {
@@ -166,6 +169,7 @@ pub async fn answer_domain(
             host: domain.name.host(),
             alias: domain.alias.as_ref(),
             version: callee.version,
+            has_debug_headers: domain.has_debug_headers(),
             begun: callee.admitted.begun,
             authorization: authorization
                 .map(|(_, json)| headers::text(&String::from_utf8_lossy(&json))),
@@ -176,6 +180,31 @@ pub async fn answer_domain(
     };
     shared.events.processed_http(&domain.space);
     answered
+}
+
+/// gRPC-Web has a media type of its own, and works.
+fn is_grpc(parts: &Parts) -> bool {
+    let rest = (parts.headers.get(header::CONTENT_TYPE))
+        .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    matches!(rest, Some([] | [b'+' | b';', ..]))
+}
+
+/// The status `UNIMPLEMENTED`, which clients show with its message. Their request may never end, so it is not read.
+fn refuse_grpc() -> Response<AnswerBody> {
+    let mut response = response::empty(StatusCode::OK);
+    for (name, value) in [
+        ("content-type", "application/grpc"),
+        ("grpc-status", "12"),
+        (
+            "grpc-message",
+            "gRPC is not supported: functions are called with HTTP/1.1; use gRPC-Web or Connect",
+        ),
+    ] {
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
+    }
+    response
 }
 
 impl<'a> Callee<'a> {
@@ -243,7 +272,11 @@ impl<'a> Callee<'a> {
             arrival: &arrival,
             registry: &registry,
             event: &event,
-            until: Some(begun + self.function.limits().timeout + shared.start_timeout),
+            until: Some(
+                begun
+                    + self.function.limits().timeout
+                    + self.function.start_timeout(shared.start_timeout),
+            ),
         };
         let said = question.put(&self.domain.space, authorizer).await;
         Ok(Admitted {

@@ -8,8 +8,8 @@ use actors::invoker::{self, Completed};
 use bytes::Bytes;
 use gateway_core::{AnswerBody, Error, Shared, body, headers, spans};
 use http::request::Parts;
-use http::{HeaderValue, Method, Response, header};
-use http1::server::Incoming;
+use http::{HeaderMap, HeaderValue, Method, Response, header};
+use http1::server::{FieldLines, Incoming};
 use protocol::function::Contract;
 use protocol::id::AliasName;
 use protocol::invocation::{AnswerRule, Call, RequestStream, TraceContext};
@@ -38,6 +38,8 @@ pub(crate) struct ProxyTarget<'a> {
     /// The alias that led to the version.
     pub(crate) alias: Option<&'a AliasName>,
     pub(crate) version: Option<Version>,
+    /// Whether the response names the node, the route and the timings.
+    pub(crate) has_debug_headers: bool,
     /// When the client's request began, if an authorizer was called.
     pub(crate) begun: Option<Instant>,
     /// The value of `x-hearth-authorization`, if an authorizer allowed the request.
@@ -100,6 +102,11 @@ impl ProxyRequest<'_> {
         let (target, registry) = (self.target, self.shared.node.registry());
         let registered = registry.at(target.space, target.function_id, target.version)?;
         Some(Arc::clone(&registered.function))
+    }
+
+    /// The node's own headers. Those of rate limits go into `fields`.
+    fn description(&self, fields: &mut HeaderMap, completed: &Completed) -> FieldLines {
+        (self.shared).description_for_visitor(fields, completed, self.target.has_debug_headers)
     }
 
     /// The function, if a body of this length is streamed to it.
@@ -191,6 +198,7 @@ impl ProxyRequest<'_> {
             may_stream: self.parts.method != Method::HEAD,
             redirects: None,
             stream,
+            is_visit: true,
         }
     }
 }

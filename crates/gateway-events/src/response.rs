@@ -66,8 +66,24 @@ impl AnswerFormat {
     }
 }
 
-/// Makes the response to a request from a function's reply. Headers of the function replace those in `fields`.
+/// Makes the response of the events API from a function's reply: with a media type, and only the node's timings.
 pub(crate) fn from_reply(
+    format: AnswerFormat,
+    reply: Reply,
+    fields: HeaderMap,
+    is_of_head: bool,
+) -> Result<Response<AnswerBody>, Malformed> {
+    let timing = fields.get(headers::SERVER_TIMING).cloned();
+    let mut response = for_visitor(format, reply, fields, is_of_head)?;
+    let fields = response.headers_mut();
+    fields.remove(headers::SERVER_TIMING);
+    fields.extend(timing.map(|timing| (headers::SERVER_TIMING, timing)));
+    complete(&mut response);
+    Ok(response)
+}
+
+/// Makes the response of a domain from a function's reply, and guesses nothing. Headers of the function replace those in `fields`.
+pub(crate) fn for_visitor(
     format: AnswerFormat,
     reply: Reply,
     fields: HeaderMap,
@@ -112,14 +128,12 @@ fn from_object(body: &[u8], fields: HeaderMap) -> Result<Response<AnswerBody>, M
             && may_set(&name, false)
         {
             let value = one_line(&value.unwrap_or_default());
-            // `vary` is merged: the response depends on the headers that either of both names.
-            if name != VARY {
+            if !is_merged(&name) {
                 fields.remove(&name);
             }
             fields.append(name, value);
         }
     }
-    complete(&mut response);
     Ok(response)
 }
 
@@ -141,7 +155,6 @@ fn buffered(
     if let Some(content_type) = reply.content_type {
         fields.insert(CONTENT_TYPE, headers::text(&content_type));
     }
-    complete(&mut response);
     Ok(response)
 }
 
@@ -158,7 +171,6 @@ pub(crate) fn from_answer(
         ))
     });
     replace(response.headers_mut(), headers, false);
-    complete(&mut response);
     Ok(response)
 }
 
@@ -170,13 +182,17 @@ fn replace(
 ) {
     let mut replaced: Vec<HeaderName> = Vec::new();
     for (name, value) in headers.filter(|(name, _)| may_set(name, is_of_head)) {
-        // `vary` is merged: the response depends on the headers that either of both names.
-        if name != VARY && !replaced.contains(&name) {
+        if !is_merged(&name) && !replaced.contains(&name) {
             fields.remove(&name);
             replaced.push(name.clone());
         }
         fields.append(name, value);
     }
+}
+
+/// Whether a header is a list, to which both the node and the function add.
+fn is_merged(name: &HeaderName) -> bool {
+    *name == VARY || *name == headers::SERVER_TIMING
 }
 
 /// Makes the response to an `invoke` event, which has only the body of the function's response.
@@ -229,7 +245,7 @@ fn complete(response: &mut Response<AnswerBody>) {
 /// Whether a function may set a header. The others belong to the connection or to the node.
 pub(crate) fn may_set(name: &HeaderName, is_of_head: bool) -> bool {
     let is_length = *name == CONTENT_LENGTH && !is_of_head;
-    let is_own = name.as_str().starts_with("x-hearth-") || *name == headers::SERVER_TIMING;
+    let is_own = name.as_str().starts_with("x-hearth-");
     !is_length && !is_own && !is_hop_by_hop(name.as_str())
 }
 

@@ -78,7 +78,8 @@ impl<'a> TypedRequest<'a> {
             && let Ok(callee) = self.select(subscription)
         {
             let timeout = callee.function.limits().timeout;
-            self.until = Some(self.begun + timeout + self.shared.start_timeout);
+            let start_timeout = callee.function.start_timeout(self.shared.start_timeout);
+            self.until = Some(self.begun + timeout + start_timeout);
         }
     }
 

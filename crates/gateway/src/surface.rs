@@ -176,7 +176,15 @@ impl Surface {
             Ok(Destination::Domain(domain)) => {
                 let answered =
                     gateway_events::answer_domain(shared, &id, &domain, parts, body).await;
-                answered.unwrap_or_else(|error| error.answer_visitor(&id))
+                answered.unwrap_or_else(|error| {
+                    let mut response = error.answer_visitor(&id);
+                    if domain.has_debug_headers() {
+                        response
+                            .headers_mut()
+                            .insert(headers::NODE, shared.node_name.clone());
+                    }
+                    response
+                })
             }
             Ok(Destination::Answered(response)) => {
                 Box::pin(body::discard(&parts.headers, &mut body)).await;
@@ -315,9 +323,11 @@ impl Surface {
             fields
                 .entry(headers::INVOCATION)
                 .or_insert_with(|| headers::text(id.as_str()));
-            fields
-                .entry(headers::NODE)
-                .or_insert_with(|| shared.node_name.clone());
+            if !is_domain {
+                fields
+                    .entry(headers::NODE)
+                    .or_insert_with(|| shared.node_name.clone());
+            }
             if needs_nosniff {
                 fields.insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
             }

@@ -112,9 +112,9 @@ impl Docker {
     }
 
     /// Stops and removes a container. Succeeds if it is gone or being removed already.
-    async fn remove(&self, id: &str) -> Result<(), Error> {
+    async fn remove(&self, id: &str, stop_timeout: Option<Duration>) -> Result<(), Error> {
         let engine = &self.shared.engine;
-        let grace = self.shared.setup.stop_grace;
+        let grace = stop_timeout.unwrap_or(self.shared.setup.stop_grace);
         let options = StopContainerOptionsBuilder::new().t(seconds(grace)).build();
         let stopped = engine
             .call_within(
@@ -203,7 +203,8 @@ impl Launch for Docker {
         if let Err(error) = thawed {
             tracing::debug!(instance = %id, %error, "container not thawed before its stop");
         }
-        self.remove(id.as_str()).await?;
+        self.remove(id.as_str(), up.as_ref().and_then(|up| up.stop_timeout))
+            .await?;
         if up.is_none() {
             self.remove_orphaned_sandboxes().await;
         }

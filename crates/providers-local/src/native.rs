@@ -157,7 +157,7 @@ impl Launch for Native {
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
         match self.instance(id) {
-            Ok(instance) => instance.stop(self.0.setup.stop_grace).await,
+            Ok(instance) => instance.stop(self).await,
             Err(_) => Ok(()),
         }
     }

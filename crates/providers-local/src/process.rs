@@ -35,7 +35,7 @@ use crate::{
 pub struct Setup {
     /// The program and the arguments that run [`guard::main`]: the node's own path and `instance-guard`.
     pub guard: Vec<OsString>,
-    /// How long an instance gets between the signal to stop and the kill.
+    /// How long an instance gets between the signal to stop and the kill, unless its function says so.
     pub stop_grace: Duration,
     /// How large an answer may be, and how long it may pause.
     pub answer_limits: AnswerLimits,
@@ -77,6 +77,7 @@ struct RunningProcess {
     function_id: FunctionId,
     key: InstanceKey,
     created_at: SystemTime,
+    stop_timeout: Duration,
     /// Lets it call the node.
     _instance_token: Arc<InstanceToken>,
     /// The files of its secrets.
@@ -133,7 +134,7 @@ impl Launch for Process {
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
         let instance = self.shared.instances.lock().remove(id);
         if let Some(instance) = instance {
-            instance.handle.stop(self.shared.setup.stop_grace).await;
+            instance.handle.stop(instance.stop_timeout).await;
         }
         Ok(())
     }

@@ -95,7 +95,7 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         invocation: &Invocation,
     ) -> (Phases, Result<Reply, Error>);
 
-    /// Stops an instance, by force after `executor.stop_grace`, and removes all that is left of it. Succeeds if it is already
+    /// Stops an instance, by force after its `limits.stopTimeoutSeconds` or `executor.stop_grace`, and removes all that is left of it. Succeeds if it is already
     /// gone.
     ///
     /// # Errors

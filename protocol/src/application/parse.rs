@@ -105,6 +105,7 @@ impl FunctionSpec {
                 function_id: id.clone(),
                 alias: Some(live_alias()),
                 authorizer_id: self.authorizer_id.clone(),
+                debug_headers: None,
             });
         }
         for fields in &self.subscriptions {

@@ -33,6 +33,12 @@ pub struct LimitsSpec {
     /// Milliseconds that a run may take once it has the payload: 30000 when absent, 900000 for `awslambda`, 5000 for other remote types.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u32>,
+    /// Seconds that an instance may take until it is ready; the node's `node.start_timeout` when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_timeout_seconds: Option<u32>,
+    /// Seconds between the signal that stops an instance and its kill; the node's `executor.stop_grace` when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_timeout_seconds: Option<u32>,
     /// Slots per instance; for remote types, calls in flight per node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
@@ -87,5 +93,27 @@ impl Function {
     /// `limits.threads`, if it is set.
     pub fn threads(&self) -> Option<u32> {
         self.limits.as_ref()?.threads
+    }
+
+    /// Whether `limits.timeoutMs` is set.
+    pub fn has_own_timeout(&self) -> bool {
+        (self.limits.as_ref()).is_some_and(|limits| limits.timeout_ms.is_some())
+    }
+
+    /// `limits.startTimeoutSeconds`, if it is set.
+    pub fn own_start_timeout(&self) -> Option<Duration> {
+        let seconds = self.limits.as_ref()?.start_timeout_seconds?;
+        Some(Duration::from_secs(seconds.into()))
+    }
+
+    /// How long an instance may take until it gets calls, on a node with this `node.start_timeout`.
+    pub fn start_timeout(&self, of_node: Duration) -> Duration {
+        self.own_start_timeout().unwrap_or(of_node)
+    }
+
+    /// `limits.stopTimeoutSeconds`, if it is set.
+    pub fn stop_timeout(&self) -> Option<Duration> {
+        let seconds = self.limits.as_ref()?.stop_timeout_seconds?;
+        Some(Duration::from_secs(seconds.into()))
     }
 }

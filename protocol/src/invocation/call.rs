@@ -29,6 +29,10 @@ pub struct Call {
     /// What the client sends instead of a payload. Only instances with the `http` contract take it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<RequestStream>,
+    /// Whether it is a visitor's request to a domain. Its timeout does not replace the instance, and only a `timeoutMs` that is set
+    /// limits its streamed answer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_visit: bool,
 }
 
 /// Which redirects of a webhook are followed.
@@ -79,6 +83,7 @@ impl Default for Call {
             may_stream: false,
             redirects: None,
             stream: None,
+            is_visit: false,
         }
     }
 }

@@ -8,7 +8,7 @@ use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
     ReleasedFunction,
 };
-use protocol::function::Provider;
+use protocol::function::{Contract, Provider};
 use protocol::stored::encode;
 use protocol::{ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version};
 use support::clock::now_ms;
@@ -172,6 +172,9 @@ impl Catalog {
                 "the application has {count} functions, domains, subscriptions and schedules, expected at most {RECORDS_MAX}"
             )));
         }
+        self.fill_server_defaults(request, &mut functions)
+            .boxed()
+            .await?;
         for (id, function) in &mut functions {
             let resolved = match request.mode {
                 ReleaseMode::Unbuilt => self.reuse_digest(&mut function.record).await,
@@ -194,6 +197,36 @@ impl Catalog {
             error: None,
             output: None,
         })
+    }
+
+    /// Gives web servers their defaults. A function of the release in service, or one that is taken over, keeps its values.
+    async fn fill_server_defaults(
+        &self,
+        request: &ReleaseRequest,
+        functions: &mut BTreeMap<FunctionId, ReleasedFunction>,
+    ) -> Result<(), Error> {
+        let space = request.space.as_str();
+        let mut live = match self.read(space, request.name.as_str()).await? {
+            Some(application) => self.live_functions(&application).await?,
+            None => BTreeMap::new(),
+        };
+        let has_stop_timeout = self.require_features([Feature::StopTimeout]).is_ok();
+        for (id, function) in functions {
+            let record = &mut function.record;
+            if function.domains.is_empty() || record.contract() != Some(Contract::Http) {
+                continue;
+            }
+            let previous = match live.remove(id) {
+                Some(live) => Some(live.record),
+                None => self.read::<Function>(space, id.as_str()).await?,
+            };
+            let previous = previous.as_ref();
+            record.fill_server_defaults(previous, |name| self.access.is_member_capability(name));
+            if has_stop_timeout {
+                record.fill_stop_timeout(previous);
+            }
+        }
+        Ok(())
     }
 
     /// Assumes that an image with the name of the stored one is the same, and so is one that is not built. Otherwise that would

@@ -52,6 +52,9 @@ pub(super) trait Trigger: Rules {
     fn label(&self) -> String {
         self.id().to_string()
     }
+
+    /// Takes over the fields that the stored record keeps in an update.
+    fn inherit(&mut self, _stored: &Self) {}
 }
 
 impl Trigger for Domain {
@@ -63,6 +66,10 @@ impl Trigger for Domain {
 
     fn wanted(function: &ReleasedFunction) -> &[Self] {
         &function.domains
+    }
+
+    fn inherit(&mut self, stored: &Self) {
+        self.debug_headers = Some(stored.has_debug_headers());
     }
 }
 
@@ -328,13 +335,16 @@ impl Catalog {
             self.create(wanted.clone()).boxed().await?;
             return Ok(Some(record_change("create", R::KIND, &label, Vec::new())));
         };
-        let fields = changed_fields(&stored, wanted);
+        let (mut before, mut wanted) = (stored.clone(), wanted.clone());
+        before.inherit(&stored);
+        wanted.inherit(&stored);
+        let fields = changed_fields(&before, &wanted);
         if !fields.is_empty() {
             let updated = self.update(wanted.clone(), None).boxed().await;
             // A route that moves to another function.
             if matches!(updated, Err(Error::Identity { .. })) {
                 self.remove::<R>(space, id).await?;
-                self.create(wanted.clone()).boxed().await?;
+                self.create(wanted).boxed().await?;
             } else {
                 updated?;
             }

@@ -51,6 +51,8 @@ fn from_options(
         version: None,
         provider: provider(args)?,
         limits: unless_default(LimitsSpec {
+            start_timeout_seconds: None,
+            stop_timeout_seconds: None,
             memory_mb: args.memory_mb,
             cpus: args.cpus,
             disk_mb: args.disk_mb,

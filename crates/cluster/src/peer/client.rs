@@ -161,6 +161,7 @@ impl PeerClient for HttpPeerClient {
             let call = duplex::invoke(connections, head, stream, deadline, bytes_max);
             return Box::pin(call).await;
         }
+        let is_visit = head.call.as_ref().is_some_and(|call| call.is_visit);
         let request = || {
             let remaining = deadline.saturating_duration_since(Instant::now());
             head.remaining_ms = duration_ms(remaining);
@@ -170,7 +171,7 @@ impl PeerClient for HttpPeerClient {
             (message, None) => {
                 frame::read_reply(peer, message).map(|(head, body)| (head, Body::Whole(body)))
             }
-            (_, Some(streaming)) => Box::pin(streaming.into_reply()).await,
+            (_, Some(streaming)) => Box::pin(streaming.into_reply(is_visit)).await,
         }
     }
 

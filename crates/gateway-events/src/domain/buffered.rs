@@ -87,6 +87,7 @@ async fn run(
     let format = AnswerFormat::of(&callee.function);
     let is_head = arrival.parts.method == Method::HEAD;
     let mut encoded = encode(shared, callee, arrival, event)?;
+    encoded.call.is_visit = true;
     if format == AnswerFormat::Own {
         encoded.call.answer = AnswerRule::Whole;
         encoded.call.may_stream = !is_head;
@@ -94,12 +95,13 @@ async fn run(
     let listed = arrival.listed(format != AnswerFormat::Own);
     let mut completed = call.run_for(encoded, Some(listed)).await?;
     let reply = std::mem::take(&mut completed.reply);
-    let mut response = response::from_reply(format, reply, HeaderMap::new(), is_head).map_err(|why| {
+    let (mut fields, has_debug_headers) = (HeaderMap::new(), callee.domain.has_debug_headers());
+    let lines = shared.description_for_visitor(&mut fields, &completed, has_debug_headers);
+    lines.insert_into(&mut fields);
+    response::for_visitor(format, reply, fields, is_head).map_err(|why| {
         tracing::info!(%space, function = %function_id, invocation = %id, error = %why, "function's answer is malformed");
         Error::malformed_answer(&why, &completed.node)
-    })?;
-    shared.describe(response.headers_mut(), &completed);
-    Ok(response)
+    })
 }
 
 fn encode(

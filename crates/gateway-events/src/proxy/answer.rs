@@ -10,14 +10,14 @@ use protocol::{Failure, Reply};
 
 use super::ProxyRequest;
 use crate::call::streamed::count;
-use crate::response::{AnswerFormat, from_reply, may_set};
+use crate::response::{AnswerFormat, for_visitor, may_set};
 
 /// Counts a streamed response as left by its client, unless it has ended.
 struct Ending {
     outcome: &'static str,
 }
 
-/// The response as a `raw` route makes it. Usual ones need no map of headers.
+/// The response as the function made it. Usual ones need no map of headers.
 pub(super) fn response(
     request: &ProxyRequest<'_>,
     mut completed: Completed,
@@ -30,15 +30,16 @@ pub(super) fn response(
     // HTTP/2 needs a map, and the conversion of lines would drop repeated headers.
     let takes_lines = !is_of_head && request.parts.version != Version::HTTP_2;
     let Some(status) = usual_status(&reply).filter(|_| takes_lines) else {
-        let mut response = from_reply(AnswerFormat::Own, reply, HeaderMap::new(), is_of_head)
-            .map_err(|why| Error::malformed_answer(&why, &completed.node))?;
-        let lines = (request.shared).description(response.headers_mut(), &completed);
-        response.extensions_mut().insert(lines);
-        return Ok(response);
+        let mut fields = HeaderMap::new();
+        request
+            .description(&mut fields, &completed)
+            .insert_into(&mut fields);
+        return for_visitor(AnswerFormat::Own, reply, fields, is_of_head)
+            .map_err(|why| Error::malformed_answer(&why, &completed.node));
     };
     let mut response = Response::new(AnswerBody::from(reply.body));
     *response.status_mut() = status;
-    let mut lines = (request.shared).description(response.headers_mut(), &completed);
+    let mut lines = request.description(response.headers_mut(), &completed);
     if let Some(content_type) = &reply.content_type {
         lines.push_if_valid(&CONTENT_TYPE, content_type.as_bytes());
     }

@@ -104,7 +104,7 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
     });
     let mut response = Response::new(AnswerBody::Stream(body));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let mut lines = shared.description(response.headers_mut(), &completed);
+    let mut lines = request.description(response.headers_mut(), &completed);
     lines.push(&UPGRADE, &HeaderValue::from_static("websocket"));
     answer::push_headers(&mut lines, &completed.reply.headers);
     response.extensions_mut().insert(lines);

@@ -27,7 +27,7 @@ mod streams;
 
 use pace::Paced;
 use request_body::RequestBody;
-use streams::{Executor, Streams};
+use streams::{Executor, RESETS_MAX, Streams};
 
 /// Bytes that a client may send before they are read: of one request's body, and of all bodies on a connection.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
@@ -82,6 +82,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let mut builder = http2::Builder::new(Executor::new(&streams, tasks, limits.write_timeout));
     builder
         .max_concurrent_streams(limits.streams_max)
+        .max_pending_accept_reset_streams(RESETS_MAX)
         .max_header_list_size(u32::try_from(limits.head_max.as_u64()).unwrap_or(u32::MAX))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -95,6 +96,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         tokio::select! {
             () = close.cancelled() => {}
             () = streams.idle_too_long() => {}
+            () = streams.resets_often() => {}
         }
         if surface.closing.is_cancelled() {
             time::sleep(CLOSE_DELAY).await;

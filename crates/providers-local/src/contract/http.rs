@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http1::{AnswerOptions, Bounds, Content, Exchanged, Pool, write_content_length};
-use protocol::invocation::{AnswerRule, Body, StreamKind};
+use protocol::invocation::{AnswerRule, Body, RequestStream, StreamKind};
 use protocol::{Function, Invocation, Reply};
 use tokio::net::TcpStream;
 use tokio::time::timeout_at;
@@ -227,6 +227,8 @@ impl Invoke for HttpInstance {
                     is_reusable,
                     kept_for: answer.kept_for,
                     bounds,
+                    until: unlimited_stream_time(function, invocation)
+                        .map_or(bounds.until, |time| bounds.began + time),
                     run: run.into_owned(&shared.running),
                 };
                 Body::Stream(streaming.into_body())
@@ -240,6 +242,12 @@ impl Invoke for HttpInstance {
             ended: None,
         })
     }
+}
+
+/// How long a streamed answer may last, if that is not what remains of its call's time: the default timeout does not cut a
+/// visitor's download.
+fn unlimited_stream_time(function: &Function, invocation: &Invocation) -> Option<Duration> {
+    (invocation.is_visit() && !function.has_own_timeout()).then_some(RequestStream::DURATION_MAX)
 }
 
 fn too_large(bytes_max: usize) -> Error {

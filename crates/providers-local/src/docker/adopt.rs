@@ -37,7 +37,7 @@ pub(super) async fn adopt(
     let address = match inspect_running(docker, found, function).await {
         Ok((address, instance_token, secrets)) => {
             instances.attach_resources(&found.id, instance_token, secrets, None);
-            instances.set_disk_limit(&found.id, function.limits().disk_mb);
+            instances.set_limits(&found.id, function);
             address
         }
         Err(error) => {

@@ -3,10 +3,11 @@
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use blob_store::Unpacked;
 use parking_lot::Mutex;
-use protocol::InstanceId;
+use protocol::{Function, InstanceId};
 
 use super::freeze::Freezer;
 use super::sandbox::Sandbox;
@@ -47,6 +48,8 @@ pub(super) struct RunningContainer {
     package: Option<Unpacked>,
     /// Its `limits.diskMb`.
     disk_mb: Option<u32>,
+    /// Its `limits.stopTimeoutSeconds`.
+    pub(super) stop_timeout: Option<Duration>,
 }
 
 impl Instances {
@@ -79,9 +82,10 @@ impl Instances {
         }
     }
 
-    pub(super) fn set_disk_limit(&self, id: &InstanceId, disk_mb: Option<u32>) {
+    pub(super) fn set_limits(&self, id: &InstanceId, function: &Function) {
         if let Some(up) = self.up.lock().get_mut(id) {
-            up.disk_mb = disk_mb;
+            up.disk_mb = function.limits().disk_mb;
+            up.stop_timeout = function.stop_timeout();
         }
     }
 

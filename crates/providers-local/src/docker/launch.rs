@@ -217,8 +217,7 @@ pub(super) async fn create(
     })?;
     let end = guard.created(&id, instance_token);
     shared.instances.set_package(&id, unpacked);
-    let disk_mb = spec.function.limits().disk_mb;
-    shared.instances.set_disk_limit(&id, disk_mb);
+    shared.instances.set_limits(&id, &spec.function);
     let has_sandbox = sandbox.is_some();
     if let Some(sandbox) = sandbox {
         shared.instances.set_sandbox(&id, sandbox);

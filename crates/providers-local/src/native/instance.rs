@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use blob_store::Unpacked;
@@ -39,6 +39,8 @@ pub(super) struct Instance {
     removed: CancellationToken,
     address: Option<Ipv4Addr>,
     disk: Arc<DiskUse>,
+    /// Its `limits.stopTimeoutSeconds`.
+    stop_timeout: OnceLock<Duration>,
     /// Holding it keeps its layers on the disk.
     image: Arc<Image>,
     /// The same for the directories of its zip package.
@@ -70,6 +72,7 @@ impl Instance {
             removed: CancellationToken::new(),
             address: container.address(),
             disk: DiskUse::track(native, container, None),
+            stop_timeout: OnceLock::new(),
             image,
             _package: package,
             writer: Mutex::default(),
@@ -91,6 +94,9 @@ impl Instance {
         *self.token.lock() = token;
         if let Some(limit_mb) = function.limits().disk_mb {
             self.disk.limit_mb.get_or_init(|| limit_mb);
+        }
+        if let Some(timeout) = function.stop_timeout() {
+            self.stop_timeout.get_or_init(|| timeout);
         }
     }
 
@@ -142,13 +148,24 @@ impl Instance {
             .unwrap_or_default()
     }
 
-    pub(super) async fn stop(&self, grace: Duration) -> Result<(), Error> {
+    fn stop_timeout(&self, native: &Native) -> Duration {
+        *self
+            .stop_timeout
+            .get()
+            .unwrap_or(&native.0.setup.stop_grace)
+    }
+
+    pub(super) async fn stop(&self, native: &Native) -> Result<(), Error> {
         if self.end.stop_notice.is_required() && self.cgroup.thaw().is_ok() {
             self.end.stop_notice.give().await;
         }
         self.terminate.cancel();
         self.end.record_loss("the instance was stopped");
-        let removed = timeout(grace + REMOVE_TIMEOUT, self.removed.cancelled()).await;
+        let removed = timeout(
+            self.stop_timeout(native) + REMOVE_TIMEOUT,
+            self.removed.cancelled(),
+        )
+        .await;
         removed.map_err(|_| Error::unreachable("the container was killed and has not exited"))
     }
 
@@ -191,7 +208,7 @@ impl Instance {
                     .as_deref()
                     .unwrap_or_default(),
             );
-            tokio::time::sleep(native.0.setup.stop_grace).await;
+            tokio::time::sleep(self.stop_timeout(native)).await;
         };
         tokio::select! {
             exit = wait(container) => return exit,

@@ -251,6 +251,7 @@ impl StartingInstance {
             function_id: spec.function.function_id.clone(),
             key: spec.key,
             created_at: SystemTime::now(),
+            stop_timeout: (spec.function.stop_timeout()).unwrap_or(process.shared.setup.stop_grace),
             _instance_token: Arc::new(self.instance_token),
             _secrets: self.secrets.map(Arc::new),
         };

@@ -50,7 +50,7 @@ impl Streaming {
     ///
     /// # Errors
     /// When the head does not arrive, or does not announce a streamed body.
-    pub(super) async fn into_reply(mut self) -> Result<(ReplyHead, Body), Error> {
+    pub(super) async fn into_reply(mut self, is_visit: bool) -> Result<(ReplyHead, Body), Error> {
         let peer = &self.connections.peer;
         let start = Box::pin(self.connection.read_start(&mut self.body));
         let start =
@@ -63,6 +63,10 @@ impl Streaming {
         // A peer's number may be too large for the clock.
         let run = Duration::from_millis(stream.remaining_ms);
         let run_until = Instant::now().checked_add(run).unwrap_or(self.deadline);
+        if is_visit {
+            // The peer decides how long a visitor's download may last.
+            self.deadline = self.deadline.max(run_until);
+        }
         let deadline = Deadline::at(run_until.min(self.deadline).into_std());
         let pieces = stream::try_unfold((self, first), |(mut streaming, first)| async move {
             if !first.is_empty() {

@@ -14,8 +14,11 @@ use super::pace::{PACE, Pace};
 use crate::open_files::Idle;
 
 /// How many more requests a client may reset before their answer than it lets be answered: each costs a call that is started and
-/// cancelled.
-const RESETS_MAX: usize = 100;
+/// cancelled. It is then told to open another connection, and its running requests finish: they may be those of a proxy's other clients.
+const RESETS_BEFORE_GOAWAY: usize = 100;
+
+/// The same for a client that ignores that, whose connection is cut.
+pub(super) const RESETS_MAX: usize = 500;
 
 #[derive(Debug)]
 pub(super) struct Streams {
@@ -23,6 +26,7 @@ pub(super) struct Streams {
     first_timeout: Duration,
     idle_timeout: Duration,
     state: Mutex<State>,
+    resets_often: CancellationToken,
     flooded: CancellationToken,
 }
 
@@ -60,6 +64,7 @@ impl Streams {
                 reset: 0,
                 changed_at: Instant::now(),
             }),
+            resets_often: CancellationToken::new(),
             flooded: CancellationToken::new(),
         }
     }
@@ -100,6 +105,11 @@ impl Streams {
                 return;
             }
         }
+    }
+
+    /// Waits until the client has reset so many requests that it gets no further ones on this connection.
+    pub(super) async fn resets_often(&self) {
+        self.resets_often.cancelled().await;
     }
 
     /// Waits until the client has reset too many requests.
@@ -157,6 +167,9 @@ impl Drop for OpenStream {
             true => state.answered += 1,
             false => state.reset += 1,
         }
+        if state.reset > RESETS_BEFORE_GOAWAY + state.answered {
+            self.streams.resets_often.cancel();
+        }
         if state.reset > RESETS_MAX + state.answered {
             self.streams.flooded.cancel();
         }
@@ -210,7 +223,11 @@ mod tests {
     #[tokio::test]
     async fn client_resetting_most_requests_is_flooding() {
         let streams = Arc::new(Streams::new(Duration::ZERO, Duration::ZERO));
-        for _ in 0..RESETS_MAX {
+        for count in 0..RESETS_MAX {
+            assert_eq!(
+                streams.resets_often.is_cancelled(),
+                count > RESETS_BEFORE_GOAWAY
+            );
             drop(open(&streams));
         }
         assert!(!streams.flooded.is_cancelled());

@@ -15,7 +15,7 @@ use protocol::{Deadline, Failure, Function, Invocation, Reply};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use super::Shared;
+use super::{Shared, unlimited_stream_time};
 use crate::Error;
 use crate::contract::headers::timeout_error;
 use crate::output::OwnedRun;
@@ -28,7 +28,7 @@ struct Exchange {
     shared: Arc<Shared>,
     duplex: Duplex<TcpStream>,
     bounds: Bounds,
-    /// The function's `timeoutMs`.
+    /// The function's `timeoutMs`, as far as it applies.
     timeout: Duration,
     /// `None` for an open WebSocket: each line of output would name all of them, and each short call would search among them.
     run: Option<OwnedRun>,
@@ -53,6 +53,9 @@ pub(super) async fn invoke(
         exchange.send(stream)?;
     }
     let answer = exchange.read_head(&mut parser).await?;
+    if let Some(time) = unlimited_stream_time(function, invocation) {
+        exchange.timeout = time;
+    }
     let body = match answer.rest {
         None => Body::Whole(answer.body),
         Some(_) if answer.status == 101 => {

@@ -24,12 +24,14 @@ pub(super) struct Streaming {
     pub(super) is_reusable: bool,
     pub(super) kept_for: Option<Duration>,
     pub(super) bounds: Bounds,
+    /// When it is cut.
+    pub(super) until: Instant,
     pub(super) run: OwnedRun,
 }
 
 impl Streaming {
     pub(super) fn into_body(self) -> BodyStream {
-        let (length, until) = (self.rest.length(), self.bounds.until);
+        let (length, until) = (self.rest.length(), self.until);
         let pieces = stream::try_unfold(self, |mut streaming| async move {
             match streaming.next().await {
                 Ok(Some(piece)) => Ok(Some((piece, streaming))),
@@ -44,7 +46,7 @@ impl Streaming {
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let until = self.bounds.until;
+        let until = self.until;
         let idle_timeout = self.shared.limits.stream_idle_timeout;
         let idle_until = Instant::now() + idle_timeout;
         let piece = self.connection.next(&mut self.rest);

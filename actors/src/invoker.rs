@@ -147,7 +147,16 @@ impl Invoker {
     /// # Cancel safety
     /// Dropping the future, or a streaming body, never costs the instance. It closes the connection to the function, or lets the
     /// call go on in a task: see docs/adr/0062.
-    pub fn invoke(&self, request: Request) -> impl Future<Output = Result<Completed, Box<Failed>>> {
+    pub fn invoke(
+        &self,
+        mut request: Request,
+    ) -> impl Future<Output = Result<Completed, Box<Failed>>> {
+        let chain = request.trace.chain.as_deref();
+        let is_admitted = chain.is_some_and(|chain| chain.is_of_release);
+        if let (None, Some(release)) = (request.version, chain.and_then(|it| it.release.as_ref())) {
+            let registry = self.parts.registry.load();
+            request.version = registry.version_in(release, &request.space, &request.function_id);
+        }
         let registered = self.registered(&request.space, &request.function_id, request.version);
         if registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
             return Either::Right(Either::Left(Box::pin(self.run_workflow(request))));
@@ -157,10 +166,14 @@ impl Invoker {
         });
         let registered = registered.map_err(Box::new);
         let Some(detach) = detach else {
-            return Either::Left(self.invoke_as(request, registered, Mode::Call, false));
+            return Either::Left(self.invoke_as(request, registered, Mode::Call, is_admitted));
         };
         let (invoker, mode) = (self.clone(), Mode::Detachable(detach.clone()));
-        let call = async move { invoker.invoke_as(request, registered, mode, false).await };
+        let call = async move {
+            invoker
+                .invoke_as(request, registered, mode, is_admitted)
+                .await
+        };
         Either::Right(Either::Right(detach.call(call)))
     }
 
@@ -356,7 +369,7 @@ impl Invoker {
         version: Option<Version>,
     ) -> Result<Arc<Registered>, Failure> {
         let registry = self.parts.registry.load();
-        match registry.at(space, id, version) {
+        match registry.callee(space, id, version) {
             Some(registered) => Ok(Arc::clone(registered)),
             None if registry.is_loaded => {
                 let (space, id) = (space.clone(), id.clone());

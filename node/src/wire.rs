@@ -111,6 +111,8 @@ impl gateway::Callers for Instances {
         match instance.has_address(from).await {
             true => Ok(gateway::CallingInstance {
                 space: instance.space.clone(),
+                function_id: instance.function_id.clone(),
+                version: instance.version,
                 chain: instance.chain_of_request(traceparent).await,
             }),
             false => Err(UnknownCaller::OtherAddress),

@@ -14,7 +14,7 @@ mod parse;
 mod release;
 
 pub use parse::{Invalid, live_alias};
-pub use release::{Application, ApplicationClaim, Release, ReleasedFunction};
+pub use release::{Application, ApplicationClaim, Release, ReleaseId, ReleasedFunction};
 
 /// The alias that the domains, subscriptions and schedules of an application call.
 pub const LIVE_ALIAS: &str = "live";

@@ -60,11 +60,15 @@ pub enum Feature {
     StartTimeout,
     /// A function has its own time to stop.
     StopTimeout,
+    /// An application lists the versions of its releases, and workflows name their release.
+    ReleaseVersions,
+    /// A managed etcd takes the transactions of large releases.
+    LargeReleases,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 30] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -93,6 +97,8 @@ impl Feature {
         Self::KeyRotation,
         Self::StartTimeout,
         Self::StopTimeout,
+        Self::ReleaseVersions,
+        Self::LargeReleases,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -126,6 +132,8 @@ impl Feature {
             Self::KeyRotation => "keys.rotation",
             Self::StartTimeout => "limits.startTimeoutSeconds",
             Self::StopTimeout => "limits.stopTimeoutSeconds",
+            Self::ReleaseVersions => "applications.releases",
+            Self::LargeReleases => "applications.large",
         }
     }
 

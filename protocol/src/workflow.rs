@@ -7,6 +7,7 @@ use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 
 use crate::ExecutionId;
+use crate::application::ReleaseId;
 use crate::id::InvocationId;
 use crate::version::Version;
 
@@ -209,6 +210,16 @@ pub fn hashed_name(prefix: &str, parts: &[&[u8]]) -> String {
         hash.update(part);
     }
     format!("{prefix}-{}", hex::encode(&hash.finalize()[..16]))
+}
+
+/// The prefix of the store's keys for the running workflows that began with a release; their ids follow.
+pub fn release_prefix(release: &ReleaseId) -> String {
+    let ReleaseId {
+        space,
+        application,
+        number,
+    } = release;
+    format!("workflows/releases/{space}/{application}/{number}/")
 }
 
 /// The prefix of the store's keys for the running workflows of a function.

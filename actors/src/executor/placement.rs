@@ -46,6 +46,13 @@ impl InstancePlacement for Routes<'_> {
         self.site_reader.condition.is_drained()
     }
 
+    fn keys_waiting_on_peers(&self) -> BTreeSet<InstanceKey> {
+        let usable = self.routes.peers.values().filter(|route| route.is_usable());
+        let hints = usable.flat_map(|route| &route.state.hints);
+        let waiting = hints.filter(|hint| hint.busy > 0 && hint.instances + hint.starting == 0);
+        waiting.map(|hint| hint.key).collect()
+    }
+
     fn keys_of_peers_in_need(&self) -> BTreeSet<InstanceKey> {
         let condition = &self.site_reader.condition;
         let routes = self

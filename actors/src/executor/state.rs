@@ -25,6 +25,7 @@ mod demand;
 mod evict;
 mod freeze;
 mod known;
+mod releases;
 mod scale;
 mod share;
 mod spread;
@@ -87,6 +88,10 @@ pub(super) trait InstancePlacement {
     fn is_drained(&self) -> bool {
         false
     }
+    /// The keys for which calls wait on a peer that has no instance of them, and starts none.
+    fn keys_waiting_on_peers(&self) -> BTreeSet<InstanceKey> {
+        BTreeSet::new()
+    }
     /// The keys of peers that leave, or that lack processor time while this node has some.
     fn keys_of_peers_in_need(&self) -> BTreeSet<InstanceKey> {
         BTreeSet::new()
@@ -139,6 +144,7 @@ struct PoolEntry {
     lost_at: Option<Instant>,
     /// Whether an instance starts without waiting for an invocation, since the function's earlier record had one here.
     starts_ahead: bool,
+    retirement: releases::Retirement,
     demand: PoolDemand,
     spread: spread::Spread,
 }
@@ -209,6 +215,7 @@ impl State {
         if self.is_draining {
             return Vec::new();
         }
+        let may_have_switched = self.known.has_other_releases_than(registry);
         let (changes, mut actions) = self.known.on_registry(registry);
         let mut outdated = BTreeSet::new();
         for registered in &changes.removed {
@@ -228,6 +235,11 @@ impl State {
         self.start_ahead(&opened);
         for key in outdated {
             actions.extend(self.close(key, now));
+        }
+        if may_have_switched {
+            for key in self.active.clone() {
+                actions.extend(self.retire(key, now));
+            }
         }
         for key in opened {
             actions.extend(self.scale(key, now, placement));
@@ -448,6 +460,7 @@ impl State {
                 Some(PoolKind::Runs(runs)) => runs.clear_check_request(),
                 None => continue,
             }
+            actions.extend(self.retire(key, now));
             self.plan(key);
             self.spread(key, now, placement);
             actions.extend(self.stop_idle(key, now, placement));
@@ -459,6 +472,7 @@ impl State {
                 self.deactivate(key);
             }
         }
+        actions.extend(self.give_way_to_peers(now, placement));
         actions.extend(self.help_peers(now, placement));
         let budget = &self.dependencies.budget;
         budget.retain_claims(|key| self.short_of_room.contains(key));

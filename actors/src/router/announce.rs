@@ -110,10 +110,13 @@ impl Announcer {
     fn hints(&self) -> Vec<Hint> {
         let pools = self.pools.load();
         let needs_help = self.condition.is_saturated() || self.condition.is_leaving();
-        let hints = pools.active().filter_map(|(key, pool, _)| {
+        let hints = pools.active().filter_map(|(key, pool, registered)| {
             let status = pool.status();
             let tells_calls = needs_help || status.waiters > 0;
-            (status.open > 0 || status.starting > 0).then_some(Hint {
+            // The instances of other releases give way to such calls.
+            let is_waiting =
+                status.waiters > 0 && registered.release.is_some() && pool.pool().is_some();
+            (status.open > 0 || status.starting > 0 || is_waiting).then_some(Hint {
                 key,
                 free_slots: status.free_slots,
                 instances: status.open,

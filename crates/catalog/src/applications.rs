@@ -7,9 +7,11 @@ mod cleanup;
 mod deploy;
 mod lease;
 mod plan;
+mod retained;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use protocol::application::{Application, Release, ReleaseView};
@@ -35,7 +37,17 @@ impl Indexed for Application {
     }
 
     fn references(&self) -> Vec<&str> {
-        self.functions.keys().map(FunctionId::as_str).collect()
+        let created = self
+            .claim
+            .iter()
+            .flat_map(|claim| claim.leftovers.iter().chain(&claim.adopting));
+        let ids: BTreeSet<_> = self
+            .functions
+            .keys()
+            .chain(&self.retained)
+            .chain(created)
+            .collect();
+        ids.into_iter().map(FunctionId::as_str).collect()
     }
 }
 
@@ -63,7 +75,9 @@ impl Registry {
         let owners = self.table::<Application>().naming(space, function_id);
         states.extend(owners.into_iter().map(|owner| &*owner.record));
         states.into_iter().find_map(|application| match version {
-            None => application.live,
+            None => application
+                .live
+                .filter(|_| application.functions.contains_key(function_id)),
             Some(version) => application
                 .versions
                 .get(function_id)?

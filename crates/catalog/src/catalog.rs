@@ -46,6 +46,8 @@ pub struct Catalog {
     pub(crate) access: Arc<AccessRules>,
     /// Whether changes are made for an admin; see [`Catalog::on_behalf_of`].
     pub(crate) is_admin: bool,
+    /// Whether the nodes run etcd themselves.
+    pub(crate) has_managed_etcd: bool,
     pub(crate) image_checks: Arc<ImageChecks>,
     /// The permit for changes that this node makes one at a time.
     pub(crate) exclusive_changes: Arc<Semaphore>,
@@ -79,6 +81,7 @@ impl Catalog {
             vault,
             access: Arc::default(),
             is_admin: false,
+            has_managed_etcd: false,
             image_checks: Arc::default(),
             exclusive_changes: Arc::new(Semaphore::new(1)),
             is_staged: false,
@@ -97,6 +100,15 @@ impl Catalog {
     #[must_use]
     pub fn with_versions(self, versions: VersionsSettings) -> Self {
         Self { versions, ..self }
+    }
+
+    /// Says whether the nodes run etcd themselves, which then takes larger releases.
+    #[must_use]
+    pub fn with_managed_etcd(self, has_managed_etcd: bool) -> Self {
+        Self {
+            has_managed_etcd,
+            ..self
+        }
     }
 
     /// Reads a record that this node's registry has as well, so it does not wait long for an unreachable store.

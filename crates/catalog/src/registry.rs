@@ -17,6 +17,7 @@ mod disk;
 mod domains;
 pub mod follow;
 mod records;
+mod releases;
 mod replica;
 mod space_map;
 pub mod subscriptions;
@@ -29,6 +30,7 @@ use crate::Versioned;
 pub use changes::FunctionChanges;
 pub use cors::CorsIndex;
 pub use domains::{DomainIndex, HostDomains};
+pub use releases::Role;
 pub use subscriptions::{Matched, Subscribed, Subscriptions};
 pub use switches::Switches;
 pub use table::{Indexed, Table};
@@ -74,6 +76,8 @@ pub struct Registered {
     pub key: InstanceKey,
     /// The secrets that it names and that this node knows, sealed.
     pub secrets: Vec<Versioned<SecretRecord>>,
+    /// The release that published it, if it is a version of an application.
+    pub release: Option<u64>,
     /// The revision of its last change.
     pub revision: Revision,
 }
@@ -97,6 +101,7 @@ impl Indexed for Function {
         Some(Arc::new(Registered {
             key: stored.record.instance_key(|_| None),
             secrets: Vec::new(),
+            release: None,
             function: stored.record,
             revision: stored.revision,
         }))

@@ -145,6 +145,7 @@ pub fn registry(
     };
     for function in functions {
         registry.functions.insert(Arc::new(Registered {
+            release: None,
             key: function.instance_key(|_| None),
             secrets: Vec::new(),
             revision: revision(),

@@ -26,6 +26,9 @@ pub use refused::VersionError;
 /// Records that are deleted at once; etcd takes 128 writes in a transaction.
 const AT_ONCE: usize = 100;
 
+/// Releases may publish so many times `versions.per_function_max`: the versions that workflows hold must not block a deploy.
+const RELEASE_ROOM_FACTOR: usize = 25;
+
 /// The value of the guard of a function's versions and aliases.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 struct Numbers {
@@ -79,7 +82,9 @@ impl Catalog {
                     is_new: false,
                 });
             }
-            let next = self.next_version(space, id, last).await?;
+            let next = self
+                .next_version((space, id), last, self.versions.per_function_max)
+                .await?;
             let published = published(Arc::unwrap_or_clone(function), next, description.clone());
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&entry));
@@ -115,7 +120,11 @@ impl Catalog {
         checked.check(Some(&current), &mut change, self).await?;
         let numbers = self.store.get(&guards::numbers(space, id)).await?;
         let last = numbers.as_ref().map_or(Ok(0), last_number)?;
-        let next = self.next_version(space, id, last).await?;
+        let max = self
+            .versions
+            .per_function_max
+            .saturating_mul(RELEASE_ROOM_FACTOR);
+        let next = self.next_version((space, id), last, max).await?;
         let mut published = published(function.clone(), next, None);
         published.release = Some(release);
         change.add_version(&published, encode(&published), numbers.as_ref());
@@ -125,8 +134,12 @@ impl Catalog {
     }
 
     /// The number after `last`, if the function has room for one more version.
-    async fn next_version(&self, space: &str, id: &str, last: u32) -> Result<Version, Error> {
-        let max = self.versions.per_function_max;
+    async fn next_version(
+        &self,
+        (space, id): (&str, &str),
+        last: u32,
+        max: usize,
+    ) -> Result<Version, Error> {
         let prefix = keys_of::<PublishedVersion>(space, id);
         let has_room = self.store.count(&prefix).await? < max;
         let next = last.checked_add(1).and_then(Version::new);

@@ -15,15 +15,27 @@ use self::verify::NodeVerifier;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Ends releases and deletions whose lease has expired, until dropped. Sends no request to the store while none is under way.
+/// Functions of earlier releases are looked at in every so many sweeps.
+const RETAINED_EVERY: u32 = 10;
+
+/// Ends releases and deletions whose lease has expired, and deletes the functions of earlier releases that are no longer needed,
+/// until dropped. Sends no request to the store while there are none of either.
 pub async fn sweep(shared: Arc<Shared>) {
-    loop {
+    for round in (0..RETAINED_EVERY).cycle() {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let catalog = shared.catalog();
         for (space, name) in catalog.claimed_applications() {
             let recovered = catalog.recover_application(space.as_str(), name.as_str());
             if let Err(error) = recovered.boxed().await {
                 tracing::debug!(%space, application = %name, %error, "claim of application not checked or not ended, retrying");
+            }
+        }
+        if round > 0 {
+            continue;
+        }
+        for (space, name) in catalog.applications_with_retained() {
+            if let Err(error) = catalog.delete_retained(&space, &name).boxed().await {
+                tracing::debug!(%space, application = %name, %error, "function of an earlier release not deleted, retrying");
             }
         }
     }
@@ -46,6 +58,6 @@ pub(crate) async fn start(
 
 async fn run(verifier: NodeVerifier, deploy: Deploy, request: ReleaseRequest) {
     if let Err(error) = deploy.run(&verifier).boxed().await {
-        tracing::warn!(space = %request.space, application = %request.name, %error, "end of release not stored; a sweep ends it");
+        tracing::warn!(space = %request.space, application = %request.name, %error, "end of release not stored; a sweep or a rollback ends it");
     }
 }

@@ -116,6 +116,14 @@ fn prepare(
         let (space, id) = (&request.space, &request.function_id);
         request.version =
             qualified::resolve(&shared.node.registry(), space, id, qualifier, fields)?;
+        if let Some(chain) = request
+            .trace
+            .chain
+            .as_mut()
+            .filter(|_| request.version.is_none())
+        {
+            Arc::make_mut(chain).release = None;
+        }
     }
     Ok((parsed, wanted.map(Box::new)))
 }

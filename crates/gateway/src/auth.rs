@@ -242,8 +242,9 @@ impl Guard {
         parts: &mut Parts,
         admission: &mut Admission,
     ) -> Result<Destination<'_>, Error> {
-        let CallingInstance { space, chain } =
-            instances::identify(callers, &parts.headers, from).await?;
+        let instance = instances::identify(callers, &parts.headers, from).await?;
+        let space = instance.space.clone();
+        let chain = instance.into_chain(&self.shared.node.registry());
         let is_confined = self.shared.requires_token;
         if let Some(named) = instances::space_of_executions(parts.uri.path())
             && is_confined

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use protocol::function::{ENDPOINT_PREFIX, TOKEN_VARIABLE, URL_VARIABLE};
 use protocol::invocation::Chain;
-use protocol::{Function, FunctionId, Space};
+use protocol::{Function, FunctionId, Space, Version};
 use sha2::{Digest, Sha256};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{SetOnce, mpsc};
@@ -51,6 +51,8 @@ pub struct Instance {
     pub space: Space,
     /// Its function.
     pub function_id: FunctionId,
+    /// Its version.
+    pub version: Option<Version>,
     is_durable: bool,
     address: SetOnce<IpAddr>,
     running: SetOnce<Arc<RunningInvocations>>,
@@ -187,6 +189,7 @@ impl Callers {
         let instance = Arc::new(Instance {
             space: function.space.clone(),
             function_id: function.function_id.clone(),
+            version: function.version,
             is_durable: function.is_durable(),
             address: SetOnce::new(),
             running: SetOnce::new(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use protocol::application::ReleaseId;
 use protocol::function::DurableSpec;
 use protocol::{ExecutionId, FunctionId, InvocationId, Space, Version};
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,9 @@ pub struct Head {
     /// The version that it runs; `None` for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
+    /// The release that it began with, whose functions it calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) release: Option<ReleaseId>,
     /// The name that its caller chose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,

@@ -25,6 +25,7 @@ use crate::state::{Rules, execution_of_callback};
 use crate::{Arns, CallbackAction, Checkpoint, Error, ErrorObject, Head, Refusal, State};
 
 mod cache;
+mod checks;
 mod deliver;
 mod failures;
 mod keys;
@@ -75,6 +76,7 @@ pub struct Workflows {
     arns: Arns,
     commits: GroupCommit,
     cache: Cache,
+    checks: checks::CheckQueue,
     usage: Usage,
     failures: Failures,
     unreadable: unreadable::Unreadable,
@@ -89,6 +91,7 @@ impl Workflows {
             arns: Arns::new(&args.lambda),
             commits: GroupCommit::new(Arc::clone(&args.store)),
             cache: Cache::new(args.settings.cache_max.as_u64()),
+            checks: checks::CheckQueue::new(),
             usage: Usage::new(args.bytes_max),
             failures: Failures::default(),
             unreadable: unreadable::Unreadable::default(),
@@ -127,11 +130,13 @@ impl Workflows {
         sender: Option<&FunctionId>,
         checkpoint: &Checkpoint,
     ) -> Result<Value, Error> {
-        self.usage.admit_progress(space)?;
+        self.admit_progress(space, id).await?;
         let (registry, began) = (self.registry()?, Instant::now());
-        let resolve = |name: &str| start::resolve_call(&registry, space, name);
         let changed = self.change((space, id), Read::IfNeeded, |state, now_ms| {
             check_sender(&state.head, sender)?;
+            let release = state.head.release.clone();
+            let resolve =
+                |name: &str| start::resolve_call(&registry, space, release.as_ref(), name);
             let acknowledged = state.checkpoint(checkpoint, &resolve, self.rules, now_ms)?;
             Ok(state.acknowledgement(acknowledged))
         });
@@ -178,7 +183,7 @@ impl Workflows {
     ) -> Result<(), Error> {
         let id = execution_of_callback(callback).ok_or(Refusal::UnknownCallback)?;
         if *action != CallbackAction::Heartbeat {
-            self.usage.admit_progress(space)?;
+            self.admit_progress(space, id).await?;
         }
         let changed = self.change((space, id), Read::First, |state, now_ms| {
             state.callback(callback, action, now_ms)

@@ -383,10 +383,13 @@ impl Startup<'_> {
         control
             .invoker
             .set_workflows(Arc::downgrade(&workflows) as _);
-        let maintained = Arc::clone(&workflows);
-        self.spawn(Box::pin(
-            async move { maintained.run_maintenance(paused).await },
-        ));
+        let (maintained, invoker) = (Arc::clone(&workflows), control.invoker.clone());
+        self.spawn(Box::pin(async move {
+            tokio::join!(
+                maintained.run_maintenance(paused),
+                maintained.run_checks(&invoker)
+            );
+        }));
         workflows
     }
 

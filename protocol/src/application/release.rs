@@ -37,6 +37,12 @@ pub struct Application {
     /// For each version that is kept, the last release that ran it.
     #[serde(default)]
     pub versions: BTreeMap<FunctionId, BTreeMap<Version, u64>>,
+    /// The versions of the releases whose code may run: those that are kept or have workflows, and the one that is being checked.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub releases: BTreeMap<u64, BTreeMap<FunctionId, Version>>,
+    /// The functions that only earlier releases have. They stay while something needs them, such as a workflow.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub retained: BTreeSet<FunctionId>,
     /// The names of its domains.
     #[serde(default)]
     pub domains: BTreeSet<String>,
@@ -66,6 +72,17 @@ pub struct ApplicationClaim {
     /// The functions to delete: those that the release created, and after its switch those that it no longer names.
     #[serde(default)]
     pub leftovers: BTreeSet<FunctionId>,
+}
+
+/// Names a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseId {
+    /// The space of its application.
+    pub space: Space,
+    /// Its application.
+    pub application: ApplicationName,
+    /// Its number.
+    pub number: u64,
 }
 
 /// One deploy or rollback, with all that is needed to restore it.
@@ -180,6 +197,8 @@ impl Application {
             live: None,
             functions: BTreeMap::new(),
             versions: BTreeMap::new(),
+            releases: BTreeMap::new(),
+            retained: BTreeSet::new(),
             domains: BTreeSet::new(),
             subscriptions: BTreeSet::new(),
             schedules: BTreeSet::new(),
@@ -196,7 +215,28 @@ impl Application {
     pub fn has_function(&self, id: &str) -> bool {
         let is_claimed =
             |claim: &ApplicationClaim| claim.adopting.contains(id) || claim.leftovers.contains(id);
-        self.functions.contains_key(id) || self.claim.as_ref().is_some_and(is_claimed)
+        self.functions.contains_key(id)
+            || self.retained.contains(id)
+            || self.claim.as_ref().is_some_and(is_claimed)
+    }
+
+    /// The release that is under way, and has not switched.
+    pub fn checking(&self) -> Option<u64> {
+        self.deploying().filter(|number| self.live != Some(*number))
+    }
+
+    /// The version that one of its `releases` has of a function.
+    pub fn version_in(&self, release: u64, id: &str) -> Option<Version> {
+        self.releases.get(&release)?.get(id).copied()
+    }
+
+    /// Names one of its releases.
+    pub fn release_id(&self, number: u64) -> ReleaseId {
+        ReleaseId {
+            space: self.space.clone(),
+            application: self.name.clone(),
+            number,
+        }
     }
 
     /// Shows it as the API does.
@@ -217,6 +257,15 @@ impl Release {
     /// The id, within the space, of a release of an application.
     pub fn id_of(application: &str, number: u64) -> String {
         format!("{application}/{number:010}")
+    }
+
+    /// Its name among the releases of all applications.
+    pub fn release_id(&self) -> ReleaseId {
+        ReleaseId {
+            space: self.space.clone(),
+            application: self.application.clone(),
+            number: self.number,
+        }
     }
 
     /// The versions of its functions, as far as they are published.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Deadline;
+use crate::application::ReleaseId;
 use crate::id::FunctionId;
 
 /// How many of its last functions a chain names.
@@ -24,6 +25,12 @@ pub struct Chain {
     /// The last functions that ran, oldest first.
     #[serde(default)]
     functions: Vec<FunctionId>,
+    /// The release in which synchronous calls without a qualifier stay. The delivery of a job or an event drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<ReleaseId>,
+    /// Whether a release itself makes the call, which no limit of ordinary work may hold up.
+    #[serde(skip)]
+    pub is_of_release: bool,
     /// The deadline of the call that waits for this one. A queue drops it.
     #[serde(skip)]
     pub caller_deadline: Option<Deadline>,
@@ -39,6 +46,15 @@ pub trait WaitingCall: fmt::Debug + Send + Sync {
 }
 
 impl Chain {
+    /// The chain of a release's command or check.
+    pub fn of_release(release: ReleaseId) -> Self {
+        Self {
+            release: Some(release),
+            is_of_release: true,
+            ..Self::default()
+        }
+    }
+
     /// The chain of a delivery to a function, after that of its event.
     pub fn next_hop(previous: Option<&Self>, function: &FunctionId) -> Self {
         let mut chain = Self::without_caller(previous);
@@ -97,7 +113,9 @@ impl Chain {
 /// Compares what is serialised.
 impl PartialEq for Chain {
     fn eq(&self, other: &Self) -> bool {
-        self.hops == other.hops && self.functions == other.functions
+        self.hops == other.hops
+            && self.functions == other.functions
+            && self.release == other.release
     }
 }
 

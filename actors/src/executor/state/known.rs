@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use catalog::Index;
 use catalog::registry::{FunctionChanges, Registered, Registry};
 use protocol::application::Application;
 use protocol::{FunctionId, Space};
@@ -25,6 +26,16 @@ impl KnownFunctions {
             registry: Registry::default(),
             inherited,
         }
+    }
+
+    pub(super) fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
+    /// Whether an application or an alias has changed.
+    pub(super) fn has_other_releases_than(&self, registry: &Registry) -> bool {
+        let revisions = |it: &Registry| (it.table::<Application>().revision(), it.aliases_revision);
+        revisions(&self.registry) != revisions(registry)
     }
 
     pub(super) fn contains(&self, space: &Space, id: &FunctionId) -> bool {

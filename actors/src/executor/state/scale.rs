@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::registry::Registered;
+use catalog::registry::{Registered, Role};
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure, InstanceKey};
 use support::Backoff;
 use tokio::time::Instant;
 
 use super::demand::PoolDemand;
+use super::releases::{Retirement, SUPERSEDED, SUPERSEDED_IDLE};
 use super::share::may_start;
 use super::spread::Spread;
 use super::{Action, InstancePlacement, PoolEntry, State, name_of};
@@ -69,11 +70,19 @@ impl State {
         else {
             return Vec::new();
         };
-        let scaling = entry.registered.function.scaling();
+        let (mut scaling, role) = (entry.registered.function.scaling(), self.role(key));
+        if role == Role::Superseded {
+            scaling.idle = Some(
+                scaling
+                    .idle
+                    .map_or(SUPERSEDED_IDLE, |own| own.min(SUPERSEDED_IDLE)),
+            );
+        }
         let mut kept = if scaling.min > 0 {
             self.plan_of(key, placement).kept
         } else {
-            0
+            // What has passed its check serves the first calls after the switch.
+            u32::from(role == Role::Candidate)
         };
         if scaling.idle.is_none() {
             kept = kept.max(entry.demand.instances().unwrap_or(0));
@@ -97,6 +106,7 @@ impl State {
             let is_due = excess > 0 || (surplus > 0 && is_idle_enough);
             let reason = match (excess, scaling.idle) {
                 (1.., _) => "more instances than scaling.max",
+                (0, _) if role == Role::Superseded => SUPERSEDED,
                 (0, Some(_)) => "idle for scaling.idleSeconds",
                 (0, None) => "another call is not likely enough for the memory",
             };
@@ -152,7 +162,7 @@ impl State {
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
         let mut actions = Vec::new();
-        let coming = self.coming(&key);
+        let (coming, role) = (self.coming(&key), self.role(key));
         let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.is_current) else {
             return actions;
         };
@@ -183,7 +193,8 @@ impl State {
         }
         let pause = self.dependencies.settings.start_backoff;
         let is_allowed = placement.allows(&entry.registered)
-            && (!placement.is_drained() || pool.waited_since().is_some());
+            && (!(placement.is_drained() || role == Role::Superseded)
+                || pool.waited_since().is_some());
         entry.starts_ahead &= is_allowed;
         if !is_allowed || !entry.may_want_starts(&pool, for_peer) {
             return actions;
@@ -208,6 +219,7 @@ impl State {
             ));
             return actions;
         }
+        let wanted = self.within_shared_max(key, wanted, now, placement, &mut actions);
         let present = pool.status().open.saturating_add(coming);
         let present = present.saturating_add(plan.on_peers);
         for started in 0..wanted {
@@ -262,6 +274,7 @@ impl PoolEntry {
             last_failure: None,
             lost_at: None,
             starts_ahead: false,
+            retirement: Retirement::default(),
             demand: PoolDemand::default(),
             spread: Spread::default(),
         }

@@ -89,6 +89,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("quota::SpaceLimits", ACCOUNT, "rate concurrent functions queued"),
     ("quota::UserLimits", ACCOUNT, "rate concurrent"),
     ("release::Application", Harmless, "space name last_release live functions versions domains subscriptions schedules claim"),
+    ("release::Application", Harmless, "releases retained"),
     ("release::ApplicationClaim", Harmless, "lease release adopting leftovers"),
     ("release::Release", Harmless, "space application number author commit created_at_ms restores previous functions changes"),
     ("release::Release", Harmless, "has_served error output"),

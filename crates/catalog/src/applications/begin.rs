@@ -10,14 +10,13 @@ use protocol::application::{
 };
 use protocol::function::{Contract, Provider};
 use protocol::stored::encode;
+use protocol::workflow::running_prefix;
 use protocol::{ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version};
 use support::clock::now_ms;
 
 use super::deploy::Deploy;
 use super::lease::Lease;
-use super::plan::{
-    Owners, bounded, dropped_functions, has_new_check, has_new_command, record_change,
-};
+use super::plan::{Owners, dropped_functions, has_new_check, has_new_command, record_change};
 use super::{in_field, refused};
 use crate::records::describe;
 use crate::versions::is_unchanged;
@@ -97,11 +96,18 @@ impl Catalog {
             let recovered = self.recover_application(space.as_str(), name.as_str());
             recovered.boxed().await?;
         }
+        let is_rollback = of_spec.is_none();
+        if is_rollback && request.mode == ReleaseMode::Apply {
+            self.cancel_release(request).boxed().await?;
+        }
         let replace = matches!(&request.source, ReleaseSource::Spec(spec) if spec.replace);
         retry_on_conflict!(describe::<Application>(name.as_str()), {
             let owners = Owners::read(self, (space, name), replace).await?;
             let application = &owners.application;
-            if request.mode == ReleaseMode::Apply || self.is_leased(application).await? {
+            let would_cancel = is_rollback && application.deploying().is_some();
+            if request.mode == ReleaseMode::Apply
+                || (!would_cancel && self.is_leased(application).await?)
+            {
                 require_unclaimed(application)?;
             }
             require_room(&owners)?;
@@ -149,6 +155,31 @@ impl Catalog {
                 };
                 return Ok((plan, Some(deploy)));
             }
+        })
+    }
+
+    /// Ends the release that is under way, unless the rollback has nothing to restore.
+    async fn cancel_release(&self, request: &ReleaseRequest) -> Result<(), Error> {
+        let (space, name) = (&request.space, &request.name);
+        retry_on_conflict!(describe::<Application>(name.as_str()), {
+            let owners = Owners::read(self, (space, name), false).await?;
+            let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
+            else {
+                return Ok(());
+            };
+            self.release_to_restore(request, &owners).boxed().await?;
+            let Some(lease) = self.take_claim(entry, Change::default()).await? else {
+                continue;
+            };
+            let cancel = |release: &mut Release| {
+                if !release.has_served && release.error.is_none() {
+                    release.error = Some(format!("cancelled by a rollback of {}", request.author));
+                }
+            };
+            lease
+                .edit(&Release::id_of(name.as_str(), number), cancel)
+                .await?;
+            return lease.end().boxed().await;
         })
     }
 
@@ -339,21 +370,28 @@ impl Catalog {
                 commands.insert(id.clone(), version);
             }
         }
-        let change = bounded(staging.transaction())?;
+        let change = self.bounded(staging.transaction())?;
 
         let (staged, staging) = staged.stage();
         let mut trial = release.clone();
         staged.stage_versions(&mut trial).await?;
-        bounded(staging.transaction())?;
+        self.bounded(staging.transaction())?;
 
         let (staged, staging) = staged.stage();
         changes.extend(staged.stage_switch(owners, &trial).boxed().await?);
-        bounded(staging.transaction())?;
+        self.bounded(staging.transaction())?;
 
         for id in dropped_functions(&owners.application, release) {
-            let removed = staged.remove::<Function>(release.space.as_str(), id.as_str());
-            let removed = removed.await;
-            removed.map_err(|error| in_field(&id, "function", error))?;
+            // Nothing may block a rollback, and workflows block no deploy: the function is retained for them.
+            let (space, is_rollback) = (release.space.as_str(), release.restores.is_some());
+            if !is_rollback
+                && !self
+                    .has_workflows(&running_prefix(space, id.as_str()))
+                    .await?
+            {
+                let removed = staged.remove::<Function>(space, id.as_str()).await;
+                removed.map_err(|error| in_field(&id, "function", error))?;
+            }
             changes.push(record_change("delete", "function", id.as_str(), Vec::new()));
         }
         release.changes = changes;

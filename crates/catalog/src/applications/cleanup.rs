@@ -14,6 +14,7 @@ use protocol::{
 use super::begin::require_unclaimed;
 use super::lease::{Lease, lease_key};
 use super::plan::{Owners, Trigger};
+use super::retained::is_held;
 use crate::records::describe;
 use crate::{Catalog, Change, Error, VersionError, Versioned};
 
@@ -63,7 +64,12 @@ impl Catalog {
             }
             let mut next = owners.application.clone();
             require_unclaimed(&next)?;
-            let leftovers: BTreeSet<FunctionId> = next.functions.keys().cloned().collect();
+            let leftovers: BTreeSet<FunctionId> = next
+                .functions
+                .keys()
+                .chain(&next.retained)
+                .cloned()
+                .collect();
             let (staged, _) = self.stage();
             staged.remove_triggers(&next).await?;
             for id in &leftovers {
@@ -126,8 +132,8 @@ impl Catalog {
         self.commit(change).await.map(drop)
     }
 
-    /// Deletes the oldest releases, and forgets the versions that only those ran.
-    async fn prune_releases(&self, application: &mut Application) -> Result<(), Error> {
+    /// Deletes the oldest releases, and forgets the versions that only those ran. Returns the numbers of those that are kept.
+    async fn prune_releases(&self, application: &mut Application) -> Result<BTreeSet<u64>, Error> {
         let (space, name) = (application.space.as_str(), application.name.as_str());
         let (mut served, mut failed) = (BTreeSet::new(), 0);
         for release in self.stored_releases(space, name).await? {
@@ -142,15 +148,17 @@ impl Catalog {
         for versions in application.versions.values_mut() {
             versions.retain(|_, release| served.contains(release));
         }
-        Ok(())
+        Ok(served)
     }
 
-    /// Deletes the versions of a function that releases have published, and that neither a kept release nor an alias needs.
+    /// Deletes the versions of a function that releases have published, and that no kept release, workflow or alias needs.
     async fn prune_versions(&self, application: &Application, id: &str) -> Result<(), Error> {
         let (space, kept) = (application.space.as_str(), application.versions.get(id));
         for stored in self.versions(space, id).await? {
             let version = stored.record.version;
-            let is_kept = kept.is_some_and(|kept| kept.contains_key(&version));
+            let mut releases = application.releases.values();
+            let is_kept = kept.is_some_and(|kept| kept.contains_key(&version))
+                || releases.any(|versions| versions.get(id) == Some(&version));
             if stored.record.release.is_some() && !is_kept {
                 skip_refused(self.delete_version(space, id, version).await)?;
             }
@@ -205,14 +213,27 @@ impl Lease {
         };
         if claim.release.is_none() {
             catalog.remove_triggers(application).await?;
-        }
-        for id in &claim.leftovers {
-            skip_refused(catalog.remove::<Function>(space, id.as_str()).await)?;
-        }
-        if claim.release.is_none() {
+            for id in &claim.leftovers {
+                skip_refused(catalog.remove::<Function>(space, id.as_str()).await)?;
+            }
             return catalog.delete_releases(application).await;
         }
-        catalog.prune_releases(application).await?;
+        let kept = catalog.prune_releases(application).await?;
+        let held = catalog.held_releases(application).await?;
+        (application.releases).retain(|number, _| kept.contains(number) || held.contains(number));
+        for id in &claim.leftovers | &application.retained {
+            let name = id.as_str();
+            if !is_held(application, &held, name) {
+                skip_refused(catalog.remove::<Function>(space, name).await)?;
+            }
+            if catalog.read::<Function>(space, name).await?.is_none() {
+                application.retained.remove(name);
+                continue;
+            }
+            // The alias would keep the instances of `scaling.min` running.
+            skip_refused(catalog.delete_alias(space, name, LIVE_ALIAS, None).await)?;
+            application.retained.insert(id);
+        }
         for id in &claim.adopting {
             skip_refused(catalog.undo_alias(application, id.as_str()).await)?;
             skip_refused(catalog.prune_versions(application, id.as_str()).await)?;
@@ -242,7 +263,7 @@ fn skip_refused(result: Result<(), Error>) -> Result<(), Error> {
             | Error::Application(_)),
         ) => Err(error),
         Err(error) => {
-            tracing::warn!(%error, "a record that its application no longer needs is kept");
+            tracing::info!(%error, "a record that its application no longer needs is kept");
             Ok(())
         }
     }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use config::retry_on_conflict;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
-use protocol::application::{Application, LIVE_ALIAS, Release, VersionCheck};
+use protocol::application::{Application, LIVE_ALIAS, Release, ReleaseId, VersionCheck};
 use protocol::{
-    Alias, Domain, Function, FunctionId, PublishedVersion, Record, ScheduleRecord, Subscription,
-    Version,
+    Alias, Domain, Feature, Function, FunctionId, PublishedVersion, Record, ScheduleRecord,
+    Subscription, Version,
 };
 
 use super::lease::{Lease, lost_lease};
-use super::plan::{Owners, bounded, dropped_functions, ids_of};
+use super::plan::{Owners, dropped_functions, ids_of};
 use crate::records::describe;
 use crate::registry::Registry;
 use crate::{Catalog, Change, Error, Rules};
@@ -42,6 +42,8 @@ pub struct Deploy {
 pub struct Candidate {
     /// Its record, with the version.
     pub function: Function,
+    /// Its release.
+    pub release: ReleaseId,
     /// The check.
     pub check: VersionCheck,
     /// The host of its first domain.
@@ -59,9 +61,11 @@ pub struct Rejection {
 
 /// Runs the code of a release. Each call ends within a bounded time.
 pub trait Verifier: Sync + 'static {
-    /// Runs a version whose program is a release command, at most once. Returns its last output.
+    /// Runs a version whose program is a release command, at most once, and to its end even if the future is dropped. Returns its
+    /// last output.
     fn run_command(
         &self,
+        release: ReleaseId,
         function: &Function,
     ) -> impl Future<Output = Result<Option<String>, Rejection>> + Send;
 
@@ -125,8 +129,10 @@ impl Deploy {
             {
                 function.version = Some(*version);
                 let step = format!("running the release command of {id}");
-                self.lease.set_step(&step).await;
-                let ran = verifier.run_command(&function).await;
+                self.lease.set_step(&step).await?;
+                let ran = verifier
+                    .run_command(self.release.release_id(), &function)
+                    .await;
                 let printed = ran.map_err(|rejection| rejection.in_field(id, "release"))?;
                 output = printed.or(output);
             }
@@ -142,10 +148,10 @@ impl Deploy {
         }
         if !checks.is_empty() {
             let step = format!("checking {}", names.join(", "));
-            self.lease.set_step(&step).await;
+            self.lease.set_step(&step).await?;
             try_join_all(checks).await?;
         }
-        self.lease.set_step("switching").await;
+        self.lease.set_step("switching").await?;
         self.create_aliases(&release).boxed().await?;
         if self.switch(&release).boxed().await? {
             tokio::time::sleep(REMOVAL_DELAY).await;
@@ -153,14 +159,24 @@ impl Deploy {
         Ok(())
     }
 
-    /// Publishes the new versions, and returns the release with them.
+    /// Publishes the new versions, lists those of the release in the application, and returns the release with them.
     async fn publish(&self) -> Result<Release, Error> {
         let catalog = &self.lease.catalog;
         retry_on_conflict!(describe::<Application>(self.lease.name.as_str()), {
             let mut release = self.release.clone();
             let (staged, staging) = catalog.stage();
             staged.stage_versions(&mut release).await?;
-            let change = bounded(staging.transaction())?;
+            let mut change = catalog.bounded(staging.transaction())?;
+            if catalog.require_features([Feature::ReleaseVersions]).is_ok() {
+                let owners =
+                    Owners::read(catalog, (&release.space, &release.application), false).await?;
+                let mut next = owners.application.clone();
+                // An earlier version of Hearth may have made the release in service.
+                next.releases
+                    .extend(next.live.map(|live| (live, next.functions.clone())));
+                next.releases.insert(release.number, release.versions());
+                change.replace(owners.entry.as_ref(), &next);
+            }
             if change.transaction.writes.is_empty() || catalog.commit_applied(change).await? {
                 return Ok(release);
             }
@@ -182,6 +198,7 @@ impl Deploy {
                     version: wanted.version,
                     ..wanted.record.clone()
                 },
+                release: release.release_id(),
                 check: wanted.check.clone()?,
                 host: domain.map(|domain| domain.name.host().to_owned()),
             })
@@ -217,7 +234,7 @@ impl Deploy {
             let entry = entry.ok_or_else(lost_lease)?;
             let (staged, staging) = catalog.stage();
             staged.stage_switch(&owners, release).boxed().await?;
-            let mut change = bounded(staging.transaction())?;
+            let mut change = catalog.bounded(staging.transaction())?;
             owners.store(&switched(&owners.application, release), &mut change);
             change.replace(Some(&entry), &served);
             if catalog.commit_applied(change).await? {
@@ -277,6 +294,8 @@ fn switched(before: &Application, release: &Release) -> Application {
     };
     next.versions
         .retain(|id, _| release.functions.contains_key(id));
+    next.retained
+        .retain(|id| !release.functions.contains_key(id));
     for (id, version) in release.versions() {
         let versions = next.versions.entry(id).or_default();
         versions.insert(version, release.number);

@@ -77,9 +77,9 @@ impl Lease {
     }
 
     /// Tells clients what the holder is doing.
-    pub(super) async fn set_step(&self, step: &str) {
+    pub(super) async fn set_step(&self, step: &str) -> Result<(), Error> {
         *self.step.lock() = Some(step.to_owned());
-        self.renew().await;
+        self.renew().await.then_some(()).ok_or_else(lost_lease)
     }
 
     /// Changes a record of the application.
@@ -127,8 +127,7 @@ impl Catalog {
         let Some(entry) = self.store.get(&Application::key_of(space, name)).await? else {
             return Ok(None);
         };
-        let mut application = Application::clone(&Versioned::<Application>::expect(&entry)?.record);
-        let Some(key) = lease_key(&application) else {
+        let Some(key) = lease_key(&Versioned::<Application>::expect(&entry)?.record) else {
             return Ok(None);
         };
         let old = self.store.get(&key).await?;
@@ -136,10 +135,22 @@ impl Catalog {
             return Ok(None);
         }
         let mut change = Change::default();
-        change.require_unchanged(key.clone(), old.as_ref());
-        change.delete(key);
+        change.require_unchanged(key, old.as_ref());
+        self.take_claim(&entry, change).await
+    }
+
+    /// Takes over the claim of a stored application with a change; `None` if another change came first.
+    pub(super) async fn take_claim(
+        &self,
+        entry: &Entry,
+        mut change: Change,
+    ) -> Result<Option<Lease>, Error> {
+        let mut application = Application::clone(&Versioned::<Application>::expect(entry)?.record);
+        if let Some(key) = lease_key(&application) {
+            change.delete(key);
+        }
         let lease = Lease::grant(self, &mut application, &mut change);
-        change.replace(Some(&entry), &application);
+        change.replace(Some(entry), &application);
         Ok(self.commit(change).await?.map(|_| lease))
     }
 
@@ -174,7 +185,7 @@ impl Catalog {
 
 /// The error of a write whose lease is gone.
 pub(crate) fn lost_lease() -> Error {
-    let why = "this node's claim of the application has expired";
+    let why = "this node's claim of the application has expired, or a rollback has taken it";
     refused(ErrorCode::Conflict, why)
 }
 

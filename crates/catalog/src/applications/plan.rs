@@ -10,8 +10,8 @@ use protocol::application::{
 };
 use protocol::version::Target;
 use protocol::{
-    Alias, ApplicationName, Domain, ErrorCode, Function, FunctionId, PublishedVersion, Record,
-    ScheduleRecord, Space, Subscription, Version,
+    Alias, ApplicationName, Domain, ErrorCode, Feature, Function, FunctionId, PublishedVersion,
+    Record, ScheduleRecord, Space, Subscription, Version,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -23,6 +23,9 @@ use crate::{Catalog, Change, Error, Expected, Rules, Versioned, guards};
 /// The most writes, and the most preconditions, of one step of a release. etcd takes 128; the rest is for the application's own
 /// records, and for the store's.
 const OPERATIONS_MAX: usize = 120;
+
+/// The same for the embedded store, and for a managed etcd, which is started with a limit of 2,048.
+const OWN_STORE_OPERATIONS_MAX: usize = 2000;
 
 /// An application as a change found it, with the others of its space.
 #[derive(Debug)]
@@ -379,19 +382,28 @@ pub(super) fn dropped_functions(application: &Application, release: &Release) ->
     dropped.cloned().collect()
 }
 
-/// Turns what was staged into a change, if every store takes it.
-pub(super) fn bounded(transaction: Transaction) -> Result<Change, Error> {
-    let count = (transaction.writes.len()).max(transaction.preconditions.len());
-    if count > OPERATIONS_MAX {
-        let why = format!(
-            "the release needs {count} operations in one transaction of the store, expected at most {OPERATIONS_MAX}: each new or changed function needs about 4 and each other record 2 to 4, so deploy the changes in parts"
-        );
-        return Err(refused(ErrorCode::InvalidRequest, why));
+impl Catalog {
+    /// Turns what was staged into a change, if the store takes it.
+    pub(super) fn bounded(&self, transaction: Transaction) -> Result<Change, Error> {
+        let is_own = self.store.etcd().is_none()
+            || (self.has_managed_etcd && self.require_features([Feature::LargeReleases]).is_ok());
+        let max = if is_own {
+            OWN_STORE_OPERATIONS_MAX
+        } else {
+            OPERATIONS_MAX
+        };
+        let count = (transaction.writes.len()).max(transaction.preconditions.len());
+        if count > max {
+            let why = format!(
+                "the release needs {count} operations in one transaction of the store, expected at most {max}: each new or changed function needs about 4 and each other record 2 to 4, so deploy the changes in parts"
+            );
+            return Err(refused(ErrorCode::InvalidRequest, why));
+        }
+        Ok(Change {
+            transaction,
+            ..Change::default()
+        })
     }
-    Ok(Change {
-        transaction,
-        ..Change::default()
-    })
 }
 
 pub(super) fn record_change(

@@ -31,7 +31,11 @@ impl Runs {
 }
 
 impl Verifier for Runs {
-    async fn run_command(&self, function: &Function) -> Result<Option<String>, Rejection> {
+    async fn run_command(
+        &self,
+        _: protocol::application::ReleaseId,
+        function: &Function,
+    ) -> Result<Option<String>, Rejection> {
         self.run("run", function).map(|()| None)
     }
 

@@ -276,6 +276,7 @@ pub(super) fn with_secrets(
             function: Arc::clone(function),
             key: function.instance_key(|name| Some(known(name.as_str())?.record.version.as_str())),
             secrets: named,
+            release: registered.release,
             revision: registered.revision,
         }),
     }

@@ -13,6 +13,7 @@ use protocol::{
     PublishedVersion, Qualifier, Record, Space, Version,
 };
 
+use super::releases::same_as_current;
 use super::replica::{Replica, gauge, split, with_secrets};
 use super::space_map::{References, SpaceMap};
 use super::{Registered, Registry};
@@ -27,6 +28,8 @@ pub struct Versions {
     pub versions: BTreeMap<Version, Arc<Registered>>,
     /// Its aliases. All versions that they name are in `versions`.
     pub aliases: BTreeMap<AliasName, Versioned<Alias>>,
+    /// The version in service, unless the current record was changed by hand since its release.
+    pub(super) same_as_current: Option<Version>,
 }
 
 /// The versions and aliases of the functions that have some. It may still have those of a function that was just deleted.
@@ -315,8 +318,10 @@ impl Replica {
             let scaled = with_scaling(registered, (min, max), before);
             Some((version, with_secrets(&scaled, registry.table(), before)))
         });
+        let versions = versions.collect();
         Versions {
-            versions: versions.collect(),
+            same_as_current: current.and_then(|it| same_as_current(it, &versions, &aliases)),
+            versions,
             aliases,
         }
     }
@@ -365,10 +370,13 @@ fn function_of(key: &str) -> Option<(Space, FunctionId)> {
 /// Reads a version; an unreadable one is skipped.
 pub(super) fn read_version(entry: &Entry) -> Option<Arc<Registered>> {
     let published = Versioned::<PublishedVersion>::read(entry)?;
-    let function = Arc::unwrap_or_clone(published.record).function;
+    let PublishedVersion {
+        function, release, ..
+    } = Arc::unwrap_or_clone(published.record);
     Some(Arc::new(Registered {
         key: function.instance_key(|_| None),
         secrets: Vec::new(),
+        release,
         function: Arc::new(function),
         revision: entry.revision,
     }))

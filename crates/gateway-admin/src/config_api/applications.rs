@@ -195,6 +195,8 @@ async fn deploy(
 }
 
 /// Put an earlier release into service again, as a new release.
+///
+/// A release that is under way is cancelled; its running release command finishes.
 #[utoipa::path(
     post,
     operation_id = "roll_back_application",
@@ -206,7 +208,7 @@ async fn deploy(
         (status = 200, description = "Nothing differs, or it was a dry run", body = ReleasePlan),
         (status = 202, description = "The release has begun", body = ReleasePlan),
         (status = 404, description = "There is no such application or release", body = Errors),
-        (status = 409, description = "Another release is under way, or there is none to return to", body = Errors),
+        (status = 409, description = "There is no release to return to, or another one has just begun", body = Errors),
     ),
 )]
 async fn roll_back(

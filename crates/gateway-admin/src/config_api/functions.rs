@@ -7,13 +7,13 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, Segments, Shared, headers};
 use http::{HeaderMap, StatusCode};
 use protocol::api::{self, Errors, Functions};
 use protocol::{Function, FunctionId, Space};
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, gone, read_body, refused, tags, with_warning};
+use super::{JsonLine, WARNING, gone, read_body, refused, tags, with_warning};
 
 /// Create a function.
 #[utoipa::path(
@@ -97,7 +97,7 @@ pub(super) async fn read(
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
     request_body = Function,
     responses(
-        (status = 200, description = "The record", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
+        (status = 200, description = "The record", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them; or that the change does not reach the function's application"))),
         (status = 404, description = "There is no such function", body = Errors),
         (status = 409, description = "Other requests change the function at the same time", body = Errors),
         (status = 412, description = "`if-match` names another revision", body = Errors),
@@ -113,8 +113,17 @@ pub(super) async fn replace(
     let (function, unknown) = parse(&space, Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
-    let replaced = tags::record(&catalog.update(function, expected).await?);
-    Ok(with_warning(replaced, &unknown))
+    let stored = catalog.update(function, expected).await?;
+    let mut replaced = with_warning(tags::record(&stored), &unknown);
+    let (registry, function) = (shared.node.registry(), &stored.record);
+    if let Some(application) = registry.application_of(&function.space, &function.function_id) {
+        let text = format!(
+            "{id} belongs to application {}, whose domains, routes, events, schedules and functions keep calling the release in service: change hearth.toml, and run `hearth up`",
+            application.name
+        );
+        replaced.headers_mut().append(WARNING, headers::text(&text));
+    }
+    Ok(replaced)
 }
 
 /// Delete a function.

@@ -8,10 +8,10 @@ use actors::invoker::Request;
 use catalog::applications::{Candidate, Rejection, Verifier};
 use futures_util::StreamExt;
 use gateway_core::Shared;
-use protocol::application::VersionCheck;
+use protocol::application::{ReleaseId, VersionCheck};
 use protocol::function::{Contract, EventFormat};
-use protocol::invocation::{AnswerRule, Body, Call, Outcome, TraceContext};
-use protocol::{Effect, ErrorCode, Failure, Function, InvocationId, Reply};
+use protocol::invocation::{AnswerRule, Body, Call, Chain, Outcome, TraceContext};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, Reply};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use support::Backoff;
@@ -41,13 +41,17 @@ struct Line {
 }
 
 impl Verifier for NodeVerifier {
-    async fn run_command(&self, function: &Function) -> Result<Option<String>, Rejection> {
+    async fn run_command(
+        &self,
+        release: ReleaseId,
+        function: &Function,
+    ) -> Result<Option<String>, Rejection> {
         let call = Call {
             answer: AnswerRule::Output,
             ..Call::default()
         };
-        let request = request(function, Some(call), None);
-        let reply = self.invoke(&request, Instant::now() + WARM_UP).await;
+        let request = in_release(request(function, Some(call), None), release);
+        let reply = self.invoke(&request, Instant::now() + WARM_UP, true).await;
         let reply = reply.map_err(|failure| Rejection {
             why: format!("the command did not run to its end: {failure}"),
             output: None,
@@ -64,7 +68,7 @@ impl Verifier for NodeVerifier {
 
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
         let (function, since_ms) = (&candidate.function, now_ms());
-        let request = check_request(candidate);
+        let request = in_release(check_request(candidate), candidate.release.clone());
         let Err(mut rejection) = self.probe(candidate, &request).await else {
             return Ok(());
         };
@@ -80,7 +84,7 @@ impl NodeVerifier {
         let until = Instant::now() + WARM_UP;
         let (mut first_answer, mut pauses) = (None::<Instant>, PAUSES);
         loop {
-            let reply = self.invoke(request, until).await;
+            let reply = self.invoke(request, until, false).await;
             let reply = reply.map_err(|failure| Rejection {
                 why: format!("the new version failed: {failure}"),
                 output: None,
@@ -107,11 +111,31 @@ impl NodeVerifier {
         }
     }
 
-    /// Repeats an invocation only while nothing has run.
-    async fn invoke(&self, request: &Request, until: Instant) -> Result<Reply, Failure> {
+    /// Repeats an invocation only while nothing has run. With `is_detached`, an attempt goes on if the release is cancelled.
+    async fn invoke(
+        &self,
+        request: &Request,
+        until: Instant,
+        is_detached: bool,
+    ) -> Result<Reply, Failure> {
         let mut pauses = PAUSES;
         loop {
-            let failure = match self.0.node.invoke_for_release(request.clone()).await {
+            let (node, request) = (Arc::clone(&self.0.node), request.clone());
+            let attempt = async move { node.invoke_for_release(request).await };
+            let outcome = if is_detached {
+                let ended = self.0.tasks.spawn(attempt).await;
+                ended.map_err(|error| {
+                    Failure::new(
+                        ErrorCode::Internal,
+                        Component::Gateway,
+                        Effect::Interrupted,
+                        error.to_string(),
+                    )
+                })?
+            } else {
+                attempt.await
+            };
+            let failure = match outcome {
                 Ok(completed) => return Ok(completed.reply),
                 Err(failed) => failed.failure,
             };
@@ -160,6 +184,11 @@ fn request(function: &Function, call: Option<Call>, payload: Option<&Value>) -> 
         trace: TraceContext::default(),
         begun: None,
     }
+}
+
+fn in_release(mut request: Request, release: ReleaseId) -> Request {
+    request.trace.chain = Some(Arc::new(Chain::of_release(release)));
+    request
 }
 
 fn check_request(candidate: &Candidate) -> Request {

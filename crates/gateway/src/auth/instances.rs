@@ -7,10 +7,11 @@ use std::fmt;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
+use catalog::Registry;
 use gateway_core::{Error, Shape, headers, invoke};
 use http::{HeaderMap, HeaderValue, Method, header};
 use protocol::invocation::Chain;
-use protocol::{FunctionId, Space};
+use protocol::{FunctionId, Space, Version};
 
 use super::guard::token;
 
@@ -46,8 +47,26 @@ pub trait Callers: Send + Sync + fmt::Debug + 'static {
 pub struct CallingInstance {
     /// The space of its function.
     pub space: Space,
+    /// Its function.
+    pub function_id: FunctionId,
+    /// Its version.
+    pub version: Option<Version>,
     /// What led to the request; `None` if the instance runs no invocation.
     pub chain: Option<Chain>,
+}
+
+impl CallingInstance {
+    /// What led to the request, with the release whose code sends it.
+    pub(super) fn into_chain(self, registry: &Registry) -> Option<Chain> {
+        let (id, mut chain) = (&self.function_id, self.chain);
+        let inherited = chain.as_mut().and_then(|chain| chain.release.take());
+        if let Some(release) = registry.release_running(&self.space, id, self.version, inherited) {
+            chain
+                .get_or_insert_with(|| Chain::made_by(None, id))
+                .release = Some(release);
+        }
+        chain
+    }
 }
 
 /// A caller that is no instance of this node.

@@ -26,6 +26,8 @@ impl Callers for ScriptedCallers {
     ) -> Result<CallingInstance, UnknownCaller> {
         match token {
             b"mine" if from.is_loopback() => Ok(CallingInstance {
+                function_id: "caller".parse().unwrap(),
+                version: None,
                 space: "other".parse().unwrap(),
                 chain: Some(Chain::next_hop(None, &"mine".parse().unwrap())),
             }),

@@ -142,6 +142,7 @@ impl Launcher {
         // The queue in etcd compacts far sooner.
         let fixed = [
             "--auto-compaction-retention=1h",
+            "--max-txn-ops=2048",
             "--pre-vote=true",
             "--logger=zap",
             "--log-level=warn",

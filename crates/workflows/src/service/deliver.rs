@@ -62,12 +62,16 @@ struct Prepared {
     /// The numbers of invocations and of events when its payload was made.
     basis: (u32, usize),
     is_durable: bool,
+    /// Whether no workflow called it.
+    is_root: bool,
 }
 
 /// One delivery of an execution.
 struct Run<'a> {
     workflows: &'a Workflows,
-    attempt: &'a Attempt<'a>,
+    delivery: DeliveryId,
+    /// `None` for a check, which no queue has.
+    attempt: Option<&'a Attempt<'a>>,
     key: (&'a Space, ExecutionId),
     /// The number of the timer that it was queued for.
     timer: u32,
@@ -80,6 +84,7 @@ struct Gate<'a> {
     invocation: Invocation,
     timeout: Duration,
     basis: (u32, usize),
+    is_root: bool,
     has_begun: AtomicBool,
 }
 
@@ -97,9 +102,20 @@ impl Workflows {
         id: ExecutionId,
         functions: &dyn Call,
     ) -> Result<Completion, Failure> {
-        let delivery = &attempt.leased.delivery;
+        self.work_on(&attempt.leased.delivery, Some(attempt), id, functions)
+            .await
+    }
+
+    pub(super) async fn work_on(
+        &self,
+        delivery: &Delivery,
+        attempt: Option<&Attempt<'_>>,
+        id: ExecutionId,
+        functions: &dyn Call,
+    ) -> Result<Completion, Failure> {
         let run = Run {
             workflows: self,
+            delivery: delivery.id,
             attempt,
             key: (&delivery.space, id),
             timer: delivery.ordinal,
@@ -141,7 +157,10 @@ impl Workflows {
     }
 
     /// A failure only delays the work: the index of timers has it too.
-    pub(super) async fn enqueue(&self, delivery: Option<Delivery>) {
+    pub(super) async fn enqueue(&self, mut delivery: Option<Delivery>, is_of_check: bool) {
+        if is_of_check {
+            delivery = delivery.and_then(|delivery| self.checks.push(delivery));
+        }
         if let Some(delivery) = delivery
             && let Err(error) = self.args.queue.enqueue(vec![delivery]).await
         {
@@ -162,11 +181,11 @@ impl Run<'_> {
                 Work::Nothing => return Ok(Completion::Void),
                 Work::Report(caller) => self.report(caller).await?,
                 Work::StartCall(position, new) => {
-                    workflows.usage.admit_progress(space)?;
+                    workflows.admit_progress(space, self.key.1).await?;
                     self.start_call(position, new).await?;
                 }
                 Work::Invoke(prepared) => {
-                    workflows.usage.admit_progress(space)?;
+                    workflows.admit_progress(space, self.key.1).await?;
                     return self.invoke(*prepared, functions).await;
                 }
             }
@@ -175,7 +194,7 @@ impl Run<'_> {
     }
 
     fn next_work(&self, state: &mut State, now_ms: u64) -> Work {
-        let delivery = self.attempt.leased.delivery.id.to_string();
+        let delivery = self.delivery.to_string();
         if state
             .head
             .invocation
@@ -197,6 +216,7 @@ impl Run<'_> {
                 .map(|target| NewExecution {
                     space: head.space.clone(),
                     target,
+                    release: head.release.clone(),
                     name: None,
                     input: Arc::clone(&call.input),
                     trace: trace_of(state),
@@ -262,6 +282,7 @@ impl Run<'_> {
             timeout: limits.map(|it| it.timeout).unwrap_or_default(),
             basis: (head.invocations, state.events.len()),
             is_durable,
+            is_root: head.depth == 0,
         }
     }
 
@@ -272,6 +293,7 @@ impl Run<'_> {
             invocation: prepared.invocation,
             timeout: prepared.timeout,
             basis: prepared.basis,
+            is_root: prepared.is_root,
             has_begun: AtomicBool::new(false),
         };
         let outcome = functions.call(prepared.request, &gate).await;
@@ -368,8 +390,11 @@ impl StartGate for Gate<'_> {
             attempt,
             key,
             timer,
+            ..
         } = *self.run;
-        attempt.start().await?;
+        if let Some(attempt) = attempt {
+            attempt.start().await?;
+        }
         let began = Instant::now();
         let begun = workflows.change(key, Read::IfNeeded, |state, now_ms| {
             let invocation = Invocation {
@@ -410,6 +435,11 @@ impl StartGate for Gate<'_> {
         true
     }
 
+    /// Only the check itself passes the limits; a queue has waited for them.
+    fn is_admitted(&self) -> bool {
+        self.run.attempt.is_some() || self.is_root
+    }
+
     fn is_of_workflow(&self) -> bool {
         true
     }
@@ -419,10 +449,14 @@ impl StartGate for Gate<'_> {
     }
 }
 
-/// The trace of the start. Its chain of deliveries ends with the first invocation, as after a delay.
+/// The trace of the start, in the execution's release. Its chain of deliveries ends with the first invocation, as after a delay.
 fn trace_of(state: &State) -> TraceContext {
     let trace = state.start().1.clone();
-    let chain = trace.chain.filter(|_| state.head.invocations == 0);
+    let mut chain = trace.chain.filter(|_| state.head.invocations == 0);
+    if chain.is_some() || state.head.release.is_some() {
+        let chain = Arc::make_mut(chain.get_or_insert_default());
+        chain.release.clone_from(&state.head.release);
+    }
     TraceContext { chain, ..trace }
 }
 

@@ -1,6 +1,6 @@
 //! The keys of workflows in the store. See docs/internals/formats.md.
 
-use protocol::workflow::{ARCHIVES_PREFIX, version_prefix};
+use protocol::workflow::{ARCHIVES_PREFIX, release_prefix, version_prefix};
 use protocol::{ExecutionId, FunctionId, Space};
 
 use crate::Head;
@@ -37,9 +37,11 @@ pub(super) fn name(space: &Space, function_id: &FunctionId, name: &str) -> Strin
     format!("workflows/names/{space}/{function_id}/{name}")
 }
 
-pub(super) fn running(head: &Head) -> String {
+/// The keys by which a running execution keeps its version, and the functions of its release.
+pub(super) fn running(head: &Head) -> impl Iterator<Item = String> {
     let prefix = version_prefix(head.space.as_str(), head.function_id.as_str(), head.version);
-    format!("{prefix}{}", head.id)
+    let prefixes = std::iter::once(prefix).chain(head.release.as_ref().map(release_prefix));
+    prefixes.map(|prefix| format!("{prefix}{}", head.id))
 }
 
 /// The timers of a time are the first keys after this.

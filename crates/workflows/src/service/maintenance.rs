@@ -123,7 +123,8 @@ impl Workflows {
         self.commits
             .commit(head_transaction(&head, Some((&before, revision))))
             .await?;
-        self.enqueue(self.delivery(&head, Some(&before))).await;
+        self.enqueue(self.delivery(&head, Some(&before)), self.is_of_check(&head))
+            .await;
         Ok(())
     }
 
@@ -134,8 +135,9 @@ impl Workflows {
             .name
             .as_ref()
             .map(|name| keys::name(space, &head.function_id, name));
-        let deleted = [key.clone(), keys::timer_of(head), keys::running(head)]
+        let deleted = [key.clone(), keys::timer_of(head)]
             .into_iter()
+            .chain(keys::running(head))
             .chain(name);
         let mut writes: Vec<_> = deleted.map(Write::Delete).collect();
         writes.push(Write::Put(keys::timer(0, space, head.id), Bytes::new()));

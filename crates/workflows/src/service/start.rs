@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use catalog::Registry;
 use config::store::Error as StoreError;
-use protocol::application::live_alias;
-use protocol::invocation::StartKind;
+use protocol::application::{ReleaseId, live_alias};
+use protocol::invocation::{Chain, StartKind};
 use protocol::time::unix_ms;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Phases, Qualifier,
@@ -47,6 +47,16 @@ impl Workflows {
     /// # Errors
     /// [`Error::NameTaken`], [`Error::Full`], or when the payload or the function is not valid.
     pub async fn start(&self, request: &Request, start: Start) -> Result<Head, Error> {
+        self.start_for(None, request, start).await
+    }
+
+    /// `caller` is the chain of a caller that waits, whose release the execution stays in.
+    async fn start_for(
+        &self,
+        caller: Option<&Chain>,
+        request: &Request,
+        start: Start,
+    ) -> Result<Head, Error> {
         let (space, function_id) = (&request.space, &request.function_id);
         let registry = self.registry()?;
         let qualifier = request
@@ -57,6 +67,7 @@ impl Workflows {
         let new = NewExecution {
             space: space.clone(),
             target,
+            release: caller.and_then(|chain| chain.release.clone()),
             name: start.name.clone(),
             input: Arc::clone(&input),
             trace: request.trace.clone(),
@@ -65,8 +76,8 @@ impl Workflows {
             depth: 0,
         };
         let created = match self.usage.admit_start(space) {
-            Ok(()) => self.create(self.new_state(new)).await,
-            Err(full) => Err(full),
+            Err(full) if !caller.is_some_and(|chain| chain.is_of_release) => Err(full),
+            _ => self.create(self.new_state(new)).await,
         };
         let (Some(name), Err(Error::Full(_) | Error::Store(StoreError::Precondition { .. }))) =
             (start.name, &created)
@@ -139,7 +150,10 @@ impl Workflows {
         .await
     }
 
-    pub(super) fn new_state(&self, new: NewExecution) -> State {
+    pub(super) fn new_state(&self, mut new: NewExecution) -> State {
+        let (registry, target) = (self.args.registry.load(), &new.target);
+        new.release =
+            registry.release_running(&new.space, &target.function_id, target.version, new.release);
         State::new(new, &self.args.node_name, new_secret(), now_ms())
     }
 
@@ -182,7 +196,8 @@ impl Workflows {
 #[async_trait]
 impl WorkflowRunner for Workflows {
     async fn run(&self, request: Request) -> Result<Completed, Failure> {
-        let id = self.start(&request, Start::default()).await?.id;
+        let caller = request.trace.chain.as_deref();
+        let id = self.start_for(caller, &request, Start::default()).await?.id;
         let (head, outcome) = self
             .wait(&request.space, id)
             .await
@@ -212,14 +227,17 @@ impl Outcome {
     }
 }
 
-/// Finds what a workflow calls, by a name or an ARN, with a qualifier or not.
+/// Finds what a workflow calls, by a name or an ARN, with a qualifier or else in the workflow's release.
 pub(super) fn resolve_call(
     registry: &Registry,
     space: &Space,
+    release: Option<&ReleaseId>,
     name: &str,
 ) -> Result<Target, String> {
     let name = name.split_once(":function:").map_or(name, |(_, name)| name);
     let (function_id, qualifier) = Qualifier::split(name).map_err(|error| error.to_string())?;
+    let in_release = || registry.version_in(release?, space, &function_id);
+    let qualifier = qualifier.or_else(|| in_release().map(Qualifier::Version));
     let resolved = resolve(
         registry,
         space,

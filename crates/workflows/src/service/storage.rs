@@ -101,12 +101,13 @@ impl Workflows {
             if let Ok(revision) = written {
                 loaded.revision = revision;
                 let delivery = self.delivery(&loaded.state.head, Some(&before));
+                let is_of_check = self.is_of_check(&before);
                 if loaded.state.head.status != Status::Running {
                     slot.ended.notify_waiters();
                 }
                 self.cache.keep(&mut cached, loaded);
                 drop(cached);
-                self.enqueue(delivery).await;
+                self.enqueue(delivery, is_of_check).await;
                 return Ok(decided?);
             }
             // If the commit happened after all, the next one is refused, and reads it.
@@ -126,7 +127,8 @@ impl Workflows {
         let slot = self.cache.slot(&head.space, head.id);
         self.cache
             .keep(&mut *slot.loaded.lock().await, Loaded { state, revision });
-        self.enqueue(self.delivery(&head, None)).await;
+        self.enqueue(self.delivery(&head, None), self.is_of_check(&head))
+            .await;
         Ok(head)
     }
 
@@ -269,9 +271,9 @@ pub(super) fn head_transaction(head: &Head, before: Option<(&Head, Revision)>) -
         writes.push(Write::Put(keys::timer_of(head), Bytes::new()));
     }
     match before {
-        None => writes.push(Write::Put(keys::running(head), Bytes::new())),
+        None => writes.extend(keys::running(head).map(|key| Write::Put(key, Bytes::new()))),
         Some(before) if before.status != head.status => {
-            writes.push(Write::Delete(keys::running(head)));
+            writes.extend(keys::running(head).map(Write::Delete));
         }
         Some(_) => {}
     }

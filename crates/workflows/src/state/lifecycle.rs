@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use protocol::Space;
+use protocol::application::ReleaseId;
 use protocol::function::DurableSpec;
 use protocol::invocation::TraceContext;
 use protocol::workflow::{OperationStatus, OperationType};
@@ -24,6 +25,7 @@ pub(super) const HEAD_ERROR_BYTES_MAX: usize = 256;
 pub(crate) struct NewExecution {
     pub(crate) space: Space,
     pub(crate) target: Target,
+    pub(crate) release: Option<ReleaseId>,
     pub(crate) name: Option<String>,
     pub(crate) input: Arc<str>,
     pub(crate) trace: TraceContext,
@@ -42,6 +44,7 @@ impl State {
             space: new.space,
             function_id: target.function_id,
             version: target.version,
+            release: new.release,
             name: new.name,
             durable: target.durable,
             status: Status::Running,

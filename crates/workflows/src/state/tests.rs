@@ -52,6 +52,7 @@ fn update(id: &str, kind: &str, action: &str) -> Value {
 impl Machine {
     fn new() -> Self {
         let new = NewExecution {
+            release: None,
             space: "shop".parse().unwrap(),
             target: target(),
             name: None,

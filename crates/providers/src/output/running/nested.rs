@@ -146,6 +146,14 @@ impl RunningInvocations {
         let chains = calls.iter().map(|call| call.chain.as_deref());
         let shortest = chains.min_by_key(|chain| chain.map_or(0, |chain| chain.hops))?;
         let mut chain = Chain::made_by(shortest, function);
+        // A visitor's call must not follow a check into a release that is not in service.
+        let mut releases = calls
+            .iter()
+            .map(|call| call.chain.as_ref()?.release.as_ref());
+        let first = releases.next().flatten();
+        chain.release = first
+            .filter(|_| releases.all(|other| other == first))
+            .cloned();
         chain.caller_deadline = Some(Deadline::at(deadline.into_std()));
         chain.caller = Some(Arc::new(Candidates {
             running: Arc::downgrade(self),

@@ -1,0 +1,86 @@
+//! What running workflows keep of earlier releases, and the deletion of functions that nothing needs any more.
+
+use std::collections::BTreeSet;
+
+use protocol::application::Application;
+use protocol::workflow::release_prefix;
+use protocol::{ApplicationName, Function, Space};
+
+use super::plan::Owners;
+use crate::{Catalog, Error};
+
+/// The most versions that an application lists for its workflows, so that its record stays within 1 MiB. The calls of workflows of
+/// still older releases go to the release in service.
+const HELD_VERSIONS_MAX: usize = 6000;
+
+impl Catalog {
+    /// The applications that have functions of earlier releases, by this node's registry.
+    pub fn applications_with_retained(&self) -> Vec<(Space, ApplicationName)> {
+        let registry = self.registry.load();
+        let all = registry
+            .table::<Application>()
+            .iter()
+            .map(|stored| &stored.record);
+        let retaining = all.filter(|it| !it.retained.is_empty() && it.claim.is_none());
+        retaining
+            .map(|it| (it.space.clone(), it.name.clone()))
+            .collect()
+    }
+
+    /// Deletes one function of an earlier release, if nothing needs it any more.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn delete_retained(
+        &self,
+        space: &Space,
+        name: &ApplicationName,
+    ) -> Result<(), Error> {
+        let owners = Owners::read(self, (space, name), false).await?;
+        let application = &owners.application;
+        let held = self.held_releases(application).await?;
+        for id in application
+            .retained
+            .iter()
+            .filter(|_| application.claim.is_none())
+        {
+            let (staged, staging) = self.stage();
+            if is_held(application, &held, id.as_str())
+                || staged
+                    .remove::<Function>(space.as_str(), id.as_str())
+                    .await
+                    .is_err()
+            {
+                continue;
+            }
+            let (mut next, mut change) =
+                (application.clone(), self.bounded(staging.transaction())?);
+            next.retained.remove(id);
+            owners.store(&next, &mut change);
+            return self.commit(change).await.map(drop);
+        }
+        Ok(())
+    }
+
+    /// The releases with which running workflows began.
+    pub(super) async fn held_releases(
+        &self,
+        application: &Application,
+    ) -> Result<BTreeSet<u64>, Error> {
+        let (mut held, mut count) = (BTreeSet::new(), 0);
+        for (number, versions) in application.releases.iter().rev() {
+            let prefix = release_prefix(&application.release_id(*number));
+            if count < HELD_VERSIONS_MAX && self.has_workflows(&prefix).await? {
+                held.insert(*number);
+                count += versions.len();
+            }
+        }
+        Ok(held)
+    }
+}
+
+/// Whether a workflow of one of these releases may still call a function.
+pub(super) fn is_held(application: &Application, held: &BTreeSet<u64>, id: &str) -> bool {
+    held.iter()
+        .any(|number| application.version_in(*number, id).is_some())
+}

@@ -1,0 +1,172 @@
+//! What the records of functions are to their applications, and in which release a call stays. See docs/adr/0076.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use protocol::application::{Application, LIVE_ALIAS, ReleaseId};
+use protocol::version::Target;
+use protocol::{Alias, AliasName, Function, FunctionId, Space, Version};
+
+use super::{Registered, Registry};
+use crate::Versioned;
+
+/// What a record of a function is to its application.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// It has no application, or is a version that was published by hand.
+    Standalone,
+    /// Its release has not switched yet.
+    Candidate,
+    /// It is the current record, or a version that the release in service or an alias names.
+    Live,
+    /// It is a version of an earlier release.
+    Superseded,
+}
+
+impl Role {
+    /// Whether its instances count towards the `scaling.max` that the releases of a function share.
+    pub fn shares_max(self) -> bool {
+        matches!(self, Self::Live | Self::Superseded)
+    }
+}
+
+impl Registry {
+    /// The application that a function belongs to.
+    pub fn application_of(&self, space: &Space, id: &FunctionId) -> Option<&Application> {
+        let owners = self
+            .table::<Application>()
+            .naming(space.as_str(), id.as_str());
+        owners.first().map(|stored| &*stored.record)
+    }
+
+    /// The record that a call runs. One without a version shares the instances of the version in service, if the records are equal.
+    pub fn callee(
+        &self,
+        space: &Space,
+        id: &FunctionId,
+        version: Option<Version>,
+    ) -> Option<&Arc<Registered>> {
+        let same = || {
+            self.versions
+                .get(space.as_str(), id.as_str())?
+                .same_as_current
+        };
+        self.at(space, id, version.or_else(same))
+    }
+
+    /// The current record and the versions of a function.
+    pub fn records_of(
+        &self,
+        function: &Function,
+    ) -> impl Iterator<Item = &Arc<Registered>> + use<'_> {
+        let (space, id) = (&function.space, &function.function_id);
+        let versions = self.versions_of(space, id).into_iter();
+        let versions = versions.flat_map(|of_function| of_function.versions.values());
+        self.function(space, id).into_iter().chain(versions)
+    }
+
+    /// What a record is to its application.
+    pub fn role(&self, registered: &Registered) -> Role {
+        let function = &registered.function;
+        let (space, id) = (&function.space, &function.function_id);
+        let Some(application) = self.application_of(space, id) else {
+            return Role::Standalone;
+        };
+        let (version, published_by) = match (function.version, registered.release) {
+            (None, _) => return Role::Live,
+            (Some(_), None) => return Role::Standalone,
+            (Some(version), Some(release)) => (version, release),
+        };
+        let is_checked = |number| {
+            number == published_by || application.version_in(number, id.as_str()) == Some(version)
+        };
+        let is_named = || {
+            let mut aliases = self
+                .versions_of(space, id)
+                .into_iter()
+                .flat_map(|it| it.aliases.values());
+            aliases.any(|alias| alias.record.versions().any(|named| named == version))
+        };
+        if application.functions.get(id) == Some(&version) {
+            Role::Live
+        } else if application.checking().is_some_and(is_checked) {
+            Role::Candidate
+        } else if is_named() || function.scaling().min > 0 {
+            Role::Live
+        } else {
+            Role::Superseded
+        }
+    }
+
+    /// The release whose code a version is. Of several it is the `inherited` one, else the one in service, else the newest.
+    pub fn release_running(
+        &self,
+        space: &Space,
+        id: &FunctionId,
+        version: Option<Version>,
+        inherited: Option<ReleaseId>,
+    ) -> Option<ReleaseId> {
+        let (version, application) = (version?, self.application_of(space, id)?);
+        let inherited =
+            inherited.filter(|it| it.space == *space && it.application == application.name);
+        let preferred = [inherited.map(|release| release.number), application.live];
+        let mut numbers = preferred
+            .into_iter()
+            .flatten()
+            .chain(application.releases.keys().rev().copied());
+        let number =
+            numbers.find(|number| application.version_in(*number, id.as_str()) == Some(version))?;
+        Some(application.release_id(number))
+    }
+
+    /// The version that a release has of a function, if that still exists.
+    pub fn version_in(
+        &self,
+        release: &ReleaseId,
+        space: &Space,
+        id: &FunctionId,
+    ) -> Option<Version> {
+        let application = self.owner_of(release).filter(|_| release.space == *space)?;
+        let version = application.version_in(release.number, id.as_str())?;
+        self.version(space, id, version).map(|_| version)
+    }
+
+    /// Whether a release is under way, and has not switched.
+    pub fn is_checking(&self, release: &ReleaseId) -> bool {
+        self.owner_of(release).and_then(Application::checking) == Some(release.number)
+    }
+
+    fn owner_of(&self, release: &ReleaseId) -> Option<&Application> {
+        let (space, name) = (release.space.as_str(), release.application.as_str());
+        Some(&self.table::<Application>().get(space, name)?.record)
+    }
+}
+
+/// The version of a release that gets all calls of the alias `live`, if the current record differs only in `scaling.min`.
+pub(super) fn same_as_current(
+    current: &Function,
+    versions: &BTreeMap<Version, Arc<Registered>>,
+    aliases: &BTreeMap<AliasName, Versioned<Alias>>,
+) -> Option<Version> {
+    let target = aliases.get(LIVE_ALIAS)?.record.target.as_ref()?;
+    let live = versions.get(&target.version)?;
+    let comparable = |function: &Function| {
+        let mut copy = Function {
+            version: None,
+            ..function.clone()
+        };
+        let scaling = copy.scaling.get_or_insert_default();
+        // Its default follows `min`.
+        (scaling.min, scaling.max) = (
+            None,
+            scaling
+                .max
+                .filter(|max| *max != function.scaling().min.max(10)),
+        );
+        copy
+    };
+    let is_same = live.release.is_some()
+        && *target == Target::all_to(target.version)
+        && comparable(current) == comparable(&live.function);
+    is_same.then_some(target.version)
+}

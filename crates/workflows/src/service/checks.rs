@@ -1,0 +1,86 @@
+//! Runs the workflows of a release that is being checked. They pass the queue, where the backlog of the release in service waits.
+//!
+//! Work that is lost here is brought back by the execution's timer, like any other.
+
+use actors::invoker::{Completed, Invoker, Request, StartGate};
+use async_trait::async_trait;
+use futures_util::{StreamExt, stream};
+use protocol::{ExecutionId, Failure, Space};
+use queue::{Delivery, Origin};
+use tokio::sync::{Mutex, mpsc};
+
+use super::{Call, Workflows};
+use crate::{Error, Head};
+
+const WAITING_MAX: usize = 1024;
+const RUNNING_MAX: usize = 256;
+
+/// The deliveries of checks that this node has caused.
+#[derive(Debug)]
+pub(super) struct CheckQueue {
+    sender: mpsc::Sender<Delivery>,
+    receiver: Mutex<mpsc::Receiver<Delivery>>,
+}
+
+impl CheckQueue {
+    pub(super) fn new() -> Self {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        Self {
+            sender,
+            receiver: Mutex::new(receiver),
+        }
+    }
+
+    /// Returns the delivery if there is no room for it.
+    pub(super) fn push(&self, delivery: Delivery) -> Option<Delivery> {
+        let refused = self.sender.try_send(delivery).err();
+        refused.map(mpsc::error::TrySendError::into_inner)
+    }
+}
+
+#[async_trait]
+impl Call for Invoker {
+    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
+        let outcome = self.invoke_job(request, gate).await;
+        outcome.map_err(|failed| failed.failure)
+    }
+}
+
+impl Workflows {
+    /// Does the work of checks. Never returns.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels their invocations.
+    pub async fn run_checks(&self, functions: &dyn Call) {
+        let mut receiver = self.checks.receiver.lock().await;
+        let deliveries = stream::poll_fn(|context| receiver.poll_recv(context));
+        let run = |delivery: Delivery| async move {
+            let Origin::Workflow(id) = delivery.origin else {
+                return;
+            };
+            let delay = (delivery.not_before)
+                .and_then(|due| due.duration_since(support::clock::now()).ok());
+            tokio::time::sleep(delay.unwrap_or_default()).await;
+            if let Err(error) = self.work_on(&delivery, None, id, functions).await {
+                tracing::debug!(execution = %id, %error, "check of a release did not go on, retrying later");
+            }
+        };
+        deliveries.for_each_concurrent(RUNNING_MAX, run).await;
+    }
+
+    /// Whether an execution belongs to a release that is being checked.
+    pub(super) fn is_of_check(&self, head: &Head) -> bool {
+        let is_checking = |release| self.args.registry.load().is_checking(release);
+        head.release.as_ref().is_some_and(is_checking)
+    }
+
+    /// Checks that the store has room for an execution to go on. A check goes on in any case, but for what it calls.
+    pub(super) async fn admit_progress(&self, space: &Space, id: ExecutionId) -> Result<(), Error> {
+        let Err(full) = self.usage.admit_progress(space) else {
+            return Ok(());
+        };
+        let head = self.head(space, id).await;
+        let is_check = head.is_ok_and(|head| head.depth == 0 && self.is_of_check(&head));
+        is_check.then_some(()).ok_or(full)
+    }
+}

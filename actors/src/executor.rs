@@ -12,19 +12,18 @@ use catalog::registry::{Registered, Registry};
 use catalog::snapshot::{Publisher, Reader};
 use config::settings::ExecutorSettings;
 use futures_util::future::BoxFuture;
-use protocol::{Deadline, Failure, Generation, InstanceId, InstanceKey};
-use providers::{
-    Error as ProviderError, FoundInstance, Invoke, LaunchSpec, Launched, Outputs, ProviderEvent,
-};
+use protocol::{Failure, Generation, InstanceId, InstanceKey};
+use providers::{Error as ProviderError, FoundInstance, Invoke, Launched, Outputs, ProviderEvent};
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use support::Backoff;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
-use tracing::Instrument;
 
+mod health_checks;
 mod placement;
+mod start;
 mod state;
 
 pub use crate::instances::{
@@ -32,7 +31,6 @@ pub use crate::instances::{
     journal, pool, pool_checks, runs,
 };
 
-use crate::function_log;
 use crate::instances::THAW_TIMEOUT;
 use crate::log_sweep::LogSweep;
 use crate::remotes::Remotes;
@@ -51,6 +49,8 @@ pub(crate) struct Args {
     pub(crate) generation: Generation,
     pub(crate) settings: ExecutorSettings,
     pub(crate) start_timeout: Duration,
+    /// Until when gossip may not have reported all peers, as this node has just started.
+    pub(crate) joined_by: Option<Instant>,
     pub(crate) launchers: Launchers,
     pub(crate) budget: Budget,
     pub(crate) pool_checks: PoolChecks,
@@ -229,6 +229,7 @@ impl Incarnation {
         let placement = Routes {
             routes: &routes,
             site_reader: &self.args.site_reader,
+            is_joining: self.args.joined_by.is_some_and(|time| now < time),
         };
         match message {
             Message::RegistryChanged(_) => {
@@ -350,6 +351,7 @@ impl Incarnation {
                 found,
                 registered,
             } => self.adopt(kind, found, &registered),
+            Action::CheckHealth(registered, checks) => self.check_health(&registered, checks),
             Action::Freezer { kind, task } => self.run_freezer(kind, task),
         }
     }
@@ -373,65 +375,6 @@ impl Incarnation {
                 }
             }
         });
-    }
-
-    fn start(
-        &self,
-        key: InstanceKey,
-        registered: Arc<Registered>,
-        reservation: budget::Reservation,
-        is_for_min: bool,
-    ) {
-        let actor = self.mailbox.clone();
-        let timeout = registered.function.start_timeout(self.args.start_timeout);
-        let deadline = Deadline::at((Instant::now() + start_limit(timeout)).into_std());
-        let launch = self
-            .args
-            .launchers
-            .get(Kind::of(&registered.function))
-            .cloned();
-        let (space, function) = (
-            registered.function.space.clone(),
-            registered.function.function_id.clone(),
-        );
-        let span = tracing::info_span!("start_instance", %space, %function);
-        let secret_resolver = self.args.secrets.clone();
-        let condition = self.args.site_reader.condition.clone();
-        let (outputs, registry) = (self.args.outputs.clone(), self.args.registry.clone());
-        let task = async move {
-            let result = match launch {
-                Some(launch) => match secret_resolver.open(&registered).await {
-                    Ok(secrets) => {
-                        let spec = LaunchSpec {
-                            function: state::function_of(&registered),
-                            key,
-                            secrets,
-                            deadline,
-                            is_for_min,
-                        };
-                        launch.start(spec).await
-                    }
-                    Err(error) => Err(error),
-                },
-                None => Err(ProviderError::EngineUnavailable {
-                    why: "this node has no provider for the type".into(),
-                }),
-            };
-            match &result {
-                Ok(launched) => {
-                    tracing::info!(%space, %function, instance = %launched.id, phases = ?launched.phases, "instance started");
-                }
-                Err(error) => {
-                    tracing::warn!(%space, %function, %error, "instance did not start");
-                    let record = &registered.function;
-                    function_log::add_failed_start(&outputs, &registry.load(), record, None, error);
-                }
-            }
-            condition.note_start(&registered.function, result.as_ref().err());
-            let result = result.map_err(|error| Failure::from(&error));
-            actor.cast(Message::InstanceStarted(key, Box::new(result), reservation));
-        };
-        self.spawn(task.instrument(span));
     }
 
     fn stop(&self, kind: Kind, id: InstanceId, reservation: Option<budget::Reservation>) {
@@ -479,11 +422,6 @@ impl Incarnation {
             .tracker
             .spawn(self.token.clone().run_until_cancelled_owned(task));
     }
-}
-
-/// How long a start may take: a little less than `start_timeout`, so that invocations that wait for it still learn why it failed.
-fn start_limit(start_timeout: Duration) -> Duration {
-    start_timeout - (start_timeout / 16).min(Duration::from_millis(500))
 }
 
 fn on_listed(

@@ -22,6 +22,7 @@ use providers::Outputs;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
+mod affinity;
 mod attempt;
 mod choose;
 mod decline;
@@ -212,6 +213,8 @@ impl Invoker {
                 Box::pin(self.attempt_nested(&*caller, &registered, invocation, attempt)).await
             } else if registered.function.contract().is_none() {
                 self.call_remote(&registered, invocation, attempt).await
+            } else if affinity::is_sticky(&registered.function, invocation) {
+                Box::pin(self.attempt_sticky(&registered, invocation, attempt)).await
             } else if let Some(checkout) = self.unshared_slot(&registered) {
                 attempt.routed();
                 self.run(checkout, &registered, invocation, attempt).await
@@ -401,6 +404,20 @@ impl Invoker {
         if invocation.request_stream().is_some() {
             request_stream::check_contract(&registered.function)?;
         }
+        // A release calls a worker to learn whether it stays up.
+        if registered.function.worker
+            && !(invocation.trace.chain.as_ref()).is_some_and(|it| it.is_of_release)
+        {
+            let message = format!(
+                "function {} is a worker, which takes no calls",
+                invocation.function_id
+            );
+            return Err(refusal(
+                ErrorCode::InvalidRequest,
+                Component::Gateway,
+                message,
+            ));
+        }
         let limits = registered.function.limits();
         let (bytes, bytes_max) = (invocation.payload.len(), limits.body_bytes);
         if let Some(bytes_max) = bytes_max.filter(|bytes_max| bytes > *bytes_max as usize) {
@@ -421,7 +438,11 @@ impl Invoker {
     /// Takes a free slot on this node.
     fn free_slot(&self, registered: &Registered) -> Option<Checkout> {
         let pools = self.parts.pools.load();
-        pools.get(registered.key)?.pool()?.try_checkout()
+        let pool = pools.get(registered.key)?.pool()?;
+        match registered.function.affinity {
+            Some(_) => pool.try_checkout_any(),
+            None => pool.try_checkout(),
+        }
     }
 
     /// Takes a free slot on this node, unless a peer's may be the better choice.

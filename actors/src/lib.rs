@@ -8,6 +8,7 @@ pub mod executor;
 #[cfg(test)]
 mod fixtures;
 mod function_log;
+mod health;
 pub mod images;
 mod in_flight;
 mod instances;

@@ -78,7 +78,8 @@ impl ScalingReports {
 
 fn instance(status: &InstanceStatus, version: Option<Version>) -> ScalingInstance {
     let state = match status.freeze {
-        _ if !status.is_open => "stopping",
+        _ if status.is_draining => "stopping",
+        _ if status.is_failing => "unhealthy",
         _ if status.busy > 0 => "busy",
         FreezeState::Running | FreezeState::Thawing => "idle",
         FreezeState::Freezing => "freezing",

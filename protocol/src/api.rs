@@ -18,6 +18,7 @@ use crate::version::{Alias, PublishedVersion, Target};
 
 mod addresses;
 mod backups;
+mod capabilities;
 mod drain;
 mod findings;
 mod function_check;
@@ -28,6 +29,7 @@ mod scaling;
 
 pub use addresses::{ClusterAddresses, NodeAddresses};
 pub use backups::{BackupReport, BackupSchedule, BackupStatus};
+pub use capabilities::Capabilities;
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};
 pub use function_check::{CheckFunction, FunctionChecked};

@@ -64,11 +64,17 @@ pub enum Feature {
     ReleaseVersions,
     /// A managed etcd takes the transactions of large releases.
     LargeReleases,
+    /// A function has a path at which its instances are checked.
+    Health,
+    /// Visitors stay with an instance of a function.
+    Affinity,
+    /// A function is a program without a port.
+    Workers,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 33] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -99,6 +105,9 @@ impl Feature {
         Self::StopTimeout,
         Self::ReleaseVersions,
         Self::LargeReleases,
+        Self::Health,
+        Self::Affinity,
+        Self::Workers,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -134,6 +143,9 @@ impl Feature {
             Self::StopTimeout => "limits.stopTimeoutSeconds",
             Self::ReleaseVersions => "applications.releases",
             Self::LargeReleases => "applications.large",
+            Self::Health => "health",
+            Self::Affinity => "affinity",
+            Self::Workers => "worker",
         }
     }
 

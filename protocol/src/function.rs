@@ -16,6 +16,7 @@ use crate::version::Version;
 mod attached_delivery;
 mod aws;
 mod cloud;
+mod command;
 mod delivery;
 mod durable;
 mod event_format;
@@ -28,6 +29,7 @@ mod placement;
 mod sandbox;
 mod scaling;
 mod schema;
+mod server;
 mod server_defaults;
 mod user;
 mod variables;
@@ -49,6 +51,7 @@ pub use parse::Invalid;
 pub(crate) use parse::{check_delivery, check_retry_on};
 pub use sandbox::{Sandbox, SandboxSpec};
 pub use scaling::{Scaling, ScalingSpec};
+pub use server::Affinity;
 pub use user::LAMBDA_USER;
 pub use variables::{
     ENDPOINT_PREFIX, LAMBDA_VARIABLES, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE,
@@ -89,6 +92,18 @@ pub struct Function {
     /// Set if each call starts a workflow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durable: Option<DurableSpec>,
+    /// Whether it is a program that always runs, needs no port and takes no calls.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub worker: bool,
+    /// The path at which an instance must answer `GET` with 2xx, before its first call and all its life.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<String>,
+    /// The `Host` of these requests; that of one of its domains when absent. A release sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_host: Option<String>,
+    /// How the visitors of its domains stay with an instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<Affinity>,
     /// Names and values that the owner attaches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<BTreeMap<String, String>>,
@@ -246,6 +261,9 @@ impl Record for Function {
             .chain(self.durable.map(|_| Feature::Workflows))
             .chain(self.own_start_timeout().map(|_| Feature::StartTimeout))
             .chain(self.stop_timeout().map(|_| Feature::StopTimeout))
+            .chain(self.health.as_ref().map(|_| Feature::Health))
+            .chain(self.affinity.map(|_| Feature::Affinity))
+            .chain(self.worker.then_some(Feature::Workers))
             .chain(self.attached_features())
             .collect()
     }
@@ -380,6 +398,9 @@ impl Function {
         }
         if let Some(user) = self.user() {
             shape["user"] = user.into();
+        }
+        if self.worker {
+            shape["worker"] = true.into();
         }
         if self.is_durable() {
             shape["durable"] = true.into();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use catalog::Reader;
 use catalog::registry::Registered;
-use protocol::InstanceKey;
+use protocol::{Function, InstanceKey};
 
 use super::Message;
 use super::state::InstancePlacement;
@@ -18,6 +18,8 @@ use crate::tasks::Mailbox;
 pub(super) struct Routes<'a> {
     pub(super) routes: &'a RouteTable,
     pub(super) site_reader: &'a SiteReader,
+    /// Whether gossip may not have reported all peers yet.
+    pub(super) is_joining: bool,
 }
 
 impl InstancePlacement for Routes<'_> {
@@ -44,6 +46,21 @@ impl InstancePlacement for Routes<'_> {
 
     fn is_drained(&self) -> bool {
         self.site_reader.condition.is_drained()
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.site_reader.condition.is_leaving()
+    }
+
+    fn has_healthy_peer(&self, key: InstanceKey) -> bool {
+        let usable = self.routes.peers.values().filter(|route| route.is_usable());
+        let mut hints = usable.flat_map(|route| &route.state.hints);
+        hints.any(|hint| hint.key == key && hint.instances > hint.failing)
+    }
+
+    fn may_have_copy(&self, worker: &Function) -> bool {
+        let (key, peers) = (worker.copies_key(), &self.routes.peers);
+        self.is_joining || peers.values().any(|route| route.slots(key).is_some())
     }
 
     fn keys_waiting_on_peers(&self) -> BTreeSet<InstanceKey> {

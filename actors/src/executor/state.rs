@@ -13,26 +13,29 @@ use crate::calls::FunctionKey;
 use crate::instances::budget::{Budget, Reservation};
 use crate::instances::history::{History, Step};
 use crate::instances::journal::Journal;
-use crate::instances::pool::Pool;
+use crate::instances::pool::{HealthCheck, Pool};
 use crate::instances::pool_checks::PoolChecks;
 use crate::instances::runs::Runs;
 use crate::instances::{Kind, PoolKind, Pools};
-use crate::router::plan::Plan;
 
 mod active;
 mod adoption;
 mod demand;
 mod evict;
 mod freeze;
+mod health;
 mod known;
+mod peers;
 mod releases;
 mod scale;
 mod share;
 mod spread;
+mod workers;
 
 use demand::{MemoryUse, PoolDemand};
 pub(super) use freeze::FreezerTask;
 use known::KnownFunctions;
+pub(super) use peers::InstancePlacement;
 
 /// An action for the actor to execute.
 #[derive(Debug)]
@@ -57,6 +60,8 @@ pub(super) enum Action {
         found: FoundInstance,
         registered: Arc<Registered>,
     },
+    /// Send health checks to instances of a record.
+    CheckHealth(Arc<Registered>, Vec<HealthCheck>),
     /// Freeze or thaw an instance, or take memory back from it.
     Freezer { kind: Kind, task: FreezerTask },
     /// Delete what is kept of a function that is gone; with `keeps_logs`, not its logs and calls on the disk.
@@ -72,30 +77,6 @@ pub(super) struct Dependencies {
     pub(super) budget: Budget,
     pub(super) pool_checks: PoolChecks,
     pub(super) journal: Journal,
-}
-
-/// Where instances of a function should be kept, as the route table sees it.
-pub(super) trait InstancePlacement {
-    /// Instances that peers have or start.
-    fn instances(&self, key: InstanceKey) -> u32;
-    /// What this node should do about a pool, for which it adopts so many instances.
-    fn plan(&self, registered: &Registered, pool: &PoolKind, adopting: u32) -> Plan;
-    /// Whether this node has the labels of the function's `placement`.
-    fn allows(&self, _registered: &Registered) -> bool {
-        true
-    }
-    /// Whether an admin has drained this node. Only calls that wait already get instances then.
-    fn is_drained(&self) -> bool {
-        false
-    }
-    /// The keys for which calls wait on a peer that has no instance of them, and starts none.
-    fn keys_waiting_on_peers(&self) -> BTreeSet<InstanceKey> {
-        BTreeSet::new()
-    }
-    /// The keys of peers that leave, or that lack processor time while this node has some.
-    fn keys_of_peers_in_need(&self) -> BTreeSet<InstanceKey> {
-        BTreeSet::new()
-    }
 }
 
 #[derive(Debug)]
@@ -142,6 +123,8 @@ struct PoolEntry {
     /// When an instance was last lost. Instances for `min` are restarted only after a pause, so that one that dies at once is not
     /// restarted in a tight loop.
     lost_at: Option<Instant>,
+    /// How many copies of a worker, or unhealthy instances, were lost shortly after each other. The pause grows with them.
+    losses: u32,
     /// Whether an instance starts without waiting for an invocation, since the function's earlier record had one here.
     starts_ahead: bool,
     retirement: releases::Retirement,
@@ -323,6 +306,7 @@ impl State {
             pool.clear_check_request();
         }
         self.activate(key);
+        self.apply_health(key, now, placement);
         let mut actions = self.stop_drained(key, now);
         actions.extend(self.scale(key, now, placement));
         actions
@@ -461,6 +445,9 @@ impl State {
                 None => continue,
             }
             actions.extend(self.retire(key, now));
+            self.apply_health(key, now, placement);
+            actions.extend(self.begin_health_checks(key, now));
+            self.stop_displaced(key, placement);
             self.plan(key);
             self.spread(key, now, placement);
             actions.extend(self.stop_idle(key, now, placement));
@@ -497,7 +484,7 @@ impl State {
                 Some(id),
                 "the instance died, or something else removed it",
             );
-            entry.lost_at = Some(now);
+            entry.note_loss(now, entry.registered.function.worker);
             Some((*key, reservation))
         });
         let Some((key, reservation)) = removed else {

@@ -40,6 +40,8 @@ pub struct Reservation {
     memory_mb: u64,
     /// The part of the instance's memory limit that was given back while it is frozen.
     returned_mb: u64,
+    /// Counts the instance for its pool until it is gone; see [`super::Pool::copies`].
+    pub(super) copy: Option<Arc<()>>,
 }
 
 impl Budget {
@@ -106,6 +108,7 @@ impl Budget {
                 shared: Arc::clone(&self.shared),
                 memory_mb,
                 returned_mb: 0,
+                copy: None,
             }
         })
     }
@@ -119,6 +122,7 @@ impl Budget {
             shared: Arc::clone(&self.shared),
             memory_mb: memory_mb.into(),
             returned_mb: 0,
+            copy: None,
         }
     }
 

@@ -18,14 +18,18 @@ use super::journal::{Entry, Journal};
 use super::pool_checks::PoolChecks;
 use crate::outlier::CallStats;
 
+mod affinity;
 mod checkout;
 mod freeze;
+mod health;
 mod status;
 
 pub use checkout::Checkout;
 use checkout::OnDrop;
 use freeze::Frozen;
 pub(crate) use freeze::{FreezeState, THAW_TIMEOUT, Transition};
+use health::Health;
+pub(crate) use health::HealthCheck;
 pub(crate) use status::InstanceStatus;
 pub use status::PoolStatus;
 
@@ -43,6 +47,8 @@ pub struct Pool {
     /// Whether peers had instances too at the last sweep.
     is_spread: AtomicBool,
     stats: CallStats,
+    /// Each reservation of a worker has a clone.
+    copies: Arc<()>,
     slots: Mutex<Slots>,
 }
 
@@ -50,6 +56,8 @@ pub struct Pool {
 struct Slots {
     instances: Vec<PooledInstance>,
     waiters: VecDeque<Waiter>,
+    /// Visitors that wait for a slot of their own instance. They are woken when any slot is returned.
+    sticky_waiters: Vec<oneshot::Sender<()>>,
     is_closed: bool,
     /// Why the last start failed; `None` after one that succeeded.
     start_failure: Option<Failure>,
@@ -78,6 +86,7 @@ struct PooledInstance {
     /// Set from the decision to freeze it until it is known to run again.
     frozen: Option<Frozen>,
     freeze_failed_at: Option<Instant>,
+    health: Health,
     /// Why it drains, unless a call failed on it or its pool was closed.
     stop_reason: Option<&'static str>,
 }
@@ -86,6 +95,8 @@ struct PooledInstance {
 enum PooledInstanceState {
     /// Takes work.
     Open,
+    /// Has taken no work since this time, because it fails its health check and another instance passes it.
+    Suspended(Instant),
     /// Takes no more work: its state is unknown, or the executor drains it.
     Draining,
 }
@@ -147,6 +158,7 @@ impl Pool {
             is_check_requested: AtomicBool::new(false),
             is_spread: AtomicBool::new(false),
             stats: CallStats::default(),
+            copies: Arc::default(),
             slots: Mutex::default(),
         })
     }
@@ -304,6 +316,7 @@ impl Pool {
             reservation,
             frozen: None,
             freeze_failed_at: None,
+            health: Health::new(start_phases.is_some()),
             stop_reason: None,
         });
         self.grant(&mut slots, start_phases.as_ref());
@@ -485,6 +498,7 @@ impl Pool {
             if !slots.waiters.is_empty() {
                 self.grant(&mut slots, None);
             }
+            slots.sticky_waiters.clear();
             is_draining
         };
         if needs_executor {

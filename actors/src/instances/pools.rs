@@ -99,7 +99,7 @@ impl PoolKind {
 
     pub(crate) fn is_empty(&self) -> bool {
         match self {
-            Self::Pool(pool) => pool.status().up == 0,
+            Self::Pool(pool) => pool.status().up == 0 && pool.copies() == 0,
             Self::Runs(runs) => runs.running() == 0,
         }
     }

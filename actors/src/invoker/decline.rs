@@ -27,6 +27,7 @@ impl Invoker {
                 < registered.function.scaling().max
         };
         routes.is_gossip_slow()
+            && registered.function.affinity.is_none()
             && attempt.declined_by.len() < DECLINES_MAX
             && !attempt.declined_by.contains(peer)
             && (routes.peers.values()).any(|route| !route.state.processors.is_saturated)

@@ -12,6 +12,7 @@ use providers::{Error as ProviderError, LaunchSpec};
 use tokio::time::{Duration, Instant};
 use tracing::Instrument;
 
+use super::affinity::is_sticky;
 use super::request_stream::is_upload;
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, transient_failure};
 use crate::function_log;
@@ -109,6 +110,14 @@ impl Invoker {
         let (start, is_visit) = (checkout.start(), invocation.is_visit());
         match result {
             Ok(mut reply) => {
+                if is_sticky(&registered.function, invocation) {
+                    self.set_cookie(
+                        &registered.function,
+                        invocation,
+                        checkout.instance_id(),
+                        &mut reply,
+                    );
+                }
                 match reply.body {
                     Body::Whole(_) => checkout.finish(true),
                     // The slot is in use until the stream ends or is dropped.

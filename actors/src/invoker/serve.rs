@@ -13,6 +13,7 @@ use protocol::{Component, Deadline, ErrorCode, Failure, Hop, Invocation, Reply, 
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use super::affinity::is_sticky;
 use super::{Attempt, AttemptOutcome, Detach, Invoker, Job, Mode, choose, refusal};
 use crate::instances::PoolKind;
 use crate::router::pick::{Choice, Local, PickRequest, pick};
@@ -163,7 +164,12 @@ impl Invoker {
     ) -> Result<(Reply, StartKind), Failure> {
         loop {
             let invocation = &mut invocation;
-            let step = match self.free_slot(registered) {
+            let sticky = if is_sticky(&registered.function, invocation) {
+                Box::pin(self.sticky_slot(registered, invocation)).await
+            } else {
+                None
+            };
+            let step = match sticky.or_else(|| self.free_slot(registered)) {
                 Some(checkout) => self.run(checkout, registered, invocation, attempt).await,
                 None => match self
                     .open_pool(registered, invocation.deadline, attempt)

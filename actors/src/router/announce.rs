@@ -1,5 +1,6 @@
 //! Publishes this node's state to gossip.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -121,13 +122,31 @@ impl Announcer {
                 free_slots: status.free_slots,
                 instances: status.open,
                 frozen: status.frozen,
+                failing: status.failing,
                 starting: status.starting,
                 busy: if tells_calls { status.calls() } else { 0 },
             })
         });
         let mut hints: Vec<Hint> = hints.collect();
         hints.sort_by_key(|hint| (hint.busy == 0, std::cmp::Reverse(hint.free_slots), hint.key));
+        hints.splice(..0, worker_copies(&pools));
         hints.truncate(self.hints_max);
         hints
     }
+}
+
+/// The copies of each worker, from their start to the end of their stop, as instances that take no work yet.
+fn worker_copies(pools: &Pools) -> Vec<Hint> {
+    let mut copies = BTreeMap::new();
+    for (_, pool, registered) in pools.active().filter(|(.., it)| it.function.worker) {
+        let count: &mut u32 = copies.entry(registered.function.copies_key()).or_default();
+        *count += pool.pool().map_or(0, |pool| pool.copies());
+    }
+    let running = copies.into_iter().filter(|(_, count)| *count > 0);
+    running
+        .map(|(key, starting)| Hint {
+            starting,
+            ..Hint::new(key, 0, 0)
+        })
+        .collect()
 }

@@ -200,6 +200,7 @@ impl Startup {
                 generation: parts.generation,
                 settings: settings.executor.clone(),
                 start_timeout: settings.node.start_timeout,
+                joined_by: self.joined_by(),
                 launchers: parts.launchers.clone(),
                 budget: self.budget.clone(),
                 pool_checks: PoolChecks::default(),
@@ -346,11 +347,17 @@ impl Startup {
             in_flight: self.in_flight.clone(),
             outputs: parts.outputs.clone(),
             is_draining: Arc::clone(self.actor_table.draining()),
-            joined_by: (settings.discovers_peers() || !settings.cluster.seeds.is_empty())
-                .then(|| Instant::now() + JOIN_TIMEOUT),
+            joined_by: self.joined_by(),
             propagate: parts.propagate.clone(),
             tasks: TaskTracker::new(),
         })
+    }
+
+    /// Until when gossip may not have reported all peers; `None` if the node looks for none.
+    fn joined_by(&self) -> Option<Instant> {
+        let settings = &self.parts.settings;
+        (settings.discovers_peers() || !settings.cluster.seeds.is_empty())
+            .then(|| Instant::now() + JOIN_TIMEOUT)
     }
 
     fn catalog(&self, images: &Images) -> Catalog {

@@ -12,6 +12,7 @@ mod backup;
 mod build;
 mod bulk;
 mod calls;
+mod capabilities;
 mod certificate;
 mod cluster;
 mod command;

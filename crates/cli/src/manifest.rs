@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use protocol::application::VersionCheck;
-use protocol::function::{DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec};
+use protocol::function::{
+    Affinity, DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec,
+};
 use protocol::json::fields;
 use protocol::{ApplicationName, DomainName, Function, FunctionId, RateSpec, SecretUse, Space};
 use serde::Deserialize;
@@ -18,6 +20,7 @@ use crate::failure::Failure;
 mod application;
 mod document;
 pub(crate) mod schema;
+mod server;
 
 pub(crate) use self::application::Application;
 
@@ -25,8 +28,10 @@ pub(crate) use self::application::Application;
 pub(crate) const FILE: &str = "hearth.toml";
 
 /// The fields that only the functions of an application have.
-const APPLICATION_FIELDS: [&str; 7] = [
+const APPLICATION_FIELDS: [&str; 9] = [
     "dir",
+    "worker",
+    "affinity",
     "domains",
     "authorizer",
     "routes",
@@ -66,6 +71,8 @@ pub(crate) struct Manifest {
     application: Option<ApplicationName>,
     file: File,
     locator: Locator,
+    /// Whether the nodes check `health` all the life of an instance. Those of earlier versions refuse the field.
+    pub(crate) has_health_field: bool,
 }
 
 /// The file of a single function, or a table below `functions`.
@@ -77,6 +84,7 @@ struct File {
     durable: Option<Value>,
     port: Option<u16>,
     payload: Option<Value>,
+    command: Option<Vec<String>>,
     health: Option<String>,
     trial: Option<bool>,
     #[serde(default)]
@@ -94,6 +102,9 @@ struct File {
     #[serde(default)]
     metadata: BTreeMap<String, String>,
     dir: Option<String>,
+    #[serde(default)]
+    worker: bool,
+    affinity: Option<Affinity>,
     #[serde(default)]
     domains: Vec<DomainName>,
     authorizer: Option<FunctionId>,
@@ -173,6 +184,14 @@ impl Project {
         Self::parse(&dir, shown, &text, environment)
     }
 
+    /// Its functions.
+    pub(crate) fn functions_mut(&mut self) -> &mut [Manifest] {
+        match self {
+            Self::Function(manifest) => std::slice::from_mut(manifest),
+            Self::Application(application) => &mut application.functions,
+        }
+    }
+
     /// Like [`Project::read`], with the text of the file and its name in messages.
     pub(crate) fn parse(
         dir: &Path,
@@ -207,6 +226,7 @@ impl Project {
             application: None,
             file,
             locator,
+            has_health_field: true,
         };
         manifest.check()?;
         Ok(Self::Function(Box::new(manifest)))
@@ -264,6 +284,14 @@ impl Manifest {
         if file.release.first().is_some_and(String::is_empty) {
             return Err(self.wrong("release[0] is empty, expected a program"));
         }
+        if file
+            .command
+            .as_ref()
+            .is_some_and(|words| words.first().is_none_or(String::is_empty))
+        {
+            return Err(self.wrong("command is empty, expected a program and its arguments"));
+        }
+        self.check_callers()?;
         let Some(path) = &file.health else {
             return Ok(());
         };
@@ -370,6 +398,9 @@ impl Manifest {
                 if let Some(port) = file.port {
                     provider.insert("port".to_owned(), json!(port));
                 }
+                if let Some(command) = &file.command {
+                    provider.insert("command".to_owned(), json!(command));
+                }
                 "container"
             }
             Runs::Process(build) => {
@@ -410,6 +441,7 @@ impl Manifest {
         if let Some(durable) = file.durable.as_ref().filter(|_| file.is_durable()) {
             record.insert("durable".to_owned(), durable.clone());
         }
+        self.add_server_fields(&mut record);
         let sections = [
             ("limits", &file.limits),
             ("scaling", &file.scaling),

@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use protocol::{Function, FunctionId, Space};
+use protocol::{Feature, Function, FunctionId, Space};
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use self::trial::Trial;
 use crate::api::{Api, Call, is_loopback};
 use crate::build::{self, ImageOptions, Source};
+use crate::capabilities;
 use crate::console::Console;
 use crate::engine::Engine;
 use crate::failure::{Exit, Failure};
@@ -109,7 +110,15 @@ pub(crate) async fn run(
     args: &UpArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let manifest = match Project::read(&args.source.dir, args.environment.as_deref(), console)? {
+    let mut project = Project::read(&args.source.dir, args.environment.as_deref(), console)?;
+    let functions = project.functions_mut();
+    if functions.iter().any(Manifest::has_health) {
+        let features = capabilities::read(options).await?.features;
+        for function in functions {
+            function.has_health_field = features.iter().any(|name| name == Feature::Health.name());
+        }
+    }
+    let manifest = match project {
         Project::Function(manifest) => manifest,
         Project::Application(read) => {
             return Box::pin(application::run(options, args, &read, console)).await;

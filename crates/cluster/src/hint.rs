@@ -13,6 +13,8 @@ pub struct Hint {
     pub instances: u32,
     /// How many of the instances are frozen. Their slots count as free.
     pub frozen: u32,
+    /// How many of the instances fail their health check, and take work only because none passes it.
+    pub failing: u32,
     /// Instances that are starting.
     pub starting: u32,
     /// Calls that run or wait. It changes often, so it is 0 unless calls wait, or the node is saturated or leaves.
@@ -27,6 +29,7 @@ impl Hint {
             free_slots: bucket(free_slots),
             instances,
             frozen: 0,
+            failing: 0,
             starting: 0,
             busy: 0,
         }

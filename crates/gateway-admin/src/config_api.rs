@@ -28,6 +28,7 @@ mod attention;
 mod audit;
 mod backup;
 mod blobs;
+mod capabilities;
 mod certificates;
 mod cors;
 mod dead_letter_search;
@@ -72,6 +73,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(health::ready))
         .routes(routes!(addresses::own))
         .routes(routes!(addresses::all))
+        .routes(routes!(capabilities::read))
         .routes(routes!(view::cluster))
         .routes(routes!(drain::drain, drain::undrain))
         .routes(routes!(view::metrics))

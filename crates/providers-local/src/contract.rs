@@ -6,6 +6,7 @@ pub(crate) mod lambda;
 pub(crate) mod ready;
 pub(crate) mod stdio;
 mod stop_notice;
+pub(crate) mod worker;
 
 pub(crate) use exit::InstanceExit;
 pub(crate) use http::HttpInstance;

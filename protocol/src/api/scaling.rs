@@ -74,7 +74,7 @@ pub struct ScalingInstance {
     /// The published version; absent for the record that can still be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// `busy`, `idle`, `freezing`, `frozen` or `stopping`.
+    /// `busy`, `idle`, `freezing`, `frozen`, `unhealthy` or `stopping`.
     pub state: String,
     /// Milliseconds since its last invocation ended; 0 while it is busy.
     pub idle_ms: u64,

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use super::{ApplicationSpec, FunctionSpec, LIVE_ALIAS, ReleasedFunction, VersionCheck};
 use crate::domain::Domain;
-use crate::function::{Contract, Function, Provider};
+use crate::function::Function;
 use crate::id::{AliasName, FunctionId, Space};
 use crate::invocation::Call;
 use crate::record::Record;
@@ -75,6 +75,22 @@ impl FunctionSpec {
             .map_err(|why| ("function", why.to_string()))?;
         record.fill_hops_max(None);
         record.default_freeze();
+        if let (Some(_), Some(domain)) = (&record.health, self.domains.first()) {
+            record
+                .health_host
+                .get_or_insert_with(|| domain.host().to_owned());
+        }
+        let callers = [
+            ("domains", self.domains.len()),
+            ("subscriptions", self.subscriptions.len()),
+            ("schedules", self.schedules.len()),
+        ];
+        if let Some((field, _)) = callers
+            .into_iter()
+            .find(|(_, count)| record.worker && *count > 0)
+        {
+            return Err((field, "expected none: a worker takes no calls".to_owned()));
+        }
         if let Some(VersionCheck::Health(path) | VersionCheck::Responds(path)) = &self.check {
             let call = Call {
                 target: path.clone(),
@@ -129,42 +145,22 @@ impl FunctionSpec {
 }
 
 impl ReleasedFunction {
-    /// The record that runs the release command once; `None` without a command, or if the function cannot run one. The command
-    /// replaces the entry point of an image, which could ignore its arguments and start the server.
+    /// The record that runs the release command once; `None` without a command, or if the function cannot run one.
     pub fn command_record(&self) -> Option<Function> {
         if self.command.is_empty() {
             return None;
         }
-        let mut record = Function {
-            scaling: None,
-            delivery: None,
-            event_format: None,
-            durable: None,
-            ..self.record.clone()
-        };
-        match &mut record.provider {
-            Provider::Container(container) if container.package.is_none() => {
-                container.entrypoint.clone_from(&self.command);
-                container.command.clear();
-                container.port = None;
-                container.contract = Some(Contract::Stdio);
-            }
-            Provider::Process(process) => {
-                process.command.clone_from(&self.command);
-                process.contract = Some(Contract::Stdio);
-            }
-            _ => return None,
-        }
-        let limits = record.limits.get_or_insert_default();
-        limits.timeout_ms = Some(COMMAND_TIMEOUT_MS);
-        limits.concurrency = None;
+        let mut record = self.record.with_command(&self.command)?;
+        record.limits.get_or_insert_default().timeout_ms = Some(COMMAND_TIMEOUT_MS);
         Some(record)
     }
 
     /// The function's current record. It has no `scaling.min`, since the version in service keeps those instances.
     pub fn current_record(&self) -> Function {
         let mut record = self.record.clone();
-        if let Some(scaling) = &mut record.scaling {
+        if record.worker {
+            record.scaling.get_or_insert_default().min = Some(0);
+        } else if let Some(scaling) = &mut record.scaling {
             scaling.min = None;
         }
         record

@@ -72,6 +72,9 @@ pub struct ApplicationClaim {
     /// The functions to delete: those that the release created, and after its switch those that it no longer names.
     #[serde(default)]
     pub leftovers: BTreeSet<FunctionId>,
+    /// Whether the release has come to its workers. One that must run alone stops for its successor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starts_workers: bool,
 }
 
 /// Names a release.

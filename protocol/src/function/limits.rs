@@ -12,6 +12,9 @@ use crate::quota::RateSpec;
 /// With a shorter timeout, the function may run on while its answer is lost.
 const AWS_LAMBDA_TIMEOUT_MS: u32 = 900_000;
 
+/// How long a server that listens may take to pass its first health check, unless its function has a start timeout.
+const HEALTH_WARM_UP: Duration = Duration::from_secs(60);
+
 /// `limits` as they were set; each absent field has its default.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -108,7 +111,13 @@ impl Function {
 
     /// How long an instance may take until it gets calls, on a node with this `node.start_timeout`.
     pub fn start_timeout(&self, of_node: Duration) -> Duration {
-        self.own_start_timeout().unwrap_or(of_node)
+        let warm_up = || {
+            self.health
+                .as_ref()
+                .map_or(Duration::ZERO, |_| HEALTH_WARM_UP)
+        };
+        self.own_start_timeout()
+            .unwrap_or_else(|| of_node + warm_up())
     }
 
     /// `limits.stopTimeoutSeconds`, if it is set.

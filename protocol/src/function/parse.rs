@@ -84,6 +84,14 @@ struct Sent {
     #[serde(default, deserialize_with = "super::durable::read")]
     durable: Option<DurableSpec>,
     #[serde(default)]
+    worker: Option<bool>,
+    #[serde(default)]
+    health: Option<String>,
+    #[serde(default)]
+    health_host: Option<String>,
+    #[serde(default)]
+    affinity: Option<super::Affinity>,
+    #[serde(default)]
     metadata: Option<BTreeMap<String, String>>,
 }
 
@@ -137,6 +145,10 @@ impl Function {
             placement: sent.placement.unwrap_or_default(),
             event_format: sent.event_format,
             durable: sent.durable,
+            worker: sent.worker.unwrap_or(false),
+            health: sent.health,
+            health_host: sent.health_host,
+            affinity: sent.affinity,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
         };
         function.check_ranges()?;
@@ -145,6 +157,7 @@ impl Function {
         function.check_user()?;
         function.check_placement()?;
         function.check_durable()?;
+        function.check_server()?;
         Ok((function, unknown))
     }
 

@@ -47,6 +47,14 @@ struct Record {
     event_format: Option<EventFormat>,
     /// Set if each call starts a workflow.
     durable: Option<DurableSpec>,
+    /// Whether it is a program that always runs, needs no port and takes no calls.
+    worker: Option<bool>,
+    /// The path at which an instance must answer `GET` with 2xx, before its first call and all its life.
+    health: Option<String>,
+    /// The `Host` of these requests; that of one of its domains when absent. A release sets it.
+    health_host: Option<String>,
+    /// How the visitors of its domains stay with an instance.
+    affinity: Option<super::Affinity>,
     /// Names and values that the owner attaches.
     metadata: Option<BTreeMap<String, String>>,
 }

@@ -89,6 +89,29 @@ impl Default for Call {
 }
 
 impl Call {
+    /// The request of a health check, as that of a visitor with HTTPS arrives. Without a host it has the instance's address.
+    pub fn check(target: &str, host: Option<&str>) -> Self {
+        let of_host = host
+            .into_iter()
+            .flat_map(|host| [("host", host), ("x-forwarded-host", host)]);
+        let usual = [
+            ("user-agent", "hearth-health"),
+            ("accept", "*/*"),
+            ("x-forwarded-for", "127.0.0.1"),
+            ("x-forwarded-proto", "https"),
+            ("forwarded", "for=127.0.0.1;proto=https"),
+        ];
+        Self {
+            method: "GET".to_owned(),
+            target: target.to_owned(),
+            headers: of_host.chain(usual).collect(),
+            answer: AnswerRule::Whole,
+            // The status is enough, and the body may never end.
+            may_stream: true,
+            ..Self::default()
+        }
+    }
+
     /// Which redirects of a webhook are followed.
     pub fn redirect_rule(&self) -> RedirectRule {
         self.redirects.unwrap_or(match self.answer {

@@ -118,7 +118,10 @@ impl State {
                     let remaining = limits.timeout.checked_sub(age)?;
                     Some((inherited.busy, now + remaining))
                 });
-            let reservation = self.dependencies.budget.adopt(limits.memory_mb);
+            let mut reservation = self.dependencies.budget.adopt(limits.memory_mb);
+            if entry.registered.function.worker {
+                pool.count_copy(&mut reservation);
+            }
             pool.add(found.id.clone(), invoke, None, inherited, reservation);
             pool.history().record(
                 Step::Adopt,

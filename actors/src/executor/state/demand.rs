@@ -103,7 +103,11 @@ impl State {
     /// Notes what a pool was needed for since the last sweep, and decides how many instances it should have.
     pub(super) fn plan(&mut self, key: InstanceKey) {
         let coming = self.coming(&key);
-        let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.is_current) else {
+        let Some(entry) = self
+            .entries
+            .get_mut(&key)
+            .filter(|entry| entry.is_current && !entry.registered.function.worker)
+        else {
             return;
         };
         let Some(pool) = entry.pool.pool() else {

@@ -106,7 +106,11 @@ impl State {
     fn candidates(&self, for_key: InstanceKey) -> Vec<Candidate> {
         let mut candidates = Vec::new();
         for (key, entry) in self.active_entries() {
-            let Some(pool) = entry.pool.pool() else {
+            let Some(pool) = entry
+                .pool
+                .pool()
+                .filter(|_| !entry.registered.function.worker)
+            else {
                 continue;
             };
             let function = &entry.registered.function;

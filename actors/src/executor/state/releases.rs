@@ -53,7 +53,11 @@ impl State {
                 return Vec::new();
             }
             Retirement::None => return Vec::new(),
-            Retirement::InService if pool.concurrency() > 1 => now + SERVER_GRACE,
+            Retirement::InService
+                if pool.concurrency() > 1 && !entry.registered.function.worker =>
+            {
+                now + SERVER_GRACE
+            }
             Retirement::InService => now,
             Retirement::DrainsAt(due) => due,
         };
@@ -188,7 +192,7 @@ impl State {
         let Some(entry) = self
             .entries
             .get(&key)
-            .filter(|_| self.role(key).shares_max())
+            .filter(|it| !it.registered.function.worker && self.role(key).shares_max())
         else {
             return Vec::new();
         };

@@ -22,7 +22,7 @@ use crate::instances::{Kind, PoolKind};
 use crate::router::plan::Plan;
 
 /// The longest pause between failing starts of one function.
-const START_BACKOFF_MAX: Duration = Duration::from_secs(30);
+pub(super) const START_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 impl State {
     /// Removes instances that drain and on which nothing runs any more.
@@ -43,7 +43,7 @@ impl State {
         for instance in pool
             .instances()
             .into_iter()
-            .filter(|instance| !instance.is_open && instance.busy == 0)
+            .filter(|instance| instance.is_draining && instance.busy == 0)
             // A freeze that ends after the stop has begun would keep the instance from exiting.
             .filter(|instance| !instance.freeze.is_in_transition())
         {
@@ -145,6 +145,8 @@ impl State {
             let nearest = earlier.next_back().map(|(nearest, _)| nearest.clone());
             if let Some((demand, needed)) = nearest.and_then(|nearest| running.remove(&nearest))
                 && let Some(entry) = self.entries.get_mut(&key)
+                // A worker takes work as soon as it runs.
+                && !entry.registered.function.worker
                 && let PoolKind::Pool(pool) = &entry.pool
             {
                 pool.note_need(needed);
@@ -162,6 +164,9 @@ impl State {
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
         let mut actions = Vec::new();
+        if self.must_wait_for_copy(key, placement) {
+            return actions;
+        }
         let (coming, role) = (self.coming(&key), self.role(key));
         let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.is_current) else {
             return actions;
@@ -235,10 +240,13 @@ impl State {
                 self.blocked.insert(key);
                 break;
             }
-            let Some(reservation) = self.dependencies.budget.reserve_for(key, memory_mb) else {
+            let Some(mut reservation) = self.dependencies.budget.reserve_for(key, memory_mb) else {
                 actions.extend(self.make_room(key, now));
                 break;
             };
+            if entry.registered.function.worker {
+                pool.count_copy(&mut reservation);
+            }
             pool.history().record(Step::Start, None, reason.clone());
             entry.starting += 1;
             entry.report_starting();
@@ -273,6 +281,7 @@ impl PoolEntry {
             not_before: None,
             last_failure: None,
             lost_at: None,
+            losses: 0,
             starts_ahead: false,
             retirement: Retirement::default(),
             demand: PoolDemand::default(),
@@ -296,6 +305,7 @@ impl PoolEntry {
             || for_peer.is_some()
             || self.registered.function.scaling().min > 0
             || pool.waited_since().is_some()
+            || pool.status().failing > 0
     }
 
     /// How many instances to start, and why.
@@ -314,11 +324,13 @@ impl PoolEntry {
         let for_waiters = waiters
             .saturating_sub(slots_coming)
             .div_ceil(pool.concurrency());
+        if status.failing > 0 && coming == 0 {
+            // It is a check, which may exceed `scaling.max`: they keep serving until it has passed.
+            return (1, "all instances fail their health check".into());
+        }
         let local = status.open.saturating_add(coming);
         let on_peers = plan.on_peers;
-        let is_delayed = self
-            .lost_at
-            .is_some_and(|lost_at| now.duration_since(lost_at) < pause);
+        let is_delayed = self.is_backing_off(now, pause);
         let for_min = if is_delayed {
             0
         } else {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::fixtures::{Echo, instance_id, journal, launched, registered, registry};
 use crate::instances::Checkout;
+use crate::router::plan::Plan;
 
 mod active;
 mod adoption;

@@ -310,7 +310,7 @@ impl PooledInstance {
     }
 
     /// Reserves the whole memory of a marked instance, so that it may run; false if there is no room.
-    fn claim(&mut self) -> bool {
+    pub(super) fn claim(&mut self) -> bool {
         let Some(frozen) = &mut self.frozen else {
             return false;
         };

@@ -1,5 +1,6 @@
 //! What a pool reports of itself and its instances.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use protocol::InstanceId;
@@ -8,6 +9,7 @@ use providers::FINISH_GRACE;
 use tokio::time::{Duration, Instant};
 
 use super::{FreezeState, Pool, PooledInstance, PooledInstanceState};
+use crate::instances::budget::Reservation;
 use crate::instances::history::History;
 use crate::outlier::CallStats;
 
@@ -24,6 +26,8 @@ pub struct PoolStatus {
     pub frozen: u32,
     /// Those of them that have given memory back.
     pub reclaimed: u32,
+    /// Those of them that fail their health check.
+    pub failing: u32,
     /// Instances that are up.
     pub up: u32,
     /// Those of them that have a call.
@@ -42,6 +46,8 @@ pub(crate) struct InstanceStatus {
     pub(crate) id: InstanceId,
     pub(crate) busy: u32,
     pub(crate) is_open: bool,
+    pub(crate) is_draining: bool,
+    pub(crate) is_failing: bool,
     pub(crate) idle_since: Instant,
     pub(crate) freeze: FreezeState,
     /// Its share of the budget, and whether that is less than its limit.
@@ -80,6 +86,7 @@ impl Pool {
             status.working += u32::from(used > 0);
             if instance.state == PooledInstanceState::Open {
                 status.open += 1;
+                status.failing += u32::from(instance.health.is_failing());
                 status.frozen += u32::from(instance.freeze_state().is_frozen());
                 status.reclaimed += u32::from(instance.reservation.is_shrunk());
                 if instance.reservation.can_restore() {
@@ -99,6 +106,8 @@ impl Pool {
             id: instance.id.clone(),
             busy: instance.used(Duration::ZERO),
             is_open: instance.state == PooledInstanceState::Open,
+            is_draining: instance.state == PooledInstanceState::Draining,
+            is_failing: instance.health.is_failing(),
             idle_since: instance.idle_since,
             freeze: instance.freeze_state(),
             memory_mb: instance.reservation.memory_mb(),
@@ -117,6 +126,16 @@ impl Pool {
     pub(crate) fn has_unfinished_calls(&self) -> bool {
         let is_working = |instance: &PooledInstance| instance.used(Duration::ZERO) > instance.busy;
         self.slots.lock().instances.iter().any(is_working)
+    }
+
+    /// Counts the instance of a reservation among [`Pool::copies`].
+    pub(crate) fn count_copy(&self, reservation: &mut Reservation) {
+        reservation.copy = Some(Arc::clone(&self.copies));
+    }
+
+    /// The copies of a worker that start, run or stop.
+    pub(crate) fn copies(&self) -> u32 {
+        u32::try_from(Arc::strong_count(&self.copies) - 1).unwrap_or(u32::MAX)
     }
 
     /// Its recent calls.

@@ -230,7 +230,7 @@ impl Catalog {
         })
     }
 
-    /// Gives web servers their defaults. A function of the release in service, or one that is taken over, keeps its values.
+    /// Gives web servers and workers their defaults. A function of the release in service, or one that is taken over, keeps its values.
     async fn fill_server_defaults(
         &self,
         request: &ReleaseRequest,
@@ -244,7 +244,9 @@ impl Catalog {
         let has_stop_timeout = self.require_features([Feature::StopTimeout]).is_ok();
         for (id, function) in functions {
             let record = &mut function.record;
-            if function.domains.is_empty() || record.contract() != Some(Contract::Http) {
+            let is_server =
+                !function.domains.is_empty() && record.contract() == Some(Contract::Http);
+            if !is_server && !record.worker {
                 continue;
             }
             let previous = match live.remove(id) {

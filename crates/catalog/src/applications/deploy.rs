@@ -140,16 +140,15 @@ impl Deploy {
         // Only now, since nodes start a new version of a running function at once.
         let mut release = self.publish().boxed().await?;
         release.output = output;
-        let candidates = self.candidates(&release);
-        let (mut names, mut checks) = (Vec::new(), Vec::new());
-        for candidate in &candidates {
-            names.push(candidate.function.function_id.as_str());
-            checks.push(check(verifier, candidate).boxed());
-        }
-        if !checks.is_empty() {
-            let step = format!("checking {}", names.join(", "));
-            self.lease.set_step(&step).await?;
-            try_join_all(checks).await?;
+        let candidates = self.candidates(&release).into_iter();
+        let (workers, others): (Vec<_>, Vec<_>) = candidates.partition(|it| it.function.worker);
+        self.check_all(verifier, "checking", &others).await?;
+        // A worker takes real work as soon as it runs, so it comes last.
+        if !workers.is_empty() {
+            let begin =
+                |it: &mut Application| it.claim.get_or_insert_default().starts_workers = true;
+            self.lease.edit(self.lease.name.as_str(), begin).await?;
+            self.check_all(verifier, "starting", &workers).await?;
         }
         self.lease.set_step("switching").await?;
         self.create_aliases(&release).boxed().await?;
@@ -157,6 +156,25 @@ impl Deploy {
             tokio::time::sleep(REMOVAL_DELAY).await;
         }
         Ok(())
+    }
+
+    async fn check_all<V: Verifier>(
+        &self,
+        verifier: &V,
+        verb: &str,
+        candidates: &[Candidate],
+    ) -> Result<(), Rejection> {
+        let (mut names, mut checks) = (Vec::new(), Vec::new());
+        for candidate in candidates {
+            names.push(candidate.function.function_id.as_str());
+            checks.push(check(verifier, candidate).boxed());
+        }
+        if !checks.is_empty() {
+            self.lease
+                .set_step(&format!("{verb} {}", names.join(", ")))
+                .await?;
+        }
+        try_join_all(checks).await.map(drop)
     }
 
     /// Publishes the new versions, lists those of the release in the application, and returns the release with them.
@@ -279,7 +297,12 @@ fn progress<R: Rules>(registry: &Registry) -> (&'static str, config::Revision) {
 
 async fn check<V: Verifier>(verifier: &V, candidate: &Candidate) -> Result<(), Rejection> {
     let checked = verifier.check(candidate).await;
-    checked.map_err(|rejection| rejection.in_field(&candidate.function.function_id, "check"))
+    let field = if candidate.function.worker {
+        "function.worker"
+    } else {
+        "check"
+    };
+    checked.map_err(|rejection| rejection.in_field(&candidate.function.function_id, field))
 }
 
 /// An application with a release in service.

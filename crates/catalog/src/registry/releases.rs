@@ -98,6 +98,25 @@ impl Registry {
         }
     }
 
+    /// Whether a worker must stop, since a release starts another version of it that runs alone.
+    pub fn is_displaced(&self, worker: &Function) -> bool {
+        let (space, id) = (&worker.space, &worker.function_id);
+        let successor = self.application_of(space, id).and_then(|application| {
+            application
+                .claim
+                .as_ref()
+                .filter(|claim| claim.starts_workers)?;
+            self.version(
+                space,
+                id,
+                application.version_in(application.checking()?, id.as_str())?,
+            )
+        });
+        successor.is_some_and(|it| {
+            it.function.version != worker.version && it.function.is_single_worker()
+        })
+    }
+
     /// The release whose code a version is. Of several it is the `inherited` one, else the one in service, else the newest.
     pub fn release_running(
         &self,

@@ -46,6 +46,10 @@ fn from_options(
     id: &FunctionId,
 ) -> Result<Record, Failure> {
     let function = Function {
+        worker: false,
+        health: None,
+        health_host: None,
+        affinity: None,
         space: options.space.clone(),
         function_id: id.clone(),
         version: None,

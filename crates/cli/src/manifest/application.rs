@@ -131,6 +131,7 @@ impl Application {
                 application: Some(root.app.clone()),
                 file,
                 locator: locator.clone(),
+                has_health_field: true,
             };
             if function.file.function_id.is_some() {
                 return Err(function

@@ -8,6 +8,7 @@
 //! | `load` | JSON: its load and processors |
 //! | `hint:<instance key>` | `<free slots>/<instances>` |
 //! | `frozen:<instance key>` | frozen instances, if any; apart from the hint, which earlier versions could not read with it |
+//! | `failing:<instance key>` | instances that fail their health check, if any |
 //! | `work:<instance key>` | `<calls>/<starting instances>`, unless both are 0 |
 //! | `img:<digest>` | empty |
 //!
@@ -33,6 +34,7 @@ const ADDRESSES: &str = "addresses";
 const STATUS: &str = "status";
 const LOAD: &str = "load";
 const HINT: &str = "hint:";
+const FAILING: &str = "failing:";
 const FROZEN: &str = "frozen:";
 const WORK: &str = "work:";
 const IMAGE: &str = "img:";
@@ -168,6 +170,9 @@ pub(super) fn write(
     let hints = state.hints.iter().take(bounds.hints_max);
     let frozen = hints.clone().filter(|hint| hint.frozen > 0);
     entries.extend(frozen.map(|hint| (format!("{FROZEN}{}", hint.key), hint.frozen.to_string())));
+    let failing = hints.clone().filter(|hint| hint.failing > 0);
+    entries
+        .extend(failing.map(|hint| (format!("{FAILING}{}", hint.key), hint.failing.to_string())));
     let working = hints
         .clone()
         .filter(|hint| hint.busy > 0 || hint.starting > 0);
@@ -191,7 +196,7 @@ pub(super) fn read<'a>(
 ) -> Option<(LocalState, Fingerprint)> {
     let (mut about, mut addresses, mut status, mut load) = (None, None, None, None);
     let (mut hints, mut images) = (Vec::new(), Vec::new());
-    let (mut frozen, mut work) = (BTreeMap::new(), BTreeMap::new());
+    let (mut frozen, mut failing, mut work) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for (key, value) in pairs {
         if let Some(instance_key) = key.strip_prefix(HINT) {
             if hints.len() < READ_MAX {
@@ -199,7 +204,11 @@ pub(super) fn read<'a>(
             }
         } else if let Some(instance_key) = key.strip_prefix(FROZEN) {
             if frozen.len() < READ_MAX {
-                frozen.extend(count_malformed("hint", read_frozen(instance_key, value)));
+                frozen.extend(count_malformed("hint", read_count(instance_key, value)));
+            }
+        } else if let Some(instance_key) = key.strip_prefix(FAILING) {
+            if failing.len() < READ_MAX {
+                failing.extend(count_malformed("hint", read_count(instance_key, value)));
             }
         } else if let Some(instance_key) = key.strip_prefix(WORK) {
             if work.len() < READ_MAX {
@@ -224,6 +233,7 @@ pub(super) fn read<'a>(
     }
     for hint in &mut hints {
         hint.frozen = frozen.remove(&hint.key).unwrap_or(0).min(hint.instances);
+        hint.failing = failing.remove(&hint.key).unwrap_or(0).min(hint.instances);
         (hint.busy, hint.starting) = work.remove(&hint.key).unwrap_or_default();
     }
     let (about, fingerprint) = about?;
@@ -284,7 +294,7 @@ fn read_hint(instance_key: &str, value: &str) -> Option<Hint> {
     Hint::unpack(instance_key, value)
 }
 
-fn read_frozen(instance_key: &str, value: &str) -> Option<(InstanceKey, u32)> {
+fn read_count(instance_key: &str, value: &str) -> Option<(InstanceKey, u32)> {
     Some((instance_key.parse().ok()?, value.parse().ok()?))
 }
 

@@ -55,6 +55,7 @@ pub fn member(name: &str, hints: &[(InstanceKey, u32, u32)]) -> Member {
         free_slots: *free_slots,
         instances: *instances,
         frozen: 0,
+        failing: 0,
         starting: 0,
         busy: 0,
     };

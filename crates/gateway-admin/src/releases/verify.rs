@@ -81,7 +81,7 @@ impl Verifier for NodeVerifier {
 
 impl NodeVerifier {
     async fn probe(&self, candidate: &Candidate, request: &Request) -> Result<(), Rejection> {
-        let until = Instant::now() + WARM_UP;
+        let until = Instant::now() + WARM_UP + self.stop_timeout_before(&candidate.function);
         let (mut first_answer, mut pauses) = (None::<Instant>, PAUSES);
         loop {
             let reply = self.invoke(request, until, false).await;
@@ -109,6 +109,18 @@ impl NodeVerifier {
             drop(reply);
             tokio::time::sleep(pauses.next_pause()).await;
         }
+    }
+
+    /// How long the worker in service may take to stop, if this version starts only then.
+    fn stop_timeout_before(&self, function: &Function) -> Duration {
+        let registry = self.0.node.registry();
+        let records = registry
+            .records_of(function)
+            .filter(|_| function.is_single_worker());
+        records
+            .filter_map(|it| it.function.stop_timeout())
+            .max()
+            .unwrap_or_default()
     }
 
     /// Repeats an invocation only while nothing has run. With `is_detached`, an attempt goes on if the release is cancelled.
@@ -202,16 +214,8 @@ fn check_request(candidate: &Candidate) -> Request {
         return request(function, None, Some(&event));
     }
     // A webhook has a host of its own.
-    let host = candidate.host.clone().filter(|_| function.is_pooled());
-    let call = Call {
-        method: "GET".to_owned(),
-        target: target.clone(),
-        headers: host.iter().map(|host| ("host", host)).collect(),
-        answer: AnswerRule::Whole,
-        // The status is enough, and the body may never end.
-        may_stream: true,
-        ..Call::default()
-    };
+    let host = candidate.host.as_deref().filter(|_| function.is_pooled());
+    let call = Call::check(target, host);
     request(function, Some(call), None)
 }
 
@@ -237,7 +241,7 @@ fn request_event(target: &str, host: &str) -> Value {
         "rawQueryString": query,
         "httpMethod": "GET",
         "path": path,
-        "headers": {"host": host},
+        "headers": {"host": host, "x-forwarded-proto": "https", "x-forwarded-for": "127.0.0.1"},
         "requestContext": {"http": http, "domainName": host, "routeKey": "$default", "stage": "$default", "timeEpoch": now_ms()},
         "isBase64Encoded": false,
     })

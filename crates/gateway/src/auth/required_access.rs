@@ -112,7 +112,7 @@ fn config_api_access(method: &Method, path: &str) -> RequiredAccess {
         "/docs" | "/openapi.json" => RequiredAccess::Nothing,
         _ if path.starts_with("/docs/") => RequiredAccess::Nothing,
         _ if is_under(path, console::PAGE) => RequiredAccess::Nothing,
-        "/v1/spaces" | "/v1/access" => RequiredAccess::Credential,
+        "/v1/spaces" | "/v1/access" | "/v1/capabilities" => RequiredAccess::Credential,
         // A client needs the address of the functions API to log in.
         "/v1/addresses" => RequiredAccess::Nothing,
         // A client that knows only its hash fetches it before it trusts the node with a token.

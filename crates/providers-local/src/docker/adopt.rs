@@ -16,6 +16,7 @@ use super::{Docker, freeze, logs};
 use crate::callers::InstanceToken;
 use crate::containers::port;
 use crate::contract::HttpInstance;
+use crate::contract::worker::WorkerInstance;
 use crate::output::RunningInvocations;
 use crate::secrets::SecretDir;
 use crate::{Error, FoundInstance, Invoke};
@@ -48,6 +49,9 @@ pub(super) async fn adopt(
     let running = Arc::new(RunningInvocations::default());
     instances.set_running(&found.id, &running);
     logs::capture_from_now(docker, function, &found.id, &running);
+    if function.worker {
+        return Ok(Arc::new(WorkerInstance(end)));
+    }
     let limits = docker.shared.setup.answer_limits;
     let instance = HttpInstance::new(address, None, function, limits, running, end);
     Ok(Arc::new(instance))

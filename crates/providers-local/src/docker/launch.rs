@@ -25,10 +25,11 @@ use crate::contract::exit::out_of_memory;
 use crate::contract::lambda::Server;
 use crate::contract::ready::{NotReady, wait_ready_in};
 use crate::contract::stdio::describe_exit;
+use crate::contract::worker::{WorkerInstance, wait_until_steady};
 use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::RunningInvocations;
 use crate::secrets::Readers;
-use crate::{Error, LaunchSpec, Launched};
+use crate::{Error, Invoke, LaunchSpec, Launched};
 
 /// A container that was created and not started yet.
 #[derive(Debug)]
@@ -99,18 +100,22 @@ async fn start_until(
     phases.ready = Some(micros(began));
     let limits = docker.shared.setup.answer_limits;
     let function = &spec.function;
-    let instance = HttpInstance::new(
-        address,
-        Some(stream),
-        function,
-        limits,
-        running,
-        created.end,
-    );
+    let invoke: Arc<dyn Invoke> = if function.worker {
+        Arc::new(WorkerInstance(created.end))
+    } else {
+        Arc::new(HttpInstance::new(
+            address,
+            stream,
+            function,
+            limits,
+            running,
+            created.end,
+        ))
+    };
     created.guard.disarm()?;
     Ok(Launched {
         id: created.id,
-        invoke: Arc::new(instance),
+        invoke,
         phases: *phases,
     })
 }
@@ -293,7 +298,7 @@ async fn wait_until_ready(
     function: &Function,
     created: &Created,
     until: Instant,
-) -> Result<(SocketAddr, tokio::net::TcpStream), Error> {
+) -> Result<(SocketAddr, Option<tokio::net::TcpStream>), Error> {
     let id = &created.id;
     let inspected = oom::inspect(docker, id).await?;
     if let Err(NotRunning(why)) = check_running(&inspected) {
@@ -312,11 +317,17 @@ async fn wait_until_ready(
         until - (until.saturating_duration_since(Instant::now()) / 8).min(Duration::from_secs(1));
     let ended = Box::pin(wait_for_exit(docker, id));
     let ready = match route {
+        _ if function.worker => wait_until_steady(until, ended)
+            .await
+            .map(|()| None)
+            .map_err(NotReady::Ended),
         Route::Bridge(_) => {
             let socket = diagnostics::open(&inspected).await;
-            wait_ready_in(socket.as_ref().map(AsFd::as_fd), address, until, ended).await
+            wait_ready_in(socket.as_ref().map(AsFd::as_fd), address, until, ended)
+                .await
+                .map(Some)
         }
-        Route::Loopback => reach::wait_published(address, until, ended).await,
+        Route::Loopback => reach::wait_published(address, until, ended).await.map(Some),
     };
     match ready {
         Ok(stream) => Ok((address, stream)),

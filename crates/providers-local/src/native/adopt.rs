@@ -11,6 +11,7 @@ use super::instance::Instance;
 use super::networks::Network;
 use super::{Native, start_error};
 use crate::callers::StoredToken;
+use crate::contract::worker::WorkerInstance;
 use crate::{Error, FoundInstance, Invoke};
 
 /// What is saved with a container. One whose labels a later version cannot read is removed.
@@ -74,16 +75,21 @@ pub(super) async fn adopt(
     instance.cgroup.thaw().map_err(start_error)?;
     let address = instance.socket_address(function).map_err(start_error)?;
     // Its node may have been killed before it was ready.
-    let connected =
-        tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await;
-    connected
-        .map_err(Error::unreachable)?
-        .map_err(Error::unreachable)?;
+    if !function.worker {
+        let connected =
+            tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await;
+        connected
+            .map_err(Error::unreachable)?
+            .map_err(Error::unreachable)?;
+    }
     let token = stored.map(|stored| callers.restore_stored_token(function, stored));
     instance.attach(
         native,
         function,
         token.inspect(|token| token.set_address(address.ip())),
     );
+    if function.worker {
+        return Ok(Arc::new(WorkerInstance(Arc::clone(&instance.end))));
+    }
     Ok(instance.http(native, function, address, None))
 }

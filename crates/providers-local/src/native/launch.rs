@@ -16,6 +16,7 @@ use crate::containers::{micros, port, start_failed};
 use crate::contract::exit::BROKEN_RUNTIME;
 use crate::contract::lambda::{InstanceAccess, Server};
 use crate::contract::ready::{NotReady, ready_until, wait_ready_in};
+use crate::contract::worker::{WorkerInstance, wait_until_steady};
 use crate::{Error, Invoke, LaunchSpec, Launched};
 
 pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched, Error> {
@@ -61,7 +62,7 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
     let until = ready_until(Instant::from_std(spec.deadline.instant()));
     let invoke = match api {
         Some(api) => wait_for_runtime(native, function, &instance, api, until).await?,
-        None => wait_for_port(
+        None => wait_until_ready(
             native,
             function,
             &instance,
@@ -81,13 +82,17 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
     })
 }
 
-async fn wait_for_port(
+async fn wait_until_ready(
     native: &Native,
     function: &Function,
     instance: &Instance,
     diagnostics: Option<OwnedFd>,
     until: Instant,
 ) -> Result<Arc<dyn Invoke>, String> {
+    if function.worker {
+        wait_until_steady(until, instance.wait_for_exit()).await?;
+        return Ok(Arc::new(WorkerInstance(Arc::clone(&instance.end))));
+    }
     let address = instance.socket_address(function)?;
     let diagnostics = diagnostics.as_ref().map(AsFd::as_fd);
     match wait_ready_in(diagnostics, address, until, instance.wait_for_exit()).await {

@@ -28,6 +28,7 @@ use crate::callers::InstanceToken;
 use crate::contract::exit::BROKEN_RUNTIME;
 use crate::contract::ready::{NotReady, micros, ready_until, wait_ready};
 use crate::contract::stdio::describe_exit;
+use crate::contract::worker::{WorkerInstance, wait_until_steady};
 use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::{InstanceLog, Pipes, RunningInvocations, Writer, now_us};
 use crate::secrets::{Readers, SecretDir};
@@ -108,6 +109,14 @@ async fn start_at(
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut state = starting.handle.state();
     let ended = wait(&mut state, |state| state.exit_code.is_some());
+    if spec.function.worker {
+        if let Err(end) = wait_until_steady(ready_until(until), ended).await {
+            return Err(starting.into_start_error(&end).await);
+        }
+        let end = Arc::new(InstanceExit::default());
+        let invoke = Arc::new(WorkerInstance(Arc::clone(&end)));
+        return Ok(starting.into_running(process, spec, (invoke, end, None), micros(began)));
+    }
     let stream = match wait_ready(address, ready_until(until), ended).await {
         Ok(stream) => stream,
         Err(NotReady::Ended(end)) => return Err(starting.into_start_error(&end).await),

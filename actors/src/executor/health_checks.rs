@@ -1,0 +1,39 @@
+//! The tasks that check the health of running instances.
+
+use catalog::registry::Registered;
+use tokio::time::Instant;
+
+use super::Incarnation;
+use crate::health::{CHECK_TIMEOUT, HealthRequest};
+use crate::instances::pool::HealthCheck;
+
+impl Incarnation {
+    /// The tasks outlive this incarnation, as the pool does, which waits for their results.
+    pub(super) fn check_health(&self, registered: &Registered, checks: Vec<HealthCheck>) {
+        let Some(request) = HealthRequest::of(&registered.function, &self.args.registry.load())
+        else {
+            return;
+        };
+        for check in checks {
+            let (request, record, outputs) = (
+                request.clone(),
+                registered.function.clone(),
+                self.args.outputs.clone(),
+            );
+            self.args.tracker.spawn(async move {
+                let result = request.send(&*check.invoke, Instant::now() + CHECK_TIMEOUT).await;
+                let instance = check.id.clone();
+                if !check.finish(result.is_ok()) {
+                    return;
+                }
+                let text = match result {
+                    Ok(()) => "the instance is healthy again".to_owned(),
+                    Err(unhealthy) => format!("the instance is unhealthy: {}", unhealthy.why),
+                };
+                let (space, function) = (&record.space, &record.function_id);
+                tracing::info!(%space, %function, %instance, health = text, "health of instance changed");
+                outputs.add_notice(&record, Some(&instance), None, &text);
+            });
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Keeps a worker with `scaling.max = 1` from running twice: the old copy stops before a new one starts, on any node.
+
+use protocol::InstanceKey;
+
+use super::{InstancePlacement, State, name_of};
+
+impl State {
+    /// Drains the copy of a worker that must make way: for a new version, or for the copy that a peer starts when this node leaves.
+    pub(super) fn stop_displaced(&self, key: InstanceKey, placement: &dyn InstancePlacement) {
+        let Some(entry) = self
+            .entries
+            .get(&key)
+            .filter(|it| it.registered.function.worker)
+        else {
+            return;
+        };
+        let (worker, Some(pool)) = (&entry.registered.function, entry.pool.pool()) else {
+            return;
+        };
+        let reason = if self.known.registry().is_displaced(worker) {
+            "a release starts its next version, which must run alone"
+        } else if worker.is_single_worker() && placement.is_leaving() {
+            "the node leaves, and the worker must run alone"
+        } else {
+            return;
+        };
+        for id in pool.instance_ids() {
+            pool.drain(&id, reason);
+        }
+    }
+
+    /// Whether a pool is that of a worker which may not start now.
+    pub(super) fn must_wait_for_copy(
+        &self,
+        key: InstanceKey,
+        placement: &dyn InstancePlacement,
+    ) -> bool {
+        let Some(entry) = self
+            .entries
+            .get(&key)
+            .filter(|it| it.registered.function.worker)
+        else {
+            return false;
+        };
+        let (worker, name) = (&entry.registered.function, name_of(&entry.registered));
+        let is_here = || {
+            let mut own = self
+                .active_entries()
+                .filter(|(_, other)| name_of(&other.registered) == name);
+            own.any(|(key, other)| {
+                self.coming(&key) > 0 || other.pool.pool().is_some_and(|pool| pool.copies() > 0)
+            })
+        };
+        self.known.registry().is_displaced(worker)
+            || (worker.is_single_worker() && (is_here() || placement.may_have_copy(worker)))
+    }
+}

@@ -1,0 +1,135 @@
+//! Sends health checks to instances. See docs/adr/0075.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::Registry;
+use protocol::invocation::{Call, TraceContext};
+use protocol::{Deadline, Domain, Function, Hop, Invocation, InvocationId};
+use providers::{Error, Invoke, Launch, LaunchSpec, Launched};
+use support::Backoff;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// How long an instance that has passed may take to answer.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a new instance may give a wrong answer other than 502, 503 or 504, which mean that it is not ready yet.
+const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
+
+const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(500));
+
+/// The health check of a function.
+#[derive(Debug, Clone)]
+pub(crate) struct HealthRequest {
+    function: Arc<Function>,
+    call: Arc<Call>,
+}
+
+/// Why a check failed.
+#[derive(Debug)]
+pub(crate) struct Unhealthy {
+    pub(crate) why: String,
+    is_wrong_status: bool,
+}
+
+impl HealthRequest {
+    /// `None` for a function without `health`.
+    pub(crate) fn of(function: &Arc<Function>, registry: &Registry) -> Option<Self> {
+        let path = function.health.as_deref()?;
+        let of_domain = || {
+            let domains = registry.table::<Domain>().of_space(function.space.as_str());
+            let own = domains.filter(|it| it.record.function_id == function.function_id);
+            own.map(|it| it.record.name.host()).min()
+        };
+        let host = function.health_host.as_deref().or_else(of_domain);
+        Some(Self {
+            function: Arc::clone(function),
+            call: Arc::new(Call::check(path, host)),
+        })
+    }
+
+    /// Sends one request.
+    pub(crate) async fn send(
+        &self,
+        instance: &dyn Invoke,
+        until: Instant,
+    ) -> Result<(), Unhealthy> {
+        let invocation = Invocation {
+            id: InvocationId::random(),
+            space: self.function.space.clone(),
+            function_id: self.function.function_id.clone(),
+            payload: bytes::Bytes::new(),
+            content_type: String::new(),
+            call: Some(Arc::clone(&self.call)),
+            deadline: Deadline::at(until.into_std()),
+            hop: Hop::Direct,
+            trace: TraceContext::default(),
+        };
+        let path = &self.call.target;
+        let (why, is_wrong_status) =
+            match timeout_at(until, instance.invoke(&self.function, &invocation)).await {
+                Ok(Ok(reply)) if (200..300).contains(&reply.status) => return Ok(()),
+                Ok(Ok(reply)) => (
+                    format!("GET {path} answered {}, expected 2xx", reply.status),
+                    !(502..=504).contains(&reply.status),
+                ),
+                Ok(Err(error)) => (format!("GET {path} failed: {error}"), false),
+                Err(_) => (format!("GET {path} got no answer in time"), false),
+            };
+        Err(Unhealthy {
+            why,
+            is_wrong_status,
+        })
+    }
+
+    /// Repeats the request until a new instance passes.
+    async fn wait_until_passed(
+        &self,
+        instance: &dyn Invoke,
+        mut until: Instant,
+    ) -> Result<(), String> {
+        let (deadline, mut pauses) = (until, PAUSES);
+        loop {
+            let Err(unhealthy) = self.send(instance, deadline).await else {
+                return Ok(());
+            };
+            if unhealthy.is_wrong_status {
+                until = until.min(Instant::now() + WRONG_STATUS_PATIENCE);
+            }
+            let next = Instant::now() + pauses.next_pause();
+            if next + PAUSES.exact_pause_at(u32::MAX) >= until || !instance.is_listening() {
+                return Err(unhealthy.why);
+            }
+            sleep_until(next).await;
+        }
+    }
+}
+
+/// Starts an instance. With a health check, it is ready only once it has passed that, by `until`.
+///
+/// # Errors
+/// Why it did not start, and the instance if it runs all the same: the caller stops it.
+pub(crate) async fn start_healthy(
+    launch: &dyn Launch,
+    spec: LaunchSpec,
+    health: Option<HealthRequest>,
+    until: Instant,
+) -> Result<Launched, (Error, Option<Box<Launched>>)> {
+    let mut launched = launch.start(spec).await.map_err(|error| (error, None))?;
+    let Some(health) = health else {
+        return Ok(launched);
+    };
+    let began = Instant::now();
+    if let Err(why) = health.wait_until_passed(&*launched.invoke, until).await {
+        return Err((
+            Error::NotReady {
+                cause: why.clone(),
+                why,
+            },
+            Some(Box::new(launched)),
+        ));
+    }
+    *launched.phases.ready.get_or_insert(0) +=
+        u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
+    Ok(launched)
+}

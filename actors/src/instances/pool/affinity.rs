@@ -1,0 +1,66 @@
+//! Takes a slot of the instance that a visitor stays with, and spreads new visitors over all instances.
+
+use std::sync::Arc;
+
+use protocol::InstanceId;
+use rand::seq::IteratorRandom;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Checkout, Pool, PooledInstanceState};
+
+impl Pool {
+    /// Takes a slot of the instance that matches, and waits for one until a time. `None` if no such instance takes work.
+    ///
+    /// # Cancel safety
+    /// Safe: dropping the future changes nothing.
+    pub(crate) async fn checkout_matching(
+        self: &Arc<Self>,
+        is_match: impl Fn(&InstanceId) -> bool,
+        until: Instant,
+    ) -> Option<Checkout> {
+        loop {
+            let returned = {
+                let mut slots = self.slots.lock();
+                let mut instances = slots.instances.iter_mut().enumerate();
+                let (index, instance) = instances
+                    .find(|(_, it)| it.state == PooledInstanceState::Open && is_match(&it.id))?;
+                if instance.free(self.concurrency, Instant::now()) > 0 {
+                    if instance.frozen.is_some() && !instance.claim() {
+                        return None;
+                    }
+                    let checkout = self.take_at(&mut slots, index);
+                    slots.note_need();
+                    return Some(checkout);
+                }
+                slots.sticky_waiters.retain(|waiter| !waiter.is_closed());
+                if slots.sticky_waiters.len() >= self.waiters_max {
+                    return None;
+                }
+                let (sender, returned) = oneshot::channel();
+                slots.sticky_waiters.push(sender);
+                returned
+            };
+            let _woken = timeout_at(until, returned).await.ok()?;
+        }
+    }
+
+    /// Like [`Pool::try_checkout`], with any running instance that has a free slot.
+    pub(crate) fn try_checkout_any(self: &Arc<Self>) -> Option<Checkout> {
+        let (mut slots, now) = (self.slots.lock(), Instant::now());
+        let instances = slots.instances.iter().enumerate();
+        let free = instances.filter(|(_, it)| {
+            it.state == PooledInstanceState::Open
+                && it.frozen.is_none()
+                && it.free(self.concurrency, now) > 0
+        });
+        let chosen = free.map(|(index, _)| index).choose(&mut rand::rng());
+        let Some(index) = chosen.filter(|_| slots.waiters.is_empty()) else {
+            drop(slots);
+            return self.try_checkout();
+        };
+        let checkout = self.take_at(&mut slots, index);
+        slots.note_need();
+        Some(checkout)
+    }
+}

@@ -1,0 +1,148 @@
+//! The health of a pool's instances: when they are checked, and whether one that fails takes work. See docs/adr/0075.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::InstanceId;
+use providers::Invoke;
+use tokio::time::Instant;
+
+use super::{Pool, PooledInstanceState};
+
+/// The pause after a check that passed, and after one that failed.
+const INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An instance fails once so many checks in a row have.
+const FAILURES_MAX: u32 = 3;
+
+/// How long a failing instance is kept without work. If all fail for one cause, every node knows by then, and they work again.
+const SUSPENDED_FOR: Duration = Duration::from_secs(15);
+
+/// What the checks of an instance have shown.
+#[derive(Debug)]
+pub(super) struct Health {
+    /// `None` while a check runs.
+    due: Option<Instant>,
+    failures: u32,
+}
+
+/// A check that is due. It takes no slot, and does not count as a call.
+#[derive(Debug)]
+pub(crate) struct HealthCheck {
+    pool: Arc<Pool>,
+    pub(crate) id: InstanceId,
+    pub(crate) invoke: Arc<dyn Invoke>,
+}
+
+impl Health {
+    /// An adopted instance is checked at once.
+    pub(super) fn new(has_passed: bool) -> Self {
+        let pause = if has_passed { INTERVAL } else { Duration::ZERO };
+        Self {
+            due: Some(Instant::now() + pause),
+            failures: 0,
+        }
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.failures >= FAILURES_MAX
+    }
+}
+
+impl Pool {
+    /// Begins the checks that are due. A frozen instance is not woken for one, and one without a free slot could not answer.
+    pub(crate) fn begin_health_checks(self: &Arc<Self>, now: Instant) -> Vec<HealthCheck> {
+        let mut slots = self.slots.lock();
+        let able = slots.instances.iter_mut().filter(|it| {
+            it.state != PooledInstanceState::Draining
+                && it.frozen.is_none()
+                && it.busy < self.concurrency
+        });
+        let due = able.filter_map(|instance| {
+            instance.health.due.take_if(|due| *due <= now)?;
+            Some(HealthCheck {
+                pool: Arc::clone(self),
+                id: instance.id.clone(),
+                invoke: Arc::clone(&instance.invoke),
+            })
+        });
+        due.collect()
+    }
+
+    /// Forgets all results, as the function has no `health` any more.
+    pub(crate) fn clear_health(&self) {
+        for instance in &mut self.slots.lock().instances {
+            instance.health.failures = 0;
+        }
+    }
+
+    /// Takes failing instances out while another one passes, here or on a peer, and back in otherwise. Returns whether one was
+    /// taken out now.
+    pub(crate) fn apply_health(
+        self: &Arc<Self>,
+        now: Instant,
+        peer_passes: impl FnOnce() -> bool,
+    ) -> bool {
+        let mut slots = self.slots.lock();
+        let staying = || {
+            slots
+                .instances
+                .iter()
+                .filter(|it| it.state != PooledInstanceState::Draining)
+        };
+        if staying().all(|it| it.state == PooledInstanceState::Open && !it.health.is_failing()) {
+            return false;
+        }
+        let other_passes = staying().any(|it| !it.health.is_failing()) || peer_passes();
+        let mut has_suspended = false;
+        for instance in &mut slots.instances {
+            match (instance.state, other_passes && instance.health.is_failing()) {
+                (PooledInstanceState::Open, true) => {
+                    (instance.state, has_suspended) = (PooledInstanceState::Suspended(now), true);
+                }
+                (PooledInstanceState::Suspended(since), true) if now >= since + SUSPENDED_FOR => {
+                    instance.drain("it fails its health check");
+                }
+                (PooledInstanceState::Suspended(_), false) => {
+                    instance.state = PooledInstanceState::Open;
+                }
+                _ => {}
+            }
+        }
+        self.grant(&mut slots, None);
+        has_suspended
+    }
+}
+
+impl HealthCheck {
+    /// Notes the result. Returns whether the instance began or ceased to fail with it.
+    pub(crate) fn finish(self, has_passed: bool) -> bool {
+        let mut slots = self.pool.slots.lock();
+        let Some(instance) = slots.instances.iter_mut().find(|it| it.id == self.id) else {
+            return false;
+        };
+        let (health, is_frozen) = (&mut instance.health, instance.frozen.is_some());
+        let was_failing = health.is_failing();
+        health.failures = if has_passed {
+            0
+        } else {
+            health.failures.saturating_add((!is_frozen).into())
+        };
+        let is_in_doubt = !has_passed && !health.is_failing();
+        health.due = Some(
+            Instant::now()
+                + if is_in_doubt {
+                    RETRY_INTERVAL
+                } else {
+                    INTERVAL
+                },
+        );
+        let has_changed = health.is_failing() != was_failing;
+        drop(slots);
+        if has_changed {
+            self.pool.request_check();
+        }
+        has_changed
+    }
+}

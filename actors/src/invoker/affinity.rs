@@ -1,0 +1,130 @@
+//! `affinity = "cookie"`: a visitor's cookie names a node and one of its instances. Both are hashes, which tell the visitor nothing.
+
+use std::hash::BuildHasher;
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::registry::Registered;
+use protocol::{Function, InstanceId, InstanceKey, Invocation, NodeId, Reply};
+use tokio::time::Instant;
+
+use super::{Attempt, AttemptOutcome, Invoker};
+use crate::instances::Checkout;
+
+/// How long a visitor waits for a slot of its own instance before it gets another one.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The value of a cookie.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Place {
+    node: u64,
+    instance: u64,
+}
+
+/// Whether an invocation stays with an instance.
+pub(super) fn is_sticky(function: &Function, invocation: &Invocation) -> bool {
+    function.affinity.is_some() && invocation.is_visit()
+}
+
+impl Invoker {
+    /// Makes one attempt on the visitor's instance or, if that is gone, on any.
+    pub(super) async fn attempt_sticky(
+        &self,
+        registered: &Arc<Registered>,
+        invocation: &mut Invocation,
+        attempt: &mut Attempt,
+    ) -> AttemptOutcome {
+        if let Some(checkout) = self.sticky_slot(registered, invocation).await {
+            attempt.routed();
+            return self.run(checkout, registered, invocation, attempt).await;
+        }
+        let peer = place_of(&registered.function, invocation).and_then(|place| {
+            let routes = self.parts.routes.load();
+            let mut peers = routes.peers.iter().filter(|(_, route)| route.is_usable());
+            let (id, _) =
+                peers.find(|(id, _)| node_hash(&registered.function, id) == place.node)?;
+            (!attempt.refused_by.contains(id) && !attempt.without_slot.contains(id))
+                .then(|| id.clone())
+        });
+        let Some(peer) = peer else {
+            return self.route(registered, invocation, attempt).await;
+        };
+        attempt.routed();
+        self.forward(&peer, false, registered, invocation, attempt)
+            .await
+    }
+
+    /// Takes a slot of the visitor's instance, if that is on this node.
+    pub(super) async fn sticky_slot(
+        &self,
+        registered: &Registered,
+        invocation: &Invocation,
+    ) -> Option<Checkout> {
+        let place = place_of(&registered.function, invocation)?;
+        let pool = Arc::clone(self.parts.pools.load().get(registered.key)?.pool()?);
+        let is_here = place.node == node_hash(&registered.function, &self.parts.node_id);
+        let is_match = |id: &InstanceId| is_here && instance_hash(id) == place.instance;
+        pool.checkout_matching(is_match, Instant::now() + WAIT_MAX)
+            .await
+    }
+
+    /// Sets the cookie, unless the request has it.
+    pub(super) fn set_cookie(
+        &self,
+        function: &Function,
+        invocation: &Invocation,
+        id: &InstanceId,
+        reply: &mut Reply,
+    ) {
+        let (node, instance) = (node_hash(function, &self.parts.node_id), instance_hash(id));
+        if place_of(function, invocation) == Some(Place { node, instance }) {
+            return;
+        }
+        let scheme = invocation
+            .call
+            .as_ref()
+            .and_then(|call| call.headers.get("x-forwarded-proto"));
+        let secure = if scheme == Some(b"https") {
+            "; Secure"
+        } else {
+            ""
+        };
+        let name = cookie_name(function);
+        let cookie =
+            format!("{name}={node:x}.{instance:x}; Path=/; HttpOnly; SameSite=Lax{secure}");
+        reply.headers.push("set-cookie", cookie);
+    }
+}
+
+/// Each function has its own, since several may share a host.
+fn cookie_name(function: &Function) -> String {
+    format!("hearth-{:.8}", function.copies_key().to_string())
+}
+
+fn place_of(function: &Function, invocation: &Invocation) -> Option<Place> {
+    let (headers, name) = (&invocation.call.as_ref()?.headers, cookie_name(function));
+    let lines = headers.iter().filter(|(header, _)| *header == "cookie");
+    let mut cookies = lines.flat_map(|(_, line)| line.split(|byte| *byte == b';'));
+    let value = cookies.find_map(|it| {
+        it.trim_ascii()
+            .strip_prefix(name.as_bytes())?
+            .strip_prefix(b"=")
+    })?;
+    let (node, instance) = std::str::from_utf8(value).ok()?.split_once('.')?;
+    Some(Place {
+        node: u64::from_str_radix(node, 16).ok()?,
+        instance: u64::from_str_radix(instance, 16).ok()?,
+    })
+}
+
+/// The same on all nodes and in all versions.
+fn node_hash(function: &Function, node: &NodeId) -> u64 {
+    let key = InstanceKey::hash([function.space.as_str().as_bytes(), node.as_str().as_bytes()]);
+    key.as_bytes()
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+fn instance_hash(id: &InstanceId) -> u64 {
+    foldhash::fast::FixedState::default().hash_one(id.as_str())
+}

@@ -1,0 +1,54 @@
+//! The fields of web servers and workers in a manifest.
+
+use serde_json::{Map, Value, json};
+
+use super::Manifest;
+use crate::failure::Failure;
+
+impl Manifest {
+    /// Whether it has `health`.
+    pub(crate) fn has_health(&self) -> bool {
+        self.file.health.is_some()
+    }
+
+    /// Refuses what calls a worker, and an affinity without visitors.
+    pub(super) fn check_callers(&self) -> Result<(), Failure> {
+        let file = &self.file;
+        let of_calls = [
+            ("domains", !file.domains.is_empty()),
+            ("routes", !file.routes.is_empty()),
+            ("events", !file.events.is_empty()),
+            ("schedules", !file.schedules.is_empty()),
+            ("payload", file.payload.is_some()),
+            ("port", file.port.is_some()),
+        ];
+        if let Some((field, _)) = of_calls
+            .into_iter()
+            .find(|(_, is_set)| file.worker && *is_set)
+        {
+            let message = format!("{field} is set, expected none: a worker takes no calls");
+            return Err(self
+                .wrong(&message)
+                .hint("a second function with the same `dir` shares the image"));
+        }
+        if file.affinity.is_some() && file.domains.is_empty() {
+            return Err(self.wrong("affinity is set, expected domains whose visitors it keeps"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_server_fields(&self, record: &mut Map<String, Value>) {
+        let file = &self.file;
+        // Others take requests as events, so only a release checks them.
+        let takes_requests = (file.event_format.as_deref())
+            .is_none_or(|name| !name.starts_with("apigateway") && !name.starts_with("alb"));
+        let health = (file.health.as_ref())
+            .filter(|_| self.has_health_field && file.is_http() && takes_requests);
+        record.extend(health.map(|path| ("health".to_owned(), json!(path))));
+        record.extend(
+            file.affinity
+                .map(|affinity| ("affinity".to_owned(), json!(affinity))),
+        );
+        record.extend(file.worker.then(|| ("worker".to_owned(), json!(true))));
+    }
+}

@@ -1,0 +1,15 @@
+//! What a cluster can run.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// `GET /v1/capabilities`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Capabilities {
+    /// The platform of the images that this node runs, such as `linux/amd64`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub platform: Option<String>,
+    /// The features that all nodes support, such as `worker`.
+    #[serde(default)]
+    pub features: Vec<String>,
+}

@@ -1,0 +1,134 @@
+//! The fields of web servers and workers: `health`, `affinity` and `worker`.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Contract, Function, Invalid};
+use crate::id::InstanceKey;
+use crate::invocation::Call;
+
+/// How the visitors of a domain stay with an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Affinity {
+    /// By a cookie that the node sets.
+    Cookie,
+}
+
+impl Function {
+    /// Whether it is a worker of which two copies must not run at once, such as a scheduler.
+    pub fn is_single_worker(&self) -> bool {
+        self.worker && self.scaling().max == 1
+    }
+
+    /// The key under which nodes gossip their copies of a worker, of all its records.
+    pub fn copies_key(&self) -> InstanceKey {
+        InstanceKey::hash([
+            self.space.as_str().as_bytes(),
+            self.function_id.as_str().as_bytes(),
+        ])
+    }
+
+    pub(super) fn check_server(&self) -> Result<(), Invalid> {
+        let refuse = |why: String| Err(Invalid(why));
+        let of_servers = [
+            ("health", self.health.is_some()),
+            ("affinity", self.affinity.is_some()),
+        ];
+        let mut all = of_servers.into_iter().chain([("worker", self.worker)]);
+        if let Some((field, _)) =
+            all.find(|(_, is_set)| *is_set && self.contract() != Some(Contract::Http))
+        {
+            return refuse(format!(
+                "{field} is set, expected none: only containers and processes of the contract http have it"
+            ));
+        }
+        if let Some(path) = self
+            .health
+            .as_deref()
+            .filter(|path| !Call::check(path, None).is_well_formed())
+        {
+            return refuse(format!(
+                "health is {path:?}, expected a path such as /healthz"
+            ));
+        }
+        let is_host =
+            |host: &str| !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_graphic());
+        if let Some(host) = self.health_host.as_deref().filter(|host| !is_host(host)) {
+            return refuse(format!(
+                "healthHost is {host:?}, expected a host name such as shop.example.com"
+            ));
+        }
+        let scaling = self.scaling();
+        let of_calls = [
+            ("scaling.idleSeconds", scaling.idle.is_some()),
+            ("scaling.freeze", scaling.freeze),
+        ];
+        match of_servers
+            .into_iter()
+            .chain(of_calls)
+            .find(|(_, is_set)| *is_set && self.worker)
+        {
+            Some((field, _)) => refuse(format!(
+                "{field} is set, expected none: a worker always runs, and takes no calls"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn parse(contract: &str, mut fields: Value) -> Result<Function, Invalid> {
+        (fields["type"], fields["provider"]) = (
+            json!("container"),
+            json!({"image": "a", "contract": contract}),
+        );
+        Function::parse("default", Some("f"), fields.to_string().as_bytes())
+    }
+
+    #[test]
+    fn fields_that_make_no_sense_are_named() {
+        for (contract, fields, expected) in [
+            ("stdio", json!({"worker": true}), "worker is set"),
+            ("lambda", json!({"health": "/"}), "health is set"),
+            ("http", json!({"health": "up"}), "health is \"up\""),
+            (
+                "http",
+                json!({"health": "/", "healthHost": "a\r\nb"}),
+                "healthHost is",
+            ),
+            (
+                "http",
+                json!({"affinity": "ip"}),
+                "affinity: unknown variant",
+            ),
+            (
+                "http",
+                json!({"worker": true, "health": "/"}),
+                "health is set",
+            ),
+            (
+                "http",
+                json!({"worker": true, "scaling": {"freeze": true}}),
+                "scaling.freeze is set",
+            ),
+        ] {
+            let Invalid(why) = parse(contract, fields).unwrap_err();
+            assert!(why.starts_with(expected), "{why}");
+        }
+    }
+
+    #[test]
+    fn worker_has_one_copy_by_default() {
+        let worker = parse("http", json!({"worker": true})).unwrap();
+        assert_eq!(
+            (worker.scaling().min, worker.is_single_worker()),
+            (1, false)
+        );
+    }
+}
